@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
@@ -56,7 +56,9 @@ def find_python(version: str) -> str | None:
 
     def candidates() -> Iterator[str | Path | None]:
         yield f"/usr/bin/{name}"
-        yield (folder := from_conda(f"python={version}")) and folder / name
+        package = "python-freethreading" if version.endswith("t") else "python"
+        with suppress(RuntimeError):  # conda-forge gets a new Python late.
+            yield (folder := from_conda(f"{package}={version.removesuffix('t')}")) and folder / name
         yield shutil.which(name)
         yield from Path.home().glob(f".pyenv/versions/{version}*/bin/{name}")
 

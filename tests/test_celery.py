@@ -17,8 +17,6 @@ from tests.support.celery.club import tasks
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.peripheral
-
 MINUTE = timedelta(minutes=1)
 
 
@@ -54,7 +52,7 @@ def test_a_project_that_came_from_celery_runs_its_tasks(child_environ):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_pumps_retry_and_time_out_as_celery_does():
     with RunningNode(QUEUES=["default"]):
         fetched, failed, late = tasks.fetch.delay(2), tasks.fragile.delay(), tasks.slow.delay()

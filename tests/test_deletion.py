@@ -29,8 +29,8 @@ def test_unfinished_job_and_its_parts_are_deleted_only_on_request(db):
     assert not Job.objects.exists()
 
 
-@pytest.mark.ci
-@pytest.mark.each_database
+@pytest.mark.cost("slow")
+@pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
 def test_no_job_in_line_starts_and_the_running_one_keeps_its_lease():
     started, gate = [], threading.Event()

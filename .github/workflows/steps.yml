@@ -37,7 +37,7 @@ jobs:
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run "$STEP"
         env:
           STEP: ${{ matrix.step }}
-      - if: failure()
+      - if: always()
         uses: actions/upload-artifact@v4
         with:
           name: logs-${{ inputs.tag }}-${{ strategy.job-index }}

@@ -1,5 +1,1 @@
 """Tests of the admin's pages."""
-
-import pytest
-
-pytestmark = [pytest.mark.any_database, pytest.mark.peripheral]

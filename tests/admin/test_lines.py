@@ -93,7 +93,7 @@ def test_workflow_step_is_in_line_behind_a_job_that_is_being_cancelled(admin_cli
     assert "in line</span>" in checked_html(pages[0])
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 def test_alert_and_its_command_cover_the_jobs_that_expired_in_line(
     harness, admin_client, line, delivered
 ):
@@ -109,8 +109,8 @@ def test_alert_and_its_command_cover_the_jobs_that_expired_in_line(
     assert delivered == list(range(12))
 
 
-@pytest.mark.each_database
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database(each=True)
+@pytest.mark.database("postgresql")
 def test_dead_letters_are_read_once_for_all_expired_jobs(db):
     assert "hashed SubPlan" in Job.objects.filter(stopped_by_condition("deliver:abc")).explain()
 
@@ -125,7 +125,7 @@ def jazzmin(settings, monkeypatch, tmp_path):
     settings.TEMPLATES, settings.STATIC_ROOT = settings.TEMPLATES, settings.STATIC_ROOT
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.usefixtures("jazzmin", "line")
 def test_save_button_stays_beside_the_form_under_jazzmin(
     live_server, admin_client, order, need_program, tmp_path

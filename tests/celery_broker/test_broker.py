@@ -220,7 +220,7 @@ def test_a_chord_gives_its_body_the_results_in_order(harness):
     assert not CeleryPart.objects.exists()
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 def test_a_frozen_chord_runs_again_although_a_member_ends_while_it_is_sent(harness):
     def run_at_once(**_message):
         signals.after_task_publish.disconnect(run_at_once)
@@ -494,7 +494,7 @@ def test_polling_in_the_publishing_transaction_is_refused_but_a_look_is_not(db, 
         any(result.ready() for _ in range(100))
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_open_transactions_revoke_without_waiting_for_each_other(app, transactional_db):
     def revoke_another():
         with closing(connections["default"]):

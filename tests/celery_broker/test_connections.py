@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("postgresql"), pytest.mark.django_db(transaction=True)]
 
 SETTINGS = """
 import os
@@ -119,6 +119,6 @@ def test_each_call_returns_the_connection_that_it_took_from_the_pool(run):
     run(FROM_THREADS, settings=POOL)
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_states_inside_a_transaction_share_one_connection(run):
     run(IN_A_TRANSACTION)

@@ -11,7 +11,7 @@ import pytest
 from tests.support.paths import ROOT
 from tests.system.projects.projects import run
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 # Without dependencies, because django-celery-beat would install a Django of its own choice.
 PACKAGES = (
@@ -104,8 +104,8 @@ def python(*arguments, cwd, environ):
 OUTPUT = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
 
 
-@pytest.mark.vendor("postgresql")
-@pytest.mark.long
+@pytest.mark.database("postgresql")
+@pytest.mark.cost("long")
 def test_post_office_results_and_beat_run_unedited(tmp_path, postgres_server):
     install(tmp_path / "packages", "--no-deps", *PACKAGES)
     (tmp_path / "site_settings.py").write_text(SETTINGS)
@@ -121,9 +121,9 @@ def test_post_office_results_and_beat_run_unedited(tmp_path, postgres_server):
     assert "Subject: Your receipt" in sent.read_text()
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize("version", ["5.5", "5.6"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_each_older_version_of_celery_passes(tmp_path, version):
     install(tmp_path, f"celery=={version}.*")
     environ = {name: value for name, value in os.environ.items() if not name.startswith("TESTS_")}
@@ -155,8 +155,8 @@ def double(number):
 """
 
 
-@pytest.mark.vendor("sqlite")
-@pytest.mark.long
+@pytest.mark.database("sqlite")
+@pytest.mark.cost("long")
 def test_the_guide_works_with_only_the_extras_that_it_names(tmp_path):
     guide = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()
     extras = re.search(r"pip install '\.(\[.*?\])'", guide)[1]

@@ -144,7 +144,7 @@ def lose_connection():
         )
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_a_lost_connection_is_replaced_unless_it_had_a_transaction():
     lose_connection()
     add.delay(1, 1)
@@ -154,7 +154,7 @@ def test_a_lost_connection_is_replaced_unless_it_had_a_transaction():
     assert Job.objects.count() == 1
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_a_task_is_sent_once_if_only_the_answer_is_lost(monkeypatch):
     insert = publishing.insert_jobs
 

@@ -10,7 +10,7 @@ from tests.support.celery.site import Site
 from tests.support.paths import ROOT
 from tests.system.projects.projects import run
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 APART = """
 DATABASES["jobs"] = environ.Env.db_url_config(%r)
@@ -103,8 +103,8 @@ def results_package(tmp_path_factory):
     return f"import sys; sys.path.append({str(place)!r})"
 
 
-@pytest.mark.long
-@pytest.mark.vendor("sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("sqlite")
 def test_a_new_database_is_migrated_and_the_program_celery_works_on_it(site):
     site.configure('CELERY_BEAT_SCHEDULER = "celery.beat:Scheduler"')
     site.configure('CELERY_BEAT_SCHEDULE = {"a": {"task": "total", "schedule": 1, "args": [[9]]}}')
@@ -125,7 +125,7 @@ def test_a_new_database_is_migrated_and_the_program_celery_works_on_it(site):
     assert "no events" in site.celery("events", "--dump", code=1)
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_the_program_celery_does_not_start_django_for_another_broker(site):
     site.configure('INSTALLED_APPS += ["missing"]; CELERY_BROKER_URL = "memory://"')
     site.configure("CELERY_RESULT_BACKEND = None")
@@ -133,7 +133,7 @@ def test_the_program_celery_does_not_start_django_for_another_broker(site):
 
 
 @pytest.mark.parametrize("backend", ["backwave", "django-db"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_jobs_have_a_database_of_their_own(site, postgres_server, results_package, backend):
     shop, jobs = (postgres_server.create_database(f"{each}_{backend[:6]}") for each in "ab")
     site.configure(f'DATABASES["default"] = environ.Env.db_url_config({shop!r})')
@@ -149,8 +149,8 @@ def test_jobs_have_a_database_of_their_own(site, postgres_server, results_packag
         site.wait_for("total 3", "greeted")
 
 
-@pytest.mark.vendor("sqlite")
-@pytest.mark.long
+@pytest.mark.database("sqlite")
+@pytest.mark.cost("long")
 def test_a_requeued_member_counts_once_in_a_chord_of_django_db(site, results_package):
     site.configure(results_package + DJANGO_DB)
     site.run("django", "migrate")

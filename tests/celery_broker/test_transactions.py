@@ -10,7 +10,7 @@ from backwave_django.logs import warn_once
 from backwave_django.models import Job
 from tests.support.celery.mill.work import add, letter, total
 
-pytestmark = pytest.mark.vendor("postgresql", "mysql")
+pytestmark = pytest.mark.database("postgresql", "mysql")
 
 
 def test_transactions_that_revoke_different_tasks_never_wait_for_each_other(app, transactional_db):

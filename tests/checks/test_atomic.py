@@ -94,7 +94,7 @@ def plan(**groups):
 
 
 @pytest.mark.django_db
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.usefixtures("job_types")
 def test_on_sqlite_atomic_jobs_need_a_single_pump():
     raise_if_pumps_share_sqlite(plan(a={}), processes=1, using="default")
@@ -104,7 +104,7 @@ def test_on_sqlite_atomic_jobs_need_a_single_pump():
 
 
 @pytest.mark.django_db
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.usefixtures("job_types")
 def test_on_sqlite_pumps_that_are_there_already_are_company():
     pump = PumpFactory.create(seen_at=database_clock())
@@ -116,7 +116,7 @@ def test_on_sqlite_pumps_that_are_there_already_are_company():
 
 
 @pytest.mark.django_db
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.usefixtures("job_types")
 def test_on_postgresql_no_pump_blocks_another():
     PumpFactory.create(seen_at=database_clock())

@@ -324,7 +324,7 @@ def test_the_server_of_these_tests_is_new_enough():
     assert check_database_server(databases=list(connections)) == []
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.django_db
 def test_sqlite_without_returning_is_an_error(monkeypatch):
     monkeypatch.setattr(database_checks, "MIN_SQLITE_VERSION", (99, 0))

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def case(vendor, *values):
-    return pytest.param(*values, marks=pytest.mark.vendor(vendor), id=values[0])
+    return pytest.param(*values, marks=pytest.mark.database(vendor), id=values[0])
 
 
 def output_of(*command, **options):
@@ -119,14 +119,14 @@ def test_the_doctor_and_the_startup_name_the_setting(
         assert any(check_id in line and named in line for line in output.splitlines())
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_a_silenced_warning_is_left_out(execute, settings):
     execute("PRAGMA synchronous = NORMAL")
     settings.SILENCED_SYSTEM_CHECKS = [*ERROR_IDS, "backwave.W090"]
     assert "synchronous" not in output_of("backwave_doctor")
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize(
     ("query", "pragma", "expected"),
     [
@@ -151,7 +151,7 @@ def test_options_of_sqlite(query, pragma, expected, tmp_path):
     assert [message.id for message in found] == expected
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_the_projects_own_isolation_level_overrides_the_servers(execute, monkeypatch):
     execute("SET default_transaction_isolation = 'repeatable read'")
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "isolation_level", 2)
@@ -159,7 +159,7 @@ def test_the_projects_own_isolation_level_overrides_the_servers(execute, monkeyp
     assert "backwave.W092" not in [message.id for message in found]
 
 
-@pytest.mark.vendor("mysql")
+@pytest.mark.database("mysql")
 def test_a_pump_commits_although_the_server_chains_transactions(execute):
     execute("SET GLOBAL completion_type = CHAIN", "SET GLOBAL completion_type = NO_CHAIN")
     with RunningNode(stop=PumpStopConditions(when_idle=True)) as running:
@@ -167,7 +167,7 @@ def test_a_pump_commits_although_the_server_chains_transactions(execute):
     assert Pump.objects.get().health == "stopped"
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_an_asynchronous_standby_is_named_at_the_start_and_once_by_the_doctor(database_url):
     with psycopg.connect(database_url, replication="true", autocommit=True):
         found = check_guarantees_hold(databases=["default"])

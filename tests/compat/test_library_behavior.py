@@ -21,8 +21,6 @@ from kombu import Connection
 
 from backwave_django.jobs.runtime.durable import tasks
 
-pytestmark = pytest.mark.any_database
-
 
 def inspect_suspended(body, look):
     """Run ``body`` in a task until it is suspended, and return ``look(task)``."""

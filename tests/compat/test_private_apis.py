@@ -25,8 +25,6 @@ from backwave_django.logs import warn_once
 from tests.support.pumps.running import RunningNode
 from tests.system.durable_functions.conftest import DAY, ctx, harness, last_error, start  # noqa: F401 - fixtures
 
-pytestmark = pytest.mark.any_database
-
 PACKAGE = Path(backwave_django.__file__).parent
 LISTED = {api.name for api in PRIVATE_NAMES + PATCHES}
 #: Public despite their underscore: Python, Django and Sentry document them.
@@ -128,7 +126,7 @@ def inherited_names(kind):
     }
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_source_uses_no_private_name_or_patch_that_the_list_lacks():
     found = {}
     for path in PACKAGE.rglob("*.py"):
@@ -162,7 +160,7 @@ def test_search_finds_each_form_of_use(source, name):
     assert foreign_names(source) == {name}
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize("api", PRIVATE_NAMES + PATCHES, ids=str)
 def test_library_still_has_the_name(api):
     module = api.owner.partition(":")[0]

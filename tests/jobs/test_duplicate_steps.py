@@ -79,7 +79,7 @@ def draw_workflow(random):
 
 
 @pytest.mark.parametrize("seed", range(COUNT))
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_no_step_starts_before_those_that_it_comes_after(seed):
     steps, holders = draw_workflow(Random(seed))  # noqa: S311 - no secret
     ran.clear()

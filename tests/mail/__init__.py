@@ -1,5 +1,1 @@
 """Tests of mail through jobs."""
-
-import pytest
-
-pytestmark = [pytest.mark.any_database, pytest.mark.peripheral]

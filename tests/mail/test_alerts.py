@@ -343,7 +343,7 @@ def run_checks_of_workers(workers, harness, *, minutes, is_down):
                 transaction.set_rollback(is_down)
 
 
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.database("postgresql", "sqlite")
 def test_each_outage_of_the_database_is_reported_once(checks, harness):
     workers = [alerting._OutageAwareAlertChecker()]
     for quiet_minutes, number in ((0, 1), (2, 1), (16, 2)):
@@ -352,7 +352,7 @@ def test_each_outage_of_the_database_is_reported_once(checks, harness):
         assert checks(0) == [["database"]] * number
 
 
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.database("postgresql", "sqlite")
 def test_undelivered_outage_is_shown_and_delivered_once_the_database_is_back(checks, harness):
     workers = [alerting._OutageAwareAlertChecker() for _ in range(3)]
     before_report.extend([give_up] * 100)

@@ -24,7 +24,7 @@ from tests.mail.conftest import (
 from tests.support.mail.strategies import DjoserStyleMessage, messages
 
 pytestmark = [
-    pytest.mark.ci,
+    pytest.mark.cost("slow"),
     pytest.mark.filterwarnings("ignore:MIMEBase attachments are deprecated"),
 ]
 #: What Django makes up for each send.
@@ -80,7 +80,7 @@ def test_smtp_server_gets_the_same_bytes(smtp, harness, message):
     compare(message, harness, take)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("provider", ["mailgun", "mandrill"], indirect=True)
 @example_budget(60)
 @given(message=messages())

@@ -22,7 +22,7 @@ from tests.support.factories import (
 )
 from tests.support.monitor.failures import worst_failures
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 BEFORE, AFTER = "0010_settings", "0011_one_kind_of_limit"
@@ -78,8 +78,8 @@ def test_limits_of_queues_get_their_keys_and_used_up_rates_their_buckets() -> No
     assert Queue.objects.count() == 3
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql", "sqlite")  # No release had these tables on MySQL.
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "sqlite")  # No release had these tables on MySQL.
 def test_jobs_that_have_failed_for_good_are_failures() -> None:
     for fingerprint, kind, error in (
         ("ab12", "failed", "TimeoutError"),
@@ -112,7 +112,7 @@ def test_preflight_reads_the_tables_of_the_release_before() -> None:
     assert (sorted(found.values()), read) == ([1, 6], 6)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_indexes_are_built_beside_writers_and_again_after_an_interruption() -> None:
     migrated("0022_last_lines_and_former_pumps")
     invalid = "SELECT count(*) FROM pg_index WHERE NOT indisvalid"

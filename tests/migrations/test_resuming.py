@@ -7,7 +7,11 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from backwave_django.monitor.health.migrations import find_unapplied
 
-pytestmark = [pytest.mark.ci, pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [
+    pytest.mark.cost("slow"),
+    pytest.mark.database("mysql"),
+    pytest.mark.django_db(transaction=True),
+]
 
 
 def test_migrations_that_were_applied_but_not_recorded_run_again():

@@ -23,7 +23,7 @@ from tests.support.builders import (
 )
 from tests.support.scale import IS_SCALED, SCALE
 
-pytestmark = [pytest.mark.django_db, pytest.mark.each_database, pytest.mark.ci]
+pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True), pytest.mark.cost("slow")]
 
 QUEUES = ("default", "mail")
 TYPES = ("shop.pack", "shop.ship")

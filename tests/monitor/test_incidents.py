@@ -30,7 +30,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.scale import SCALE
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
 
 BATCH = 120
 INCIDENTS = BATCH * SCALE
@@ -93,7 +93,7 @@ def test_all_who_are_asked_agree(seed, rf, admin_client):
         assert sum("backwave_" in query["sql"] for query in queries) <= 30
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("model", ["queue", "pump"])
 def test_people_who_may_see_neither_jobs_nor_schedules_read_no_job_types(
     model, client, django_user_model
@@ -155,7 +155,7 @@ def test_memory_of_the_largest_running_process_is_a_metric():
     assert 'backwave_memory_bytes{group="default"} 7\n' in render_metrics()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_status_fails_while_a_table_is_locked(monkeypatch):
     monkeypatch.setattr("backwave_django.monitor.database.TIMEOUT_SECONDS", 0.2)

@@ -249,7 +249,7 @@ def test_slow_statement_is_cancelled_and_the_connection_stays_usable(monkeypatch
         assert monitor.count_jobs_by_state()[JobState.SCHEDULED].number == 0
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_callers_own_limit_outlives_the_page():
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL statement_timeout = '77s'")

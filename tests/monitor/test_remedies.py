@@ -36,7 +36,7 @@ from tests.admin.conftest import checked_html, confirm_action, flash_messages
 from tests.support import factories as f
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
 
 ONCE = backwave.Retry(max_attempts=1)
 HOUR = timedelta(hours=1)
@@ -307,7 +307,7 @@ def test_jobs_in_a_queue_without_a_group_are_moved_or_get_one(admin_client, sett
 
 
 @follows("reason busy")
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_second_pump_takes_a_job_that_waits_for_a_slot():
     later = timezone.now() + HOUR
     f.LeaseFactory.create(pump_id=a_pump(silent=1, pool_size=1).pk, expires_at=later)
@@ -316,7 +316,7 @@ def test_second_pump_takes_a_job_that_waits_for_a_slot():
     assert handle.refresh().state == "succeeded"
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_sole_pump_of_atomic_jobs_is_restarted_with_more_slots():
     pump = a_pump(silent=1, pool_size=1)
     f.LeaseFactory.create(pump_id=pump.pk, expires_at=timezone.now() + HOUR)
@@ -377,7 +377,7 @@ def test_rate_and_window_that_cannot_be_read_are_replaced():
 
 
 @follows("alert halted", "alert gone")
-@pytest.mark.vendor("postgresql", "mysql")  # SQLite takes only one pump if a job type is atomic
+@pytest.mark.database("postgresql", "mysql")  # SQLite takes only one pump if a job type is atomic
 @pytest.mark.parametrize("code", ["halted", "gone"])
 def test_group_is_degraded_until_a_lost_pump_is_replaced(code):
     step.enqueue()
@@ -544,7 +544,7 @@ def test_restarted_pump_runs_the_jobs_that_stood_still(code):
 
 
 @follows("alert starved", "alert backlog")
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize(("code", "queue"), [("starved", "mail"), ("backlog", "default")])
 def test_another_pump_takes_the_jobs_that_wait_behind_others(code, queue):
     a_hung_job(a_lasting_pump(pool_size=1, queues=["default", "mail"]))
@@ -624,7 +624,7 @@ def test_pump_that_ignores_the_dates_of_a_schedule_is_reported_until_it_is_repla
 
 
 @follows("alert read_only")
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.database("postgresql", "sqlite")
 def test_pumps_work_once_the_database_accepts_writes():
     step.enqueue()
     a_pump(silent=100)

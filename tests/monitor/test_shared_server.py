@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from backwave_django.monitor.health.doctor import run_diagnostics
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("postgresql"), pytest.mark.django_db(transaction=True)]
 
 
 def snapshot_alerts():

@@ -73,7 +73,7 @@ def test_pumps_run_inside_the_lifespan_of_the_application():
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.vendor("postgresql", "mysql")  # SQLite takes only one pump if a job type is atomic
+@pytest.mark.database("postgresql", "mysql")  # SQLite takes only one pump if a job type is atomic
 def test_pumps_from_before_1_0_are_warned_of(caplog):
     f.PumpFactory(version="0.1.0", seen_at=timezone.now())
     lifespan(get_asgi_application(), [])
@@ -81,7 +81,7 @@ def test_pumps_from_before_1_0_are_warned_of(caplog):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_pumps_without_strict_rates_are_warned_of(settings, caplog):
     settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "9/day", "STRICT": True}}}
     f.PumpFactory(version="0.1.0", release_1_0=True, seen_at=timezone.now())
@@ -90,7 +90,7 @@ def test_pumps_without_strict_rates_are_warned_of(settings, caplog):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_pumps_wait_for_their_migrations(caplog):
     applied = MigrationRecorder.Migration.objects.filter(app="backwave").latest("name")
     MigrationRecorder.Migration.objects.filter(pk=applied.pk).delete()

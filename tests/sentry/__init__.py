@@ -1,5 +1,1 @@
 """The Sentry integration, with the installed version of the real SDK."""
-
-import pytest
-
-pytestmark = pytest.mark.peripheral

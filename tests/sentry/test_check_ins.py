@@ -15,7 +15,7 @@ from backwave_django.testing import Harness
 from tests.support.pumps.attempts import temporary_job_type
 from tests.support.sentry.jobs import TWICE, charge, configure
 
-pytestmark = [pytest.mark.django_db, pytest.mark.any_database]
+pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(autouse=True)

@@ -25,7 +25,6 @@ from tests.system.processes.processes import enqueue_unknown
 
 pytestmark = [
     pytest.mark.django_db(transaction=True),
-    pytest.mark.any_database,
     pytest.mark.filterwarnings("ignore:The send_default_pii option is deprecated"),
 ]
 

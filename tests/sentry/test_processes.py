@@ -14,7 +14,7 @@ from tests.support.sentry.inbox import IS_VERSION_2, Inbox, error_name, fake_sen
 from tests.system.docs.pages import Guide
 from tests.system.processes.studio.project import PREFORK
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 GUIDE = Guide("operate/monitor.md")
 PII_OPTIONS = {"send_default_pii": True} if IS_VERSION_2 else {}

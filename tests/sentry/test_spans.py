@@ -11,7 +11,7 @@ from tests.support.pumps.tracing import spans  # noqa: F401 - a fixture
 from tests.support.sentry.inbox import request_span
 from tests.support.sentry.jobs import acharge, charge, run_jobs
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.any_database]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.fixture(params=["default", "stream"])

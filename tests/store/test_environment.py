@@ -20,7 +20,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
-postgres = pytest.mark.vendor("postgresql")
+postgres = pytest.mark.database("postgresql")
 
 
 @pytest.fixture
@@ -153,7 +153,7 @@ def test_adopting_a_dump_without_a_name_fails(name, settings):
         call_command("backwave_adopt")
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 def test_the_first_rollout_of_a_name_stops_nothing(settings, rf):
     quick = {"HEARTBEAT_INTERVAL": 0.05, "LEASE_DURATION": 60}
     with RunningNode(**quick) as old:
@@ -173,7 +173,7 @@ def test_the_first_rollout_of_a_name_stops_nothing(settings, rf):
             assert views.health(rf.get("/")).status_code == 200  # an old web server
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize("name", [None, "staging"])
 def test_a_copy_from_the_middle_of_a_rollout_is_refused_until_it_is_adopted(name, store, settings):
     settings.BACKWAVE = {"ENVIRONMENT": name}

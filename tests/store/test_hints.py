@@ -165,7 +165,7 @@ def test_overlong_queue_is_not_named() -> None:
     assert encode_hint(Hint("q" * 9_000)) == "{}"
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_other_processes_receive_the_first_of_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hub, "_last_sent_at", {})
@@ -183,7 +183,7 @@ def test_other_processes_receive_the_first_of_a_burst(monkeypatch: pytest.Monkey
         listener.close()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_failure_to_send_is_logged_and_arms_nothing(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

@@ -56,7 +56,7 @@ def test_refused_detail_of_a_failure_is_cleaned(store: PumpStore) -> None:
     )
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_tags_with_an_escaped_nul_are_refused_alone(store: PumpStore) -> None:
     store.enqueue([new_job(1), new_job(2)])
     one, two = store.claim(claim_request(), now=T0).jobs

@@ -125,7 +125,7 @@ def test_jobs_from_before_the_harness_run_on_any_date(now, caplog):
 
 
 @pytest.mark.usefixtures("stored")
-@pytest.mark.vendor("sqlite", "postgresql")  # On MySQL, the count depends on the declared queues.
+@pytest.mark.database("sqlite", "postgresql")  # On MySQL, the count depends on the declared queues.
 def test_other_schedules_cost_no_rounds(django_assert_max_num_queries):
     with Harness(schedules=False) as harness, django_assert_max_num_queries(60):
         harness.advance(days=30)

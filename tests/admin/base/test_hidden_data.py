@@ -17,7 +17,7 @@ from tests.admin.conftest import checked_html
 from tests.support import factories as f
 from tests.tools.admin_tour.pages import list_urls, url
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
 
 #: The markers that each permission protects.
 PROTECTED = {
@@ -173,7 +173,7 @@ def test_a_page_that_hides_problems_does_not_say_that_all_is_well(login_with):
     assert "Nothing needs your attention" not in text
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_an_error_of_the_store_does_not_quote_the_refused_row():
     f.JobFactory.create(payload=call("argument"))
     with (

@@ -9,7 +9,7 @@ from django.urls import reverse
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from tests.support.factories import JobFactory, OperatorActionFactory, QueueFactory, ScheduleFactory
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ReadOnlyAdmin)]
 EARLIEST, LATEST = (at.replace(tzinfo=UTC) for at in (datetime.min, datetime.max))  # noqa: DTZ901
@@ -44,7 +44,7 @@ def statuses(client, address):
 
 @pytest.mark.filterwarnings("ignore:The admin's address limit/set/")
 @pytest.mark.parametrize("model_admin", ADMINS, ids=lambda each: each.opts.model_name)
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_any_key_in_any_address_is_answered(admin_client, rows, model_admin):
     patterns = [str(pattern.pattern) for pattern in model_admin.urls]
     assert len(patterns) > 5
@@ -55,7 +55,7 @@ def test_any_key_in_any_address_is_answered(admin_client, rows, model_admin):
 
 
 @pytest.mark.parametrize("model_admin", ADMINS, ids=lambda each: each.opts.model_name)
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_any_value_of_any_parameter_is_answered(admin_client, rows, model_admin):
     for value in HOSTILE:
         together = "&".join(f"{parameter}={value}" for parameter in KNOWN)

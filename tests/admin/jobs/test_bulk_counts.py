@@ -15,7 +15,7 @@ from tests.admin.conftest import flash_messages
 from tests.support.admin.job_list import LIST, many
 from tests.support.factories import PumpFactory
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
 
 MORE = " More jobs match: repeat the action to continue."
 #: Each action with the state of its jobs, the values of its form, and its message.

@@ -118,7 +118,7 @@ def test_each_state_has_a_tab_with_its_own_jobs(login_with, state):
 
 
 @pytest.mark.parametrize("state", ["", *STATES])
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_list_never_counts_skips_or_sorts_the_table(login_with, state):
     many(120, state="succeeded")
     many(60)
@@ -133,7 +133,7 @@ def test_list_never_counts_skips_or_sorts_the_table(login_with, state):
             page = response.context["cl"].older_link or page
 
 
-@pytest.mark.vendor(
+@pytest.mark.database(
     "postgresql", "sqlite"
 )  # For MySQL, see tests/store/backends/mysql/test_plans.py.
 @pytest.mark.parametrize("state", STATES)

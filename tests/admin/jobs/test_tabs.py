@@ -126,7 +126,7 @@ def test_searches_for_a_text_do_not_repeat_themselves(admin_client):
     assert ["data-bw-manual" in page for page in pages] == [False, True, True]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_pages_read_without_jit_and_leave_the_callers_setting_alone():
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL jit = on")

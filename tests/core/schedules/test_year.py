@@ -11,7 +11,7 @@ from backwave_django.core.schedules.schedule import decide_schedule_run
 from tests.support.builders import schedule_row
 from tests.support.values import replace
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 T0 = datetime(2027, 1, 1, tzinfo=UTC)
 YEAR = timedelta(days=365)

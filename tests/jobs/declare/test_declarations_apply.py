@@ -69,7 +69,7 @@ def test_key_of_another_job_type_is_logged_once(caplog):
     [
         *("paid=True", "paid=true", "2027=x", "007=False", "text=True"),
         # MariaDB 10.11 finds no key of JSON that begins with a hyphen.
-        pytest.param("-1=False", marks=pytest.mark.vendor("sqlite", "postgresql")),
+        pytest.param("-1=False", marks=pytest.mark.database("sqlite", "postgresql")),
     ],
 )
 def test_tags_are_found_as_people_type_them(typed):

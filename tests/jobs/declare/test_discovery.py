@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 SETTINGS = """

@@ -171,7 +171,7 @@ def test_an_enqueue_writes_its_job_and_nothing_else(job):
     assert not Limit.objects.exists()
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_enqueues_under_new_keys_do_not_wait():
     others, failures = [], []

@@ -10,8 +10,6 @@ from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.payload.codec import encode, encode_call
 from tests.support.pumps.attempts import temporary_job_type
 
-pytestmark = pytest.mark.peripheral
-
 MASK = "********"
 
 

@@ -12,8 +12,6 @@ from backwave_django.admin.display.redaction import render_masked_values
 from backwave_django.jobs.masking.values import build_masked_json_regex
 from backwave_django.jobs.payload.codec import encode
 
-pytestmark = pytest.mark.peripheral
-
 
 def show(text):
     return json.loads(render_masked_values(encode(text, where="it"), is_whole=True))

@@ -13,7 +13,7 @@ from backwave_django.jobs.payload.codec import encode
 from backwave_django.models import Dependency, Job
 from tests.support.jobs.workflow_jobs import work
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 MEGABYTE = 2**20
 #: Written out, these values would need gigabytes or years. The system ends a process that tries.
@@ -53,7 +53,7 @@ def test_too_large_a_value_is_refused_under_a_limit_on_memory_and_time():
     assert int(done.stdout) < 5 * MEGABYTE
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_the_page_of_a_deep_payload_writes_only_what_it_shows():
     value = [0] * 200_000
     for _ in range(195):

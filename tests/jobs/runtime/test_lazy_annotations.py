@@ -12,7 +12,7 @@ from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.testing import Harness
 from tests.support.tasks.framework import task
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -8,7 +8,7 @@ from django_tasks import exceptions, signals
 from backwave_django.jobs import framework
 
 pytestmark = [
-    pytest.mark.ci,
+    pytest.mark.cost("slow"),
     pytest.mark.skipif(django.VERSION < (6, 0), reason="Django 5.2 has only the backport"),
 ]
 

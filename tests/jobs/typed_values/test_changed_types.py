@@ -112,7 +112,7 @@ CONTAINERS = [
 WIDER = ["%s", "Optional[%s]", "Union[bool, %s, bytes]", "Annotated[%s, AfterValidator(str)]"]
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @settings(max_examples=60 * SCALE, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_generated_change_gives_an_equal_value_or_a_refusal(deploy, data):

@@ -47,7 +47,7 @@ def test_command_passes_choices_and_typed_dicts_unchanged(annotation, value, har
     harness.assert_enqueued(take, value)
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_run_form_takes_the_json_of_a_choice(admin_client, harness):
     @backwave.job("tests.typed.pack", schedulable=True)
     def pack(size: Size): ...
@@ -57,7 +57,7 @@ def test_run_form_takes_the_json_of_a_choice(admin_client, harness):
     harness.assert_enqueued(pack, "s")
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize("arguments", [{"options": {"count": 2}}, [{"count": 2}]])
 def test_edited_schedule_keeps_its_dict(arguments, admin_client, harness):
     @backwave.job("tests.typed.rebuild", schedulable=True)
@@ -129,7 +129,7 @@ def test_only_readable_jobs_of_the_code_and_the_current_version_count(report):
     assert enqueue_json(report)[0] == TYPED
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_forms_pass_plain_data_and_say_so(report, admin_client, harness):
     url = reverse("admin:backwave_jobtype_run", args=[report.wire_name])
     plain = report.enqueue(*PLAIN)

@@ -182,7 +182,7 @@ def test_drain_lets_a_job_function_commit():
     assert (kinds(handle), names()) == (["succeeded"], {"run 1"})
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_job_function_that_outlasts_a_drain_leaves_no_write():
     handle = wait.enqueue()
     with RunningNode(POOL_SIZE=1, SHUTDOWN_TIMEOUT=0.5) as running:

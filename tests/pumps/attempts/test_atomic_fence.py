@@ -17,7 +17,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.vendor("postgresql", "mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("postgresql", "mysql"), pytest.mark.django_db(transaction=True)]
 
 
 @backwave.job("atomic.poison", **ATOMIC)
@@ -89,7 +89,7 @@ def test_wait_for_a_locked_lease_is_limited(caplog):
     assert handle.record.spent == 0
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_session_that_is_cut_before_the_end_gives_the_job_back():
     handle = wait.enqueue()
     with RunningNode(POOL_SIZE=1):
@@ -106,7 +106,7 @@ def test_session_that_is_cut_before_the_end_gives_the_job_back():
     assert (kinds(handle), names()) == (["released", "succeeded"], {"run 2"})
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("limit", ["idle_in_transaction_session_timeout", "transaction_timeout"])
 def test_job_function_that_outlasts_a_limit_of_the_server_uses_its_attempts(limit):
     if limit == "transaction_timeout" and connection.pg_version < 170_000:
@@ -134,7 +134,7 @@ def _refusing(transactional_db):
         cursor.execute("DROP FUNCTION atomic_refuse CASCADE")
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.usefixtures("_refusing")
 def test_output_that_the_database_refuses_leaves_no_write():
     handle = poison.enqueue()

@@ -78,7 +78,7 @@ def test_stored_jobs_run_one_at_a_time(function):
     assert sorted(started) == list(range(12))
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_job_whose_row_is_locked_for_a_moment_gets_its_key_before_it_is_released():
     is_claimed, has_met_the_lock = threading.Event(), threading.Event()

@@ -30,7 +30,7 @@ def drain(**settings):
         assert running.join() == 0
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_pool_that_the_first_job_opens_serves_later_jobs(database_url):
     pool = AsyncConnectionPool(database_url, min_size=0, max_size=2, open=False, timeout=10)
 
@@ -73,7 +73,7 @@ def test_cached_call_outlives_the_job_that_started_it():
     assert [handle.refresh().output for handle in others] == [0, 0, 0]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_connections_of_the_threads_of_a_job_return_to_the_pool(monkeypatch):
     def body() -> int:
         with ThreadPoolExecutor(1) as threads:
@@ -93,7 +93,7 @@ def test_connections_of_the_threads_of_a_job_return_to_the_pool(monkeypatch):
     assert [job.output for job in Job.objects.all()] == ["0"] * 6
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_timeout_ends_a_job_whose_lock_the_pump_is_waiting_for():
     def locks() -> None:
         with transaction.atomic():

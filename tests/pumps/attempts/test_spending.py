@@ -89,11 +89,11 @@ def test_async_job_must_await_its_spending(harness):
     assert debt() == 7
 
 
-@pytest.mark.ci
-@pytest.mark.each_database
+@pytest.mark.cost("slow")
+@pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
-    "atomic", [False, pytest.param(True, marks=pytest.mark.vendor("postgresql", "mysql"))]
+    "atomic", [False, pytest.param(True, marks=pytest.mark.database("postgresql", "mysql"))]
 )
 def test_concurrent_spending_counts_at_once_and_outlasts_failure(atomic):
     gate = threading.Event()

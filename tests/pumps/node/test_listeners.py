@@ -13,7 +13,7 @@ from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.vendor("postgresql", "sqlite"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("postgresql", "sqlite"), pytest.mark.django_db(transaction=True)]
 
 
 def test_pump_polls_once_its_process_listens(monkeypatch):
@@ -35,7 +35,7 @@ def test_pump_polls_once_its_process_listens(monkeypatch):
         until(lambda: job.refresh_from_db() or job.state == "succeeded", seconds=20)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_listener_of_resting_pumps_loses_no_notification():
     listener, heard = listeners.PostgresListener(using="default", is_backing_off=lambda: True), []
     sent = [*(Hint(f"queue-{number}") for number in range(50)), Hint(None, cancel=True)]
@@ -52,7 +52,7 @@ def test_listener_of_resting_pumps_loses_no_notification():
         thread.join()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_listener_of_eager_pumps_does_not_delay_notifications(monkeypatch):
     monkeypatch.setattr(listeners, "BACKOFF_READ_DELAY_SECONDS", 3_600)
     listener, heard = listeners.PostgresListener(using="default", is_backing_off=lambda: False), []
@@ -68,7 +68,7 @@ def test_listener_of_eager_pumps_does_not_delay_notifications(monkeypatch):
         thread.join()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_listener_closes_a_connection_on_which_it_may_not_listen(monkeypatch):
     monkeypatch.setattr(listeners, "CHANNEL", "")  # The server refuses it, as a standby does any.
     listener, opened = listeners.PostgresListener(using="default"), []
@@ -85,7 +85,7 @@ def test_listener_closes_a_connection_on_which_it_may_not_listen(monkeypatch):
     assert [each.closed for each in opened] == [True]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_listener_leaves_a_server_that_has_become_read_only(monkeypatch):
     monkeypatch.setattr(listeners, "PRIMARY_CHECK_AFTER_SECONDS", 0.01)
     monkeypatch.setattr(listeners, "FIRST_BACKOFF_SECONDS", 0.01)

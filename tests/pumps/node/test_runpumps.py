@@ -59,7 +59,7 @@ def test_in_a_transaction_test_it_drains_and_returns(capsys):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_second_run_in_one_process_leaves_the_jobs_of_the_first_alone():
     MAY_END.clear()
     CHARGES.clear()
@@ -120,7 +120,7 @@ def test_limit_of_the_settings_holds_when_pumps_run(settings):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_pumps_start_and_work_while_others_keep_their_transactions_open(settings):
     settings.BACKWAVE = {"LIMITS": {"default": 1}}
     Limit.objects.create(key="queue:default", rate="1000/second", source="operator")

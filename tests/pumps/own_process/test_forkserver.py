@@ -41,7 +41,7 @@ assert [*_iter_fork_unsafe_files(excluded_fd=0)] == []
 """
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.skipif(not IS_LINUX, reason="only Linux is forked")
 def test_shared_memory_of_multiprocessing_does_not_prevent_forks(child_environ):
     subprocess.run([sys.executable, "-c", SHARED_MEMORY], env=child_environ, check=True, timeout=60)

@@ -9,7 +9,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO, SEEN
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("postgresql"), pytest.mark.django_db(transaction=True)]
 
 
 def wait_at_the_gate() -> None:

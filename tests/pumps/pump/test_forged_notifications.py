@@ -13,7 +13,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import SEEN
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.vendor("postgresql")]
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.database("postgresql")]
 
 
 def test_no_forged_notification_stops_a_pump_or_its_listener(caplog):

@@ -155,7 +155,7 @@ def _switch_interval_restored(monkeypatch):
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize("kind", KINDS)
 def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog):
     tracer = Injector(kind)

@@ -142,7 +142,7 @@ def query() -> None:
 urlpatterns = [path("orders", lambda _request: HttpResponse(query.enqueue().id))]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.urls(__name__)
 @pytest.mark.django_db(transaction=True)
 def test_instrumentations_show_request_enqueue_attempt_and_query(spans, client, settings, request):  # noqa: F811 - a fixture

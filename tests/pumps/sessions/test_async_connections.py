@@ -146,7 +146,7 @@ def test_rows_are_read_in_chunks_over_awaits():
     assert [each.refresh().output for each in handles] == [names] * 5
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_receivers_set_up_each_session_that_an_attempt_gets():
     def set_schema(connection, **_kwargs):
         with connection.cursor() as cursor:
@@ -161,7 +161,7 @@ def test_receivers_set_up_each_session_that_an_attempt_gets():
     assert [each.refresh().output for each in handles] == [["tenant_7, public"] * 2] * 10
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_many_jobs_need_a_few_sessions():
     tell_session.enqueue_many([()] * 60)
     run_all(POOL_SIZE=60, ASYNC_THREADS=3)

@@ -10,7 +10,11 @@ from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.ci, pytest.mark.vendor("sqlite"), pytest.mark.django_db(transaction=True)]
+pytestmark = [
+    pytest.mark.cost("slow"),
+    pytest.mark.database("sqlite"),
+    pytest.mark.django_db(transaction=True),
+]
 ENDLESS = """
 WITH RECURSIVE n(i) AS (SELECT coalesce(begun(), 1) UNION ALL SELECT i + 1 FROM n)
 SELECT count(*) FROM n

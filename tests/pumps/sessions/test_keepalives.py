@@ -4,7 +4,7 @@ from django.db import connection, connections
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db
 def test_connections_get_timeouts_where_the_project_sets_none(monkeypatch):
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"connect_timeout": 3})
@@ -18,7 +18,7 @@ def test_connections_get_timeouts_where_the_project_sets_none(monkeypatch):
     assert parameters["keepalives_idle"] == "30"
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_sqlite_needs_none():
     before = dict(connection.settings_dict["OPTIONS"])
     set_default_network_timeouts()

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.pumps.dirty_mysql import STATE_LEAKS, connection_number, snapshot_session
 
-pytestmark = pytest.mark.vendor("mysql")
+pytestmark = pytest.mark.database("mysql")
 
 
 @pytest.mark.parametrize("way", list(STATE_LEAKS))

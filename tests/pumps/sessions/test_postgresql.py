@@ -8,7 +8,7 @@ from django.db import connection, connections
 from tests.pumps.sessions.conftest import run_in_all_slots
 from tests.support.pumps.dirty_postgresql import STATE_LEAKS, pid, snapshot_session
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 #: Where sessions come from, and what Django is told for it.
 OPTIONS: dict[str, dict[str, Any]] = {

@@ -29,7 +29,7 @@ from tests.pumps.sessions.conftest import Slot
 from tests.support.pumps.dirty_postgresql import pid
 from tests.support.tasks.declared import add
 
-on_postgresql = pytest.mark.vendor("postgresql")
+on_postgresql = pytest.mark.database("postgresql")
 
 
 @pytest.fixture(autouse=True)

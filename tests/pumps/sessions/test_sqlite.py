@@ -10,7 +10,7 @@ from tests.support.pumps.dirty_sqlite import (
     unread_select,
 )
 
-pytestmark = pytest.mark.vendor("sqlite")
+pytestmark = pytest.mark.database("sqlite")
 
 
 @pytest.mark.parametrize("way", list(STATE_LEAKS))

@@ -20,7 +20,7 @@ from backwave_django.pumps.sessions import pool
 from tests.support.pumps.dirty_postgresql import job_running_sql, pid
 from tests.system.processes.faults.poolers import PgBouncer
 
-pytestmark = [pytest.mark.ci, pytest.mark.vendor("postgresql")]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
 
 
 def setting(name: str) -> object:

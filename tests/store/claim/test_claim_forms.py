@@ -12,7 +12,7 @@ from backwave_django.store.report.unroutable import SkippedJobTypes
 from tests.support.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 from tests.system.conformance.subjects import locked_row
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 Claim = Callable[[], list[int]]
 

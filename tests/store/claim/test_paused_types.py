@@ -172,7 +172,7 @@ def test_job_keeps_a_due_time_that_it_got_while_it_was_parked(store):
     assert not ParkedJob.objects.exists()
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_job_that_is_locked_during_the_resume_is_restored_later(store, open_store):
     enqueue([1, 2], wire_name=BROKEN)
     pause()
@@ -198,8 +198,8 @@ def test_finished_pause_costs_a_claim_no_statement(store):
     assert counts[0] == counts[1]
 
 
-@pytest.mark.ci
-@pytest.mark.vendor("postgresql")
+@pytest.mark.cost("slow")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("kind", ["plain", "a key each"])
 def test_claim_reads_no_parked_job(store, kind):
     analyze_beside([])

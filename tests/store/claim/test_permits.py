@@ -16,7 +16,7 @@ from tests.support.builders import uid
 from tests.support.store.plans import kept_plan
 from tests.support.store.races import in_threads
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("postgresql"), pytest.mark.django_db(transaction=True)]
 
 
 def ask(store, *, per_day=5, now=None):

@@ -26,7 +26,7 @@ from tests.support.builders import (
 from tests.support.store.races import in_threads, still_busy
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.ci, pytest.mark.each_database]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.database(each=True)]
 
 
 CLAIMERS = 8
@@ -128,7 +128,7 @@ def test_one_key_goes_to_one_of_many_enqueuers(transactional_db: None) -> None:
         assert sorted(each.created for each in found) == [False] * (ENQUEUERS - 1) + [True]
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_enqueuer_that_waited_for_a_key_finds_its_holder(transactional_db: None) -> None:
     answers: list[EnqueueResult] = []
     inserted, begun = threading.Event(), threading.Event()
@@ -152,7 +152,7 @@ def test_enqueuer_that_waited_for_a_key_finds_its_holder(transactional_db: None)
     assert [(answer.id, answer.created) for answer in answers] == [(uid(1), False)]
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_rows_of_an_open_transaction_stop_no_pump(store: PumpStore) -> None:
     store.enqueue([new_job(number) for number in range(1, 5)])
     first = store.claim(claim_request(limit=2), now=T0).jobs
@@ -199,7 +199,7 @@ def test_expired_leases_are_ended_once_by_many_sweepers(open_store: OpenStore) -
     assert Job.objects.filter(lost=1, spent=0, state="scheduled").count() == 100
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_enqueue_that_a_deadlock_undoes_is_tried_again(open_store: OpenStore) -> None:
     other = open_store()

@@ -161,7 +161,7 @@ def test_lane_that_runs_dry_is_followed_by_the_next_at_once(store: PumpStore) ->
     assert [number for each in found for number in each] == [*range(10, 23), *range(30, 50)]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_hint_wakes_an_idle_pump_for_one_statement(
     store: PumpStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

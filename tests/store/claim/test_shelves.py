@@ -33,7 +33,7 @@ from tests.support.builders import (
 from tests.support.factories import PumpFactory
 from tests.support.scale import IS_SCALED, SCALE
 
-pytestmark = pytest.mark.each_database
+pytestmark = pytest.mark.database(each=True)
 
 TINY = ClaimTuning(small_page=2, page=4, lookahead=2, keys_always_measured=1, refresh_every=DAY)
 KEYS = ("a", "b", "c:1", "c:2", "c:3", "c:4")
@@ -141,7 +141,7 @@ class Shop:
         return job.wire_name not in self.paused and self.stopped.isdisjoint(keys)
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize("number", range(4 * SCALE))
 def test_poll_leaves_no_job_that_could_start(open_store, seed, number):
     shop = Shop(Random((seed if IS_SCALED else 0) + number), open_store)  # noqa: S311 - no secret
@@ -219,7 +219,7 @@ def test_shelved_jobs_of_a_paused_type_are_parked(blocked):
     assert not models.Job.objects.filter(due_at__lte=T0 + DAY).exists()
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_pump_that_is_frozen_while_it_shelves_holds_up_no_other(blocked, open_store):
     frozen = open_store()
     with frozen.executor.transaction():
@@ -229,7 +229,7 @@ def test_pump_that_is_frozen_while_it_shelves_holds_up_no_other(blocked, open_st
         assert [job.job_id.int for job in poll(blocked)] == [20]
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_limit_change_applies_although_later_ones_were_committed_first(blocked, open_store):
     default_store().enqueue([new_job(11, limit_key="a"), new_job(12, limit_key="b")])
     for key in "ab":

@@ -67,7 +67,7 @@ def token_engine(monkeypatch):
     monkeypatch.setitem(connections.settings, "default", now | changed)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_jobs_run_in_the_schema_that_a_receiver_chooses(on_connect):
     with connection.cursor() as cursor:
         cursor.execute("ALTER SCHEMA public RENAME TO chosen")
@@ -80,7 +80,7 @@ def test_jobs_run_in_the_schema_that_a_receiver_chooses(on_connect):
             cursor.execute("ALTER SCHEMA chosen RENAME TO public")
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_pragmas_of_a_receiver_hold_but_not_its_timeout(on_connect, open_store):
     on_connect("PRAGMA synchronous = FULL")
     on_connect("PRAGMA busy_timeout = 99000")
@@ -88,12 +88,12 @@ def test_pragmas_of_a_receiver_hold_but_not_its_timeout(on_connect, open_store):
     assert open_store().executor.fetch(asked, {}) == [(2, 10_000)]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_engine_sets_up_the_sessions_of_the_pump_and_of_each_attempt(token_engine):
     assert outputs_of_four("app.region") == ["north"] * 4
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_pump_outlasts_an_engine_that_gets_no_token(token_engine, open_store):
     OUTAGES.append(TimeoutError("no token"))
     store = open_store()
@@ -103,7 +103,7 @@ def test_pump_outlasts_an_engine_that_gets_no_token(token_engine, open_store):
         assert not thread.submit(store.claim, claim_request(), now=T0).result().jobs
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_listener_connects_through_the_engine_once_it_gets_a_token(token_engine):
     OUTAGES.append(TimeoutError("no token"))
     listener, is_back = PostgresListener(using="default"), Event()
@@ -116,7 +116,7 @@ def test_listener_connects_through_the_engine_once_it_gets_a_token(token_engine)
         thread.join(20)
 
 
-@pytest.mark.vendor("mysql")
+@pytest.mark.database("mysql")
 def test_pump_reads_all_rows_whatever_limit_its_session_begins_with(monkeypatch):
     handles = [add_one.enqueue(number) for number in range(4)]
     options = {**connection.settings_dict["OPTIONS"], "init_command": "SET sql_select_limit = 1"}

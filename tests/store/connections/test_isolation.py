@@ -13,7 +13,7 @@ from tests.store.conftest import OpenStore
 from tests.support.builders import new_job
 from tests.support.store.races import in_threads
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 LEVEL = Statement("SELECT current_setting('transaction_isolation')")
 

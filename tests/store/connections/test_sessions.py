@@ -35,13 +35,13 @@ def settings_of(executor: Executor) -> dict[str, str]:
     return dict(executor.fetch(SETTINGS, {"names": list(EXPECTED)}))
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_session_is_set_up_for_the_hot_statements(open_store: OpenStore) -> None:
     store = open_store(lease_duration=MINUTE)
     assert settings_of(store.executor) == EXPECTED
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_connection_notices_a_dead_server_within_a_sixth_of_the_lease(
     open_store: OpenStore,
 ) -> None:
@@ -59,7 +59,7 @@ def test_connection_notices_a_dead_server_within_a_sixth_of_the_lease(
     }
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("tracing", ["off", "on", "switched off again"])
 def test_silent_server_is_given_up(
@@ -83,7 +83,7 @@ def test_silent_server_is_given_up(
             assert is_transient(caught.value)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_statements_are_prepared(open_store: OpenStore) -> None:
     store = open_store()
     store.claim(claim_request(), now=T0)
@@ -91,7 +91,7 @@ def test_statements_are_prepared(open_store: OpenStore) -> None:
     assert rows[0][0] > 0
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_behind_a_pooler_settings_are_local_and_nothing_is_prepared() -> None:
     executor = backend_for_alias("default").open_pump_connection(
@@ -109,7 +109,7 @@ def test_behind_a_pooler_settings_are_local_and_nothing_is_prepared() -> None:
         executor.close()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_connection_takes_no_slot_of_the_projects_pool(
     monkeypatch: pytest.MonkeyPatch, open_store: OpenStore
@@ -118,7 +118,7 @@ def test_connection_takes_no_slot_of_the_projects_pool(
     assert settings_of(open_store().executor) == EXPECTED
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_role_of_the_project_is_assumed(
     monkeypatch: pytest.MonkeyPatch, open_store: OpenStore
@@ -137,7 +137,7 @@ def test_role_of_the_project_is_assumed(
             cursor.execute("DROP ROLE backwave_tester")
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db
 def test_busy_tables_are_stored_for_it() -> None:
     with connection.cursor() as cursor:
@@ -146,7 +146,7 @@ def test_busy_tables_are_stored_for_it() -> None:
     assert {"fillfactor=50", "autovacuum_vacuum_scale_factor=0.02"} <= set(options)
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_file_is_opened_for_many(open_store: OpenStore) -> None:
     executor = open_store(lease_duration=timedelta(seconds=6)).executor
     asked = ("journal_mode", "busy_timeout", "foreign_keys")
@@ -158,7 +158,7 @@ def test_file_is_opened_for_many(open_store: OpenStore) -> None:
     }
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize("commands", ["", "PRAGMA synchronous=NORMAL", "PRAGMA synchronous=FULL"])
 def test_commits_are_as_durable_as_those_of_the_project(open_store, monkeypatch, commands):
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "init_command", commands)
@@ -167,7 +167,7 @@ def test_commits_are_as_durable_as_those_of_the_project(open_store, monkeypatch,
     assert open_store().executor.fetch(Statement("PRAGMA synchronous"), {}) == expected
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_empty_claim_writes_nothing(open_store: OpenStore) -> None:
     store, other = open_store(), open_store()
     store.enqueue([new_job(1)])
@@ -185,7 +185,7 @@ def test_closed_store_opens_again(open_store: OpenStore) -> None:
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_session_that_cannot_be_set_up_is_closed(
     monkeypatch: pytest.MonkeyPatch, open_store: OpenStore

@@ -18,7 +18,7 @@ from tests.support.builders import (
 )
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_registry_row_that_an_operator_holds_stops_no_heartbeat(store: PumpStore) -> None:
     store.register(pump_info(), now=T0)
     store.enqueue([new_job(1)])
@@ -55,7 +55,7 @@ def test_drain_is_received_with_the_next_beat(store: PumpStore) -> None:
     assert store.heartbeat(heartbeat_request(), now=T0).drain_requested
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_news_on_sqlite_do_not_wait_for_a_job_that_is_writing(store: PumpStore) -> None:
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs

@@ -69,7 +69,7 @@ def test_a_check_names_a_foreign_key_with_a_constraint(export_model, monkeypatch
     assert "backwave.W081" in [alert.code for alert in run_diagnostics(node_clock=timezone.now())]
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_a_pump_keeps_running_jobs_while_its_purge_is_broken():
     JobFactory.create(state="succeeded", terminal_at=timezone.now() - timedelta(days=365))
     with connection.cursor() as cursor:

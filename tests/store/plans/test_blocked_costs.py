@@ -27,7 +27,7 @@ from tests.support.builders import (
     uid,
 )
 
-pytestmark = [pytest.mark.each_database, pytest.mark.ci]
+pytestmark = [pytest.mark.database(each=True), pytest.mark.cost("slow")]
 
 DAILY = LimitSpec(rate=Rate.parse("1/day"))
 DECLARED = make_declared_limits(
@@ -216,7 +216,7 @@ def assert_flat(small, large):
 @pytest.mark.parametrize(
     ("kind", "spread", "priorities"),
     [
-        case if case in BACKLOGS_IN_CI else pytest.param(*case, marks=pytest.mark.long)
+        case if case in BACKLOGS_IN_CI else pytest.param(*case, marks=pytest.mark.cost("long"))
         for case in product(BLOCKS, SPREADS, (1, 100))
     ],
 )
@@ -261,7 +261,7 @@ def test_changed_limit_costs_the_claim_only_its_own_key(pump):
     assert_flat(small, pump.cost_of_job(before=change_a_limit))
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_claim_that_parks_jobs_reads_as_much_beside_any_number_of_them(store):
     pump, rows = Pump(store), []
     for name, size in (("shop.few", 4_000), ("shop.many", 12_000)):

@@ -53,7 +53,7 @@ def limit(keys: Iterator[str]) -> None:
     )
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("pattern", [False, True])
 def test_ten_thousand_limited_keys_cost_the_claim_of_another_nothing(
     store: PumpStore,
@@ -81,7 +81,7 @@ def test_ten_thousand_limited_keys_cost_the_claim_of_another_nothing(
     assert max(many) < 10
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpStore) -> None:
     store.set_limit("queue:default", number=5, actor=ACTOR, now=T0)
     store.set_limit("a", number=5, actor=ACTOR, now=T0)
@@ -123,7 +123,7 @@ HISTORIES = {
 }
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("share_length", [1, 100], ids=["short shares", "long shares"])
 def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
@@ -161,7 +161,7 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
         assert (indexes(found), unbounded(found)) == ({f"backwave_job_{n}" for n in names}, [])
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_sqlite_reads_limits_by_their_keys(store: PumpStore) -> None:
     steps = sqlite_steps(store, SELECT_LIMIT_USAGE.of_table)
     scans = [step for step in steps if step.startswith(("SCAN c", "SCAN b", "SCAN l"))]
@@ -181,7 +181,7 @@ def test_claim_takes_the_same_number_of_statements_for_any_number_of_limited_key
     assert counts[0] == counts[1]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
     store.set_limit("tenant:*", number=1, actor=ACTOR, now=T0)
     # Queues whose limits were lifted have nothing left of them.
@@ -205,7 +205,7 @@ def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transactio
     assert _TRY_LOCK_LIMIT_KEYS not in {statement for statement, _parameters in recorder.kept}
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_claim_locks_no_more_keys_than_it_takes_jobs(store: PumpStore) -> None:
     """Each lock takes a place in a table that all sessions of the server share."""
     store.set_limit("tenant:*", number=1, actor=ACTOR, now=T0)
@@ -218,7 +218,7 @@ def test_claim_locks_no_more_keys_than_it_takes_jobs(store: PumpStore) -> None:
     assert [len(keys) for keys in locked] == [7]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("kind", ["limit_key", "share"])
 def test_a_backlog_of_one_key_or_share_is_stepped_over_in_one_step(
     store: PumpStore, kind: str
@@ -237,7 +237,7 @@ def test_a_backlog_of_one_key_or_share_is_stepped_over_in_one_step(
     assert max(pages(store, *look) for look in looks) < 1_500
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize("kind", ["limit_key", "share"])
 def test_sqlite_steps_over_it_too(store: PumpStore, kind: str) -> None:
     backlog = [new_job(number, **{kind: "a"}) for number in range(1, 5_001)]
@@ -252,7 +252,7 @@ def test_sqlite_steps_over_it_too(store: PumpStore, kind: str) -> None:
     assert len(hundreds) < 20
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("history", ["empty", "plain jobs"])
 def test_idle_claim_reads_the_same_beside_thousands_of_keys_that_are_due_later(
     store: PumpStore, history: str

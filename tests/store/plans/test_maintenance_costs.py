@@ -19,7 +19,7 @@ from tests.support.factories import DependencyFactory, JobFactory, LeaseFactory
 from tests.support.store import maintenance_costs
 
 pytestmark = pytest.mark.django_db(transaction=True)
-postgres = pytest.mark.vendor("postgresql")
+postgres = pytest.mark.database("postgresql")
 
 LATER = T0 + timedelta(days=365)
 #: The buffers on PostgreSQL, or rows on MySQL, that each unit of maintenance may read.
@@ -66,7 +66,7 @@ def test_purge_reads_a_workflow_once_and_not_for_each_of_its_jobs(open_store, ha
 
 
 @postgres
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize("has_join", [False, True])
 def test_later_batches_of_a_purge_do_not_read_the_workflow_again(open_store, has_join):
     workflow = new_id()
@@ -94,7 +94,7 @@ def test_purge_looks_past_the_jobs_of_an_unfinished_workflow(open_store):
 
 
 @postgres
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_a_batch_of_expired_leases_does_not_read_the_whole_backlog(open_store):
     jobs = Job.objects.bulk_create(JobFactory.build_batch(600, state="leased", run=1))
     Lease.objects.bulk_create(
@@ -108,8 +108,8 @@ def test_a_batch_of_expired_leases_does_not_read_the_whole_backlog(open_store):
     assert not Lease.objects.exists()
 
 
-@pytest.mark.vendor("mysql")
-@pytest.mark.long
+@pytest.mark.database("mysql")
+@pytest.mark.cost("long")
 def test_mysql_does_not_sort_the_whole_backlog_for_a_batch_of_expired_leases(open_store):
     jobs = Job.objects.bulk_create(JobFactory.build_batch(600, state="leased", run=1))
     Lease.objects.bulk_create(
@@ -185,8 +185,8 @@ def own_postgresql_server(transactional_db, monkeypatch):
         connection.close()
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.usefixtures("own_postgresql_server")
 @pytest.mark.parametrize("statistics", maintenance_costs.STATISTICS)
 def test_no_step_of_maintenance_walks_over_a_large_table(statistics):

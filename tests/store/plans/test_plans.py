@@ -60,7 +60,7 @@ from tests.support.store.plans import (
 )
 from tests.support.values import replace
 
-postgres = pytest.mark.vendor("postgresql")
+postgres = pytest.mark.database("postgresql")
 
 BACKLOG = 20_000
 CLAIM_INDEXES = {"backwave_job_claim", "backwave_job_claim_due", "backwave_job_pkey"}
@@ -136,7 +136,7 @@ def test_claim_reads_one_index_range_per_level(backlog: PumpStore, queues: tuple
     assert indexes(found) == CLAIM_INDEXES
 
 
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.database("postgresql", "sqlite")
 def test_last_job_of_a_unique_key_is_one_entry_of_an_index(store: PumpStore) -> None:
     ended = {"state": "succeeded", "unique_key": "k", "unique_live": None}
     JobFactory.create_batch(300, **ended)
@@ -246,7 +246,7 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
     assert indexes(found) == {"backwave_job_retention"}
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize(
     ("statement", "index"),
     [
@@ -295,7 +295,7 @@ def statements_of_the_store() -> dict[str, Statement[Any]]:
     }
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_sqlite_reads_neither_the_backlog_nor_all_ended_jobs(fresh_backlog: PumpStore) -> None:
     wasteful = re.compile(r"SEARCH (j|backwave_job) USING (AUTOMATIC|INDEX \w+ \(state=\?\))")
     statements = statements_of_the_store()

@@ -62,7 +62,7 @@ PASTS = {
 }
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("past", PASTS)
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_settling_that_was_planned_over_empty_tables_reads_by_keys(
@@ -79,7 +79,7 @@ def test_settling_that_was_planned_over_empty_tables_reads_by_keys(
     assert (name in {"edges", "queue", "parents"}) == ("backwave_dependency_open" in entered)
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize(
     ("statement", "index"),
     [
@@ -96,7 +96,7 @@ def test_sqlite_enters_edges_by_their_parents(
     assert any(f"INDEX {index} (parent_id=?" in step for step in steps), steps
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_sqlite_finds_the_dependents_of_a_requeue_by_keys(store: PumpStore) -> None:
     steps = sqlite_steps(store, SELECT_CANCELLED_DESCENDANTS)
     assert not {"SCAN j", "SCAN d", "SCAN c"} & {step[:6] for step in steps if "json" not in step}

@@ -138,7 +138,7 @@ def run_held(hold: Callable[[threading.Event, threading.Event], None]) -> thread
     return done
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_busy_file_is_unavailable(open_store: OpenStore) -> None:
     store = open_store(lease_duration=timedelta(milliseconds=60))
     default_store().enqueue([new_job(1)])
@@ -160,7 +160,7 @@ def test_busy_file_is_unavailable(open_store: OpenStore) -> None:
         done.set()
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_operator_action_on_a_pump_connection_waits_only_so_long(open_store: OpenStore) -> None:
     store = open_store(lease_duration=timedelta(seconds=15))
     default_store().enqueue([new_job(1)])
@@ -178,7 +178,7 @@ def test_operator_action_on_a_pump_connection_waits_only_so_long(open_store: Ope
     assert answer.result == "done"
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_ended_connection_is_unavailable_and_the_next_one_works(open_store: OpenStore) -> None:
     store = open_store()
     default_store().enqueue([new_job(1)])
@@ -191,7 +191,7 @@ def test_ended_connection_is_unavailable_and_the_next_one_works(open_store: Open
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_refused_connection_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(connection.settings_dict, "PORT", "1")
@@ -202,7 +202,7 @@ def test_refused_connection_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> N
         store.claim(claim_request(), now=T0)
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_exception_of_a_job_outlasts_a_server_that_refuses_to_connect_again(monkeypatch):
     end_session = {

@@ -14,7 +14,7 @@ from backwave_django.store.sql import write_lock as pauses
 from tests.support.builders import ACTOR
 from tests.support.factories import T0, JobFactory
 
-pytestmark = pytest.mark.vendor("sqlite")
+pytestmark = pytest.mark.database("sqlite")
 
 
 @pytest.fixture

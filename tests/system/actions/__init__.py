@@ -1,3 +1,3 @@
 import pytest
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")

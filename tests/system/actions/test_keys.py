@@ -85,7 +85,7 @@ def test_superseding_is_rolled_back_with_its_transaction(world):
     assert world.done == ["part of first", "first"]
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("is_pump_running", [False, True])
 def test_of_concurrent_enqueues_the_last_to_commit_is_left(is_pump_running):
@@ -115,7 +115,7 @@ def test_of_concurrent_enqueues_the_last_to_commit_is_left(is_pump_running):
     assert (left.pk, left.state, len(committed)) == (committed[-1], "scheduled", 40)
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize(("policy", "payments"), [("allow_after_failure", 1), ("allow", 2)])
 def test_key_still_counts_a_cancelled_job_that_succeeds(world, policy, payments):
     @backwave.job("actions.pay", unique="key", if_duplicate=policy)
@@ -137,7 +137,7 @@ def test_key_still_counts_a_cancelled_job_that_succeeds(world, policy, payments)
     assert ("did not run" in world.page(successors[0])) == (payments == 1)
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize(
     ("policy", "protocol", "is_enqueued"),
     [

@@ -149,7 +149,7 @@ def test_tags_function_is_checked_and_merged_with_the_options(world):
         tagged.enqueue("hello", [42])
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_job_with_the_most_parts_has_a_short_page_and_can_be_erased(
     world, django_assert_max_num_queries
 ):

@@ -162,7 +162,7 @@ def test_rerun_warns_of_the_unique_parts_that_it_does_not_repeat(world, batch, c
     assert world.done == ["part"]
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 def test_rerun_of_a_part_is_deleted_with_the_job(world, batch):
     job = batch.enqueue().wait(5)
     backwave.find_jobs(type="actions.helper")[0].rerun(actor="ada")
@@ -172,14 +172,14 @@ def test_rerun_of_a_part_is_deleted_with_the_job(world, batch):
     assert not Job.objects.exists()
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 def test_deletion_spares_the_unique_part_of_an_earlier_job(world, batch):
     first, second = (batch.enqueue("key").wait(5) for _ in range(2))
     assert not second.delete(with_parts=True, actor="ada").parts
     assert len(first.delete(with_parts=True, actor="ada").parts) == 1
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 def test_step_of_a_partly_deleted_workflow_is_not_rerun(world):
     backwave.chain(world.helper.s(1), world.helper.s(2)).enqueue().wait(5)
     first, second = (backwave.JobHandle(job.pk) for job in Job.objects.order_by("pk"))
@@ -200,7 +200,7 @@ def test_rerun_warns_that_it_may_lack_parents(world, caplog):
     assert caplog.text.count("parents that still exist") == 1
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize("options", [{"if_duplicate": "supersede"}, {"debounce": HOUR}])
 def test_outdated_version_is_not_rerun(world, options):
     old = world.start("unique" if "if_duplicate" in options else "debounced", **options)
@@ -225,7 +225,7 @@ def test_workflow_retry_can_drop_events(world):
     assert flow.handle.steps["two"].waiting_for == ("go",)
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize("options", [{"if_duplicate": "supersede"}, {"debounce": HOUR}])
 def test_rerun_of_an_outdated_version_is_outdated_too(world, options):
     old = world.start("unique" if "if_duplicate" in options else "debounced", **options)
@@ -236,7 +236,7 @@ def test_rerun_of_an_outdated_version_is_outdated_too(world, options):
     assert str(new.id) in rerun.rerun(actor="ada").detail
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize("is_old_requeued_first", [False, True])
 def test_bulk_requeue_runs_the_newest_superseding_job(world, is_old_requeued_first):
     index = world.helper.options(unique="key", if_duplicate="supersede")
@@ -267,7 +267,7 @@ def test_bulk_requeue_leaves_the_parts_of_a_superseded_job(world):
     assert "Skipped 3 jobs because of a unique key" in output
 
 
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize("is_from_1_3", [False, True])
 @pytest.mark.parametrize(
     "options", [{"if_duplicate": "supersede"}, {"if_duplicate": "replace"}, {"debounce": HOUR}]

@@ -96,7 +96,7 @@ def cells():
         cases += [(pair, next(ways)) for pair in pairs if applies(pair, state)]
         for actions, way in cases:
             is_quick = len(actions) == 1 and way == "handle" and state in EFFECTS[actions[0]]
-            marks = () if is_quick else pytest.mark.long
+            marks = () if is_quick else pytest.mark.cost("long")
             yield pytest.param(
                 kind,
                 state,

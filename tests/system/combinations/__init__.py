@@ -5,4 +5,4 @@ To add a feature, add one entry to ``FUNCTIONS`` or ``KINDS`` in ``jobs.py``.
 
 import pytest
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")

@@ -32,8 +32,8 @@ SUBJECTS = {
 #: A pump's own connection and Django's run the same statements, so Django's can wait for CI.
 MARKS = {
     "memory": [],
-    "django": [ON_A_DATABASE, pytest.mark.ci],
-    "pump": [ON_A_DATABASE, pytest.mark.each_database],
+    "django": [ON_A_DATABASE, pytest.mark.cost("slow")],
+    "pump": [ON_A_DATABASE, pytest.mark.database(each=True)],
 }
 
 
@@ -60,7 +60,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     parameters = [pytest.param(name, marks=MARKS[name]) for name in names]
     if "django" in names and connection.vendor == "postgresql":
         tier = (
-            pytest.mark.ci if metafunc.definition.path.parent.name == "claim" else pytest.mark.long
+            pytest.mark.cost("slow")
+            if metafunc.definition.path.parent.name == "claim"
+            else pytest.mark.cost("long")
         )
         parameters.append(pytest.param("floors", marks=[ON_A_DATABASE, tier]))
     metafunc.parametrize("make_subject", parameters, indirect=True)

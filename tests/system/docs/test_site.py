@@ -12,7 +12,7 @@ from tests.support.paths import ROOT
 from tests.support.surface import CONTRADICTIONS
 from tests.tools.reference_api import UNLISTED
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 SURFACE = (
     set((ROOT / "tests/system/released/surface.txt").read_text().splitlines()) - CONTRADICTIONS

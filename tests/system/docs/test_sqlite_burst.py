@@ -21,8 +21,8 @@ def write(number: int) -> None:
         threading.Event().wait(0.5)
 
 
-@pytest.mark.long
-@pytest.mark.vendor("sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("sqlite")
 @pytest.mark.django_db(transaction=True)
 def test_twenty_jobs_that_hold_the_lock_for_half_a_second_succeed(monkeypatch):
     (lines,) = re.findall(r"(?ms)^DATABASES.*?^}", (ROOT / "README.md").read_text())

@@ -20,7 +20,7 @@ FENCE = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL
 #: These run until somebody stops them.
 ENDLESS = re.compile(r"manage\.py (runserver|runpumps$)")
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 def commands(block: str) -> Iterator[tuple[str, str]]:
@@ -46,7 +46,8 @@ def build(target, folder):
 
 
 @pytest.mark.parametrize(
-    "target", ["wheel", *(pytest.param(each, marks=pytest.mark.long) for each in ("sdist", "git"))]
+    "target",
+    ["wheel", *(pytest.param(each, marks=pytest.mark.cost("long")) for each in ("sdist", "git"))],
 )
 def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: str) -> None:
     place = tmp_path / "project"

@@ -13,7 +13,7 @@ import backwave_django as backwave
 from backwave_django.models import Checkpoint
 from tests.system.durable_functions.conftest import ctx, last_error
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 TOOL_CALL = {"id": "1", "type": "function", "function": {"name": "refund", "arguments": "{}"}}
 MESSAGE = {"role": "assistant", "content": '{"amount": 5}', "tool_calls": [TOOL_CALL]}
@@ -100,27 +100,27 @@ def replay(start):
 
 
 @pytest.mark.usefixtures("allowed")
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_completion_is_the_same_in_each_replay(replay, completions):
     first, again = replay(completions.create, model="eos", messages=[])
     assert (again, again.to_dict(), again._request_id) == (first, first.to_dict(), "r1")
 
 
 @pytest.mark.usefixtures("allowed")
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_parsed_completion_keeps_its_model(replay, completions):
     first, again = replay(completions.parse, model="stop", messages=[], response_format=Refund)
     assert (again, again.choices[0].message.parsed) == (first, Refund(amount=5))
 
 
 @pytest.mark.usefixtures("allowed")
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_exception_keeps_its_completion(replay, completions):
     first, again = replay(completions.parse, model="length", messages=[], response_format=Refund)
     assert again.completion == first.completion
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_error_spells_out_the_setting(start, completions):
     handle = start(lambda: ctx().remember("a", completions.create, model="stop", messages=[]))
     assert 'set BACKWAVE["VALUE_MODULES"] = ["openai"]' in last_error(handle)
@@ -134,7 +134,7 @@ def test_handled_validation_error_is_replayed(replay, text):
     assert again.json() == first.json()
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_validation_error_with_many_unstorable_inputs_keeps_its_messages(start, caplog):
     seen = []
 
@@ -152,14 +152,14 @@ def test_validation_error_with_many_unstorable_inputs_keeps_its_messages(start, 
     assert "the input of some errors" in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_status_error_of_openai_keeps_its_response(replay, completions):
     first, again = replay(completions.create, model="busy", messages=[])
     assert (again.status_code, again.body) == (429, first.body)
     assert again.response.headers["retry-after"] == "7"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_connection_error_of_openai_keeps_its_request(replay, completions):
     first, again = replay(completions.create, model="hang up", messages=[])
     assert again.request.url == again.__cause__.request.url == first.request.url

@@ -13,7 +13,7 @@ from backwave_django.models import Lease
 from tests.system.durable_functions.conftest import DAY, ctx, last_error
 from tests.system.durable_functions.jobs import part
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 async def first_of(**arms):

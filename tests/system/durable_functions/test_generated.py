@@ -7,7 +7,7 @@ import pytest
 from tests.system.durable_functions.harness_comparison import compare
 from tests.system.durable_functions.programs import generate
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 @pytest.mark.django_db

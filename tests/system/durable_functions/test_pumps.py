@@ -15,7 +15,7 @@ from tests.support.pumps.attempts import call_on_new_thread, temporary_job_type
 from tests.support.waiting import until
 from tests.system.durable_functions.conftest import ctx
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 CUT = {
     "postgresql": "SELECT pg_terminate_backend(pg_backend_pid())",
@@ -23,7 +23,7 @@ CUT = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_generated_programs_survive_a_kill(child_environ):
     command = [
         sys.executable,
@@ -37,7 +37,7 @@ def test_generated_programs_survive_a_kill(child_environ):
     assert (done.returncode, "'same': 1" in done.stdout) == (0, True), done.stdout + done.stderr
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("is_async", [False, True])
 def test_answer_outlasts_the_connection_that_was_cut_during_its_call(is_async):

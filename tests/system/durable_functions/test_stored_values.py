@@ -224,7 +224,7 @@ print(*codec.decode(value), *(type(exceptions.decode_exception(e)).__name__ for 
 """
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_earlier_release_reads_what_is_saved(tmp_path):
     code, job_id = archives.unpack("ab0cb6a", directory=tmp_path), UUID(int=7)
     value = [

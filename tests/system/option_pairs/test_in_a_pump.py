@@ -9,7 +9,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 from tests.system.option_pairs.ways import WAYS, run_all_options
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 def run(is_done):
@@ -23,7 +23,7 @@ def run(is_done):
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("way", [*WAYS, "stored", "without"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_each_option_works_or_is_refused(way, admin_client, monkeypatch, database_url):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.system.option_pairs.settings")
     monkeypatch.setenv("DATABASE_URL", database_url)

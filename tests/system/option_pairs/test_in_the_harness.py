@@ -41,7 +41,7 @@ def test_each_module_that_starts_jobs_has_a_way():
     assert {way for ways in WAYS_BY_MODULE.values() for way in ways.split()} == set(WAYS)
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.django_db
 @pytest.mark.parametrize("way", [*WAYS, "stored", "without"])
 def test_each_option_works_or_is_refused(way, admin_client):

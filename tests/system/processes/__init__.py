@@ -2,4 +2,4 @@
 
 import pytest
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")

@@ -21,7 +21,6 @@ def kinds(job_id):
     )
 
 
-@pytest.mark.covers("Jobs run at least once")
 def test_a_job_of_a_killed_process_runs_again_at_once_on_its_host(runner, ledger):
     handle = jobs.until.enqueue(str(runner.gate))
     first = runner.runpumps(LEASE_DURATION=600)
@@ -72,7 +71,6 @@ def test_a_drain_runs_the_killed_jobs_of_its_last_group_too(runner, ledger):
     assert kinds(handles[0].id) == ["lapsed", "succeeded"]
 
 
-@pytest.mark.covers("When a worker crashes or is killed", "How an outcome counts once")
 def test_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(runner, ledger):
     handle = jobs.until.enqueue(str(runner.gate))
     first = runner.runpumps(**SHORT_LEASE)
@@ -97,7 +95,7 @@ def test_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(runner, ledg
     assert kinds(handle.id) == ["lapsed", "succeeded"]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_async_jobs_of_a_killed_process_wait_together_again(runner, ledger):
     jobs.await_file.enqueue_many([(str(runner.gate),)] * 150)
     first = runner.runpumps(POOL_SIZE=150)
@@ -111,7 +109,7 @@ def test_async_jobs_of_a_killed_process_wait_together_again(runner, ledger):
     assert Counter(Job.objects.values_list("state", "spent")) == {("succeeded", 0): 150}
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_what_had_not_begun_has_spent_nothing(runner, ledger):
     jobs.until.enqueue_many([(str(runner.gate),)] * 6)
     first = runner.runpumps(POOL_SIZE=2)
@@ -124,7 +122,6 @@ def test_what_had_not_begun_has_spent_nothing(runner, ledger):
     assert len({entry.job_id for entry in finished}) == 6
 
 
-@pytest.mark.covers("A job takes longer than `LEASE_DURATION`")
 def test_a_job_longer_than_its_lease_runs_once(runner, ledger):
     settings = {"LEASE_DURATION": 3, "HEARTBEAT_INTERVAL": 0.3, "MAINTENANCE_INTERVAL": 0.2}
     processes = [runner.runpumps(**settings) for _ in range(2)]
@@ -137,7 +134,6 @@ def test_a_job_longer_than_its_lease_runs_once(runner, ledger):
     assert len(ledger.of("start")) == 1
 
 
-@pytest.mark.covers("Slow jobs fill a pump")
 def test_a_full_pump_leaves_the_waiting_jobs_to_another(runner, ledger):
     jobs.until.enqueue_many([(str(runner.gate),)] * 5)
     full = runner.runpumps(POOL_SIZE=2)
@@ -148,7 +144,7 @@ def test_a_full_pump_leaves_the_waiting_jobs_to_another(runner, ledger):
     assert set(Job.objects.values_list("run", flat=True)) == {1}
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_connections_that_are_cut_cost_no_outcome(runner, ledger):
     handles = jobs.until.enqueue_many([(str(runner.gate),)] * 4)
     process = runner.runpumps(**SHORT_LEASE)
@@ -164,7 +160,7 @@ def test_connections_that_are_cut_cost_no_outcome(runner, ledger):
     assert all(kinds(handle.id) == ["succeeded"] for handle in handles)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_hints_come_back_after_their_connection_was_cut(runner, ledger):
     process = runner.runpumps(POLL_INTERVAL=600, HEARTBEAT_INTERVAL=19)
     runner.until(lambda: cut("backwave:hints:%"), what="somebody listens")
@@ -176,7 +172,7 @@ def test_hints_come_back_after_their_connection_was_cut(runner, ledger):
     assert process.log.count("lost the connection for wake-up notifications") == 1
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_two_claimers_never_take_the_same_job(runner, ledger, number_of_jobs):
     jobs.noop.enqueue_many([()] * number_of_jobs)
     process = runner.runpumps("--processes", "4", "--drain", POOL_SIZE=8)

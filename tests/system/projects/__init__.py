@@ -3,7 +3,3 @@
 Each project has an environment of its own and runs in other processes. ``notes`` is the app that a
 user would write.
 """
-
-import pytest
-
-pytestmark = pytest.mark.peripheral

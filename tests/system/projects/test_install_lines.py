@@ -18,12 +18,12 @@ from tests.support.databases import database_server
 from tests.support.paths import ROOT
 from tests.system.projects.projects import Project, run
 
-pytestmark = [pytest.mark.ci, pytest.mark.vendor("sqlite"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("sqlite"), pytest.mark.timeout(900)]
 
 SUPPORTED = re.findall(r"Framework :: Django :: ([\d.]+)", (ROOT / "pyproject.toml").read_text())
 INSTALLED = "{}.{}".format(*django.VERSION)
 DJANGOS = [
-    pytest.param(version, marks=[] if version == INSTALLED else [pytest.mark.long])
+    pytest.param(version, marks=[] if version == INSTALLED else [pytest.mark.cost("long")])
     for version in SUPPORTED
 ]
 #: Each needs a compiler or a library of the system, or brings very many packages.
@@ -52,7 +52,7 @@ def lines():
                 words = shlex.split(command or short or f".[{extra}]")
                 if any(map(OURS.fullmatch, words)) and (line := " ".join(words)) not in seen:
                     seen.add(line)
-                    marks = [pytest.mark.long] if LONG.search(line) else []
+                    marks = [pytest.mark.cost("long")] if LONG.search(line) else []
                     yield pytest.param(path, section, words, id=f"{path.stem}: {line}", marks=marks)
 
 

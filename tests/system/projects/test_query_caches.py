@@ -4,7 +4,7 @@ import pytest
 
 from tests.system.projects.projects import Project, create_environment, run
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900), pytest.mark.vendor("sqlite")]
+pytestmark = [pytest.mark.cost("long"), pytest.mark.timeout(900), pytest.mark.database("sqlite")]
 
 EVERYTHING = 'CACHEOPS = {"*.*": {"ops": "all", "timeout": 60}}'
 

@@ -11,7 +11,7 @@ from tests.system.projects.projects import Project, create_environment, run
 
 pytestmark = [
     pytest.mark.django_db,
-    pytest.mark.ci,
+    pytest.mark.cost("slow"),
     pytest.mark.timeout(600),
 ]
 
@@ -43,7 +43,7 @@ def project(wheel, tmp_path_factory):
     project.shell(f"{on_server}('DROP DATABASE {name}')")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_commands_that_read_apps_and_tables_work(project):
     assert "No changes detected" in project.manage("makemigrations", "--check")
     assert "[ ]" not in project.manage("showmigrations")
@@ -64,7 +64,7 @@ def dump(project):
     return json.loads(text.replace('.000Z"', 'Z"'))
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_jobs_outlast_dumpdata_flush_and_loaddata(project):
     enqueue = "from notes.jobs import create_group; create_group.enqueue"
     project.shell(f"{enqueue}('ended')")
@@ -82,7 +82,7 @@ def test_jobs_outlast_dumpdata_flush_and_loaddata(project):
     assert project.shell(GROUPS) == "ended waiting"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_tables_are_removed_and_created_again(project):
     project.manage("migrate", "backwave", "zero")
     assert "backwave" not in project.manage("inspectdb")
@@ -98,7 +98,7 @@ def test_users_tests_pass(project, need_program, arguments, tests):
     assert f"Ran {tests} tests" in project.manage("test", "--no-input", *arguments)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_users_tests_pass_on_a_kept_database(project):
     if connection.vendor == "sqlite":
         project.append("site_/settings.py", "DATABASES['default']['TEST'] = {'NAME': 'kept.db'}")
@@ -108,7 +108,7 @@ def test_users_tests_pass_on_a_kept_database(project):
 
 
 @pytest.mark.parametrize("option", ["-n2", "--no-migrations"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_users_tests_pass_with_pytest(project, option):
     command = ("-m", "pytest", "--ds=site_.settings", "notes/with_pytest.py", option)
     command += ("--basetemp=temporary",)

@@ -8,7 +8,7 @@ import pytest
 from tests.system.docs.pages import Guide
 from tests.system.projects.projects import Project, create_environment, run
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900), pytest.mark.vendor("sqlite")]
+pytestmark = [pytest.mark.cost("long"), pytest.mark.timeout(900), pytest.mark.database("sqlite")]
 
 WAGTAIL = "wagtail==8.1.*"
 SETTINGS = """

@@ -2,7 +2,3 @@
 
 ``record`` writes what a release offers and stores. The tests need only these files.
 """
-
-import pytest
-
-pytestmark = pytest.mark.peripheral

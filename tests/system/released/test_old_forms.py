@@ -67,7 +67,7 @@ def test_wrong_value_of_an_old_setting_is_refused(given):
     assert (config, problem.check) == (None, "E001")
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_pumps_listen_on_the_direct_url(configure, database_url):
     config = configure(POOLER="transaction", DIRECT_URL=f"{database_url}?options=-c%20my.way%3D1")
     listener = _create_listener(config, is_backing_off=lambda: False)
@@ -143,7 +143,7 @@ def test_numbers_of_a_limit_with_a_function_as_its_key_belong_to_its_job_type():
     assert keys == ["a", "key:queue:default", "tenant:7", "tenant:7"]
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.django_db(transaction=True)
 def test_job_type_of_a_key_is_found_by_an_index(store):  # noqa: F811
     (step,) = sqlite_steps(store, SELECT_FIRST_JOB_TYPE)

@@ -14,10 +14,10 @@ from backwave_django.models import Job, Limit, Outcome, Pump, Schedule
 from tests.support.paths import ROOT
 from tests.system.processes.faults.servers import fetch
 from tests.system.processes.processes import ProcessRunner
-from tests.system.released.archives import RELEASES, last_release, unpack
+from tests.system.released.archives import PREVIOUS_RELEASE, RELEASES, unpack
 from tests.system.released.record import HERE
 
-pytestmark = [pytest.mark.ci, pytest.mark.each_database]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.database(each=True)]
 
 #: Enqueues until the file in its argument exists, and then prints how many jobs it has enqueued.
 ENQUEUE = """
@@ -64,16 +64,26 @@ def runner(database_url, tmp_path):
     call_command("migrate", verbosity=0)
 
 
+def test_previous_release_has_other_code_than_this_tree(tmp_path):
+    def sources(root):
+        paths = (root / "backwave_django").rglob("*.py")
+        return {path.relative_to(root): path.read_bytes() for path in paths}
+
+    assert sources(unpack(PREVIOUS_RELEASE, directory=tmp_path)) != sources(ROOT)
+
+
 def test_missing_history_is_an_error(monkeypatch, tmp_path):
     monkeypatch.setattr("tests.system.released.archives.ROOT", tmp_path)
     with pytest.raises(RuntimeError, match="git fetch --unshallow"):
-        unpack(last_release(), directory=tmp_path)
+        unpack(PREVIOUS_RELEASE, directory=tmp_path)
 
 
 @pytest.mark.parametrize(
     "release",
     [
-        release if release == last_release() else pytest.param(release, marks=pytest.mark.long)
+        release
+        if release == PREVIOUS_RELEASE
+        else pytest.param(release, marks=pytest.mark.cost("long"))
         for release in RELEASES
     ],
 )
@@ -86,7 +96,7 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, releas
     where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
     assert start(old, "-m", "django", "migrate").wait() == 0
     assert (where.wait(), where.log.startswith(str(old))) == (0, True)
-    assert has_migrations_ahead() or release == last_release(), "this release can leave COMMITS"
+    assert has_migrations_ahead() or release == PREVIOUS_RELEASE, "this release can leave COMMITS"
 
     pump = start(old, "-m", "django", "runpumps")
     senders = [start(old, "-c", ENQUEUE, str(runner.gate))]
@@ -106,7 +116,7 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, releas
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_pump_of_ab0cb6a_leaves_jobs_with_several_keys(runner, tmp_path):
     call_command("migrate", verbosity=0)
     connection.close()
@@ -127,7 +137,7 @@ def test_pump_of_ab0cb6a_leaves_jobs_with_several_keys(runner, tmp_path):
     runner.until(lambda: succeeded() == 20)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(runner, tmp_path):
     def start(code, *arguments):
         path = os.pathsep.join(map(str, (code, HERE / "project")))

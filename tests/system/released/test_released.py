@@ -24,7 +24,7 @@ def is_kept(line, now):
     return any(f"{name} requires {fewer}" in now for fewer in range(int(count) + 1))
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_public_surface_has_lost_nothing_and_is_recorded(tmp_path):
     run_keeper_module("surface", folder=tmp_path)
     now = set((tmp_path / "surface.txt").read_text().splitlines())
@@ -37,19 +37,23 @@ def test_public_surface_has_lost_nothing_and_is_recorded(tmp_path):
 
 def marks_on_servers(release):
     """CI opens all data on SQLite. On a server, it opens the oldest and the newest."""
-    return [] if release in {FIRST_RELEASE, FIRST_ON_MYSQL, last_release()} else [pytest.mark.long]
+    return (
+        []
+        if release in {FIRST_RELEASE, FIRST_ON_MYSQL, last_release()}
+        else [pytest.mark.cost("long")]
+    )
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize(
     ("vendor", "release"),
     [
-        *(pytest.param("sqlite", each, marks=pytest.mark.vendor("sqlite")) for each in RELEASES),
+        *(pytest.param("sqlite", each, marks=pytest.mark.database("sqlite")) for each in RELEASES),
         *(
             pytest.param(
                 "postgresql",
                 each,
-                marks=[pytest.mark.vendor("postgresql"), *marks_on_servers(each)],
+                marks=[pytest.mark.database("postgresql"), *marks_on_servers(each)],
             )
             for each in RELEASES
         ),
@@ -66,7 +70,7 @@ def test_data_opens_whole_and_unfinished_jobs_end(release, vendor, tmp_path, req
     assert (tmp_path / "schema.txt").read_text() == data.with_suffix(f".{vendor}.txt").read_text()
 
 
-@pytest.mark.vendor("mysql")
+@pytest.mark.database("mysql")
 @pytest.mark.parametrize(
     "release",
     [

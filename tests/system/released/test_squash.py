@@ -9,7 +9,7 @@ from django.db import connection
 from testproject.devmysql import GivenMySQL
 from tests.system.released.record import run_keeper_module
 
-pytestmark = [pytest.mark.ci, pytest.mark.each_database]
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.database(each=True)]
 
 
 @pytest.fixture
@@ -27,8 +27,8 @@ def create_database(request, database_url):
     "route",
     [
         "upgraded",
-        pytest.param("rolled back", marks=pytest.mark.long),
-        pytest.param("interrupted", marks=pytest.mark.long),
+        pytest.param("rolled back", marks=pytest.mark.cost("long")),
+        pytest.param("interrupted", marks=pytest.mark.cost("long")),
     ],
 )
 def test_schemas_are_the_same_and_a_migration_may_depend_on_an_old_name(

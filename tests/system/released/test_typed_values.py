@@ -11,7 +11,7 @@ from tests.support.paths import ROOT
 from tests.system.processes.processes import ProcessRunner
 from tests.system.released.archives import unpack
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 SETTINGS = """
 import environ
@@ -139,7 +139,7 @@ def test_pump_of_1_2_leaves_typed_arguments_steps_and_events(runner, start, tmp_
     assert start(ROOT, "-c", START + CHECK).wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_pump_of_1_2_obeys_a_superseding_job_and_a_rerun_from_a_step(start, tmp_path):
     start(unpack("1.2.0", directory=tmp_path), "-m", "django", "runpumps")
     assert start(ROOT, "-c", START + SUPERSEDE_AND_RERUN).wait() == 0

@@ -12,7 +12,7 @@ PACKAGE = ROOT / "backwave_django"
 PAGES = ROOT / "docs" / "internals"
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_pictures_show_the_imports_of_today(tmp_path):
     subprocess.run([sys.executable, ROOT / "docs" / "diagram.py", tmp_path], check=True)
     drawn = {path.name: path.read_text() for path in tmp_path.iterdir()}

@@ -12,7 +12,7 @@ from backwave_django.jobs.observers import observers
 from backwave_django.jobs.schedules import schedules
 from tests.support.declarations import Declarations
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 MODULE = """
 import backwave_django as backwave

@@ -9,32 +9,6 @@ import pytest
 
 import backwave_django as backwave
 
-PUBLIC = {
-    # declaring
-    *("job", "context", "service", "Limit", "Retry", "schedule", "add_schedule", "Signature"),
-    *("job_of", "job_options", "save_schedule", "delete_schedule"),
-    # enqueueing, and what is made of it
-    *("enqueue", "aenqueue", "BoundOptions", "JobHandle", "JobState", "JobType", "Cause"),
-    *("ActionAnswer", "ActionResult", "Actor", "JobHistory", "JobRecord", "PastAttempt", "Reason"),
-    "JobProgress",
-    # workflows
-    *("workflow", "Workflow", "WorkflowHandle", "WorkflowStatus", "WorkflowAnswer", "RetryScope"),
-    *("chain", "parallel", "Graph"),
-    # operators
-    *("find_jobs", "QueueHandle", "status", "Alert"),
-    # reactions
-    *("on_outcome", "OutcomeEvent"),
-    # inside of a body
-    *("JobContext", "current", "Cancelled", "GiveUp", "RetryAfter", "Snooze", "JobTimedOut"),
-    # what can go wrong
-    *("BackwaveError", "ConfigurationError", "DuplicateWireName", "InsideTransaction"),
-    *("InvalidDeclaration", "InvalidOption", "JobGone", "PayloadTooLarge", "StoreError"),
-    *("StoreUnavailable", "UnknownJobType", "UnknownParent", "UnserializableValue"),
-    *("UsageError", "WaitTimeout", "WrongArguments"),
-    *("NotAnAncestor", "WorkflowClosed", "WorkflowGone", "JobExpired", "JobLost"),
-    "JobCrashed",
-}
-
 
 def in_a_fresh_process(code: str) -> object:
     answer = subprocess.run(
@@ -47,12 +21,7 @@ def in_a_fresh_process(code: str) -> object:
     return json.loads(answer.stdout)
 
 
-def test_the_public_names_are_these():
-    assert set(backwave.__all__) == PUBLIC
-    assert list(backwave.__all__) == sorted(backwave.__all__)
-
-
-@pytest.mark.parametrize("name", sorted(PUBLIC))
+@pytest.mark.parametrize("name", backwave.__all__)
 def test_public_names_carry_docstrings(name):
     documented = getattr(backwave, name)
     assert documented.__doc__

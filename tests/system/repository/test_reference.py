@@ -7,7 +7,7 @@ from backwave_django.conf.reference import format_settings_help
 from tests.tools.reference import API, PAGES, TABLE, regenerate_tables
 from tests.tools.reference_api import render_pages
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)

@@ -14,7 +14,7 @@ from packaging.version import Version
 
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 RELEASED = ("README.md", "LICENSE", ".ci/release.py", "hatch_version.py", ".gitattributes")
 CHANGELOG = "# Changelog\n\n## Unreleased\n\n- Added: a thing.\n\n## 0.0.1 (2025-01-01)\n"
@@ -85,7 +85,7 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
     return copy
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.timeout(600)
 def test_release_is_dated_built_committed_and_tagged(project):
     answer = project.release("7.1.0")
@@ -145,7 +145,7 @@ def test_failed_build_leaves_the_tree_as_it_was(project):
     assert project.git("tag") == ""
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_wheel_that_lacks_a_file_is_refused(project):
     text = (project.root / "pyproject.toml").read_text()
     project.commit(
@@ -179,7 +179,7 @@ def test_version_rises_with_each_commit_whatever_its_clock_says(project):
     assert versions[1].post == 2090_01_02_03_04_05
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_commit_has_one_version_in_archives_shallow_clones_and_wheels(project, tmp_path_factory):
     change(project, 1, "2090-01-02T03:04:05Z")
     version, folder = version_of(project.root), tmp_path_factory.mktemp("elsewhere")
@@ -215,7 +215,7 @@ def test_copies_that_know_no_commit_differ_by_their_code(project):
     assert version_of(project.root) != before
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_upgrade_from_a_git_url_brings_the_new_code(project, tmp_path_factory):
     environment = tmp_path_factory.mktemp("environment")
     python("-m", "venv", "--without-pip", environment)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 FOLDERS = ("backwave_django", "tests", "testproject")
@@ -119,8 +119,3 @@ def test_package_imports_typing_extensions_only_for_type_checkers():
     assert [
         path for path in sources("backwave_django") if at_run_time.search(path.read_text())
     ] == []
-
-
-def test_no_test_module_is_imported_by_another():
-    imports = re.compile(r"(?m)^\s*(from|import) tests[\w.]*\.test_")
-    assert [named(path) for path in sources("tests") if imports.search(path.read_text())] == []

@@ -12,7 +12,7 @@ from django.db import connection
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 MANAGE = ROOT / "testproject" / "manage.py"
 SECONDS = 150
@@ -35,7 +35,7 @@ def demo(tmp_path, *arguments):
     )
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_demo_works_off_its_orders_on_sqlite_and_goes_on_with_what_was_left(tmp_path):
     done = demo(tmp_path, "--orders", "20")
     assert done.returncode == 0, done.stdout + done.stderr
@@ -52,7 +52,7 @@ def test_demo_works_off_its_orders_on_sqlite_and_goes_on_with_what_was_left(tmp_
     assert "63 of 63 jobs have ended" in more.stdout
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_demo_works_off_its_orders_on_postgresql(tmp_path):
     done = demo(tmp_path, "--postgres", "--orders", "20")
     assert done.returncode == 0, done.stdout + done.stderr
@@ -62,7 +62,7 @@ def test_demo_works_off_its_orders_on_postgresql(tmp_path):
     assert "dead_lettered" in done.stdout
 
 
-@pytest.mark.vendor("mysql")
+@pytest.mark.database("mysql")
 @pytest.mark.django_db
 def test_demo_uses_a_database_of_its_own_on_the_server_of_the_url(tmp_path):
     done = demo(tmp_path, "--orders", "20")
@@ -79,7 +79,7 @@ def test_demo_refuses_to_keep_a_private_server(tmp_path):
     assert "--keep goes with SQLite" in done.stderr
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.timeout(400)
 def test_served_demo_has_its_five_scenes_and_each_can_be_acted_on(tmp_path):
     place = tmp_path / "demo"

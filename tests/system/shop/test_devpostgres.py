@@ -42,7 +42,7 @@ def test_suspended_server_hangs_until_it_is_resumed(postgres_server):
     assert ask(postgres_server.url(), "SELECT 1") == (1,)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_settings_are_the_servers_and_nothing_is_left_after_close():
     with PrivatePostgres(settings={"work_mem": "5MB"}) as server:
         assert ask(server.url(), "SHOW work_mem") == ("5MB",)
@@ -52,7 +52,7 @@ def test_settings_are_the_servers_and_nothing_is_left_after_close():
         server.stop()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_server_of_a_killed_process_is_stopped_and_removed():
     holder = subprocess.Popen(
         [sys.executable, "-c", HOLD], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -27,7 +27,7 @@ def order():
     return take_in(read_orders(CSV_PATH)[0])
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_shipped_orders_are_taken_in_once(capsys):
     call_command("import_orders", orders=20)
     call_command("import_orders", orders=30)

@@ -13,7 +13,7 @@ DRAFT = "document.querySelector('blockquote').textContent"
 REVIEW = "document.querySelector('#review')"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_user_watches_the_draft_and_approves_it(
     live_server, admin_client, need_program, tmp_path, monkeypatch
 ):

@@ -15,7 +15,9 @@ from tests.system.simulation.recordings import is_readable, replay
 from tests.system.simulation.scenarios import generate_plan
 
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.cost("long"))]
+)
 def test_recordings_of_simulated_pumps_are_replayed(seeds, monkeypatch):
     recorders = []
 

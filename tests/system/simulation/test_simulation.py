@@ -14,7 +14,7 @@ from tests.system.simulation.swarm import search_seeds
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 BLOCK = 20
 FORGETFUL = DRIVER[0]
-LATER = [pytest.param(block * BLOCK, marks=pytest.mark.long) for block in range(1, 8)]
+LATER = [pytest.param(block * BLOCK, marks=pytest.mark.cost("long")) for block in range(1, 8)]
 
 
 @pytest.mark.parametrize("first", [0, *LATER])

@@ -4,7 +4,3 @@
 claims, ends and changes. ``checker`` checks that log against the ``rules``. It knows nothing of how
 a store claims, and has its own reference model of limits in ``capacity``.
 """
-
-import pytest
-
-pytestmark = pytest.mark.peripheral

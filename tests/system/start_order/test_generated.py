@@ -10,7 +10,11 @@ from tests.system.start_order.log import starts_in
 from tests.system.start_order.runner import run
 from tests.system.start_order.workloads import SECOND
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.each_database, pytest.mark.ci]
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.database(each=True),
+    pytest.mark.cost("slow"),
+]
 
 
 @pytest.fixture
@@ -31,9 +35,9 @@ def test_short_workload_keeps_the_order(first_seed, number, customers, seconds):
     check(generate(seed, customers=customers, blocked=600, lasts_for=seconds * SECOND))
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize(
-    "number", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 4 * SCALE))]
+    "number", [0, *(pytest.param(n, marks=pytest.mark.cost("long")) for n in range(1, 4 * SCALE))]
 )
 @pytest.mark.parametrize(("customers", "blocked"), [(3, 0), (30, 600)])
 def test_workload_keeps_the_order_with_floors(first_seed, number, customers, blocked):
@@ -42,7 +46,7 @@ def test_workload_keeps_the_order_with_floors(first_seed, number, customers, blo
     check(workload, tuning=WITH_FLOORS)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("number", range(4 * SCALE))
 @pytest.mark.parametrize(
@@ -54,6 +58,6 @@ def test_long_workload_keeps_the_order(first_seed, number, customers, blocked, s
     check(generate(seed, customers=customers, blocked=blocked, lasts_for=seconds * SECOND))
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_share_with_thousands_of_blocked_jobs_still_gets_its_turns():
     check(generate(301, customers=300, blocked=20_000, lasts_for=3 * SECOND))

@@ -23,7 +23,11 @@ from tests.system.start_order.workloads import (
     Workload,
 )
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.each_database, pytest.mark.ci]
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.database(each=True),
+    pytest.mark.cost("slow"),
+]
 
 SLOTS = Group().slots
 LATER = 450 * MILLISECOND

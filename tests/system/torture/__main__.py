@@ -22,7 +22,7 @@ from typing import Any
 import django
 
 from tests.support.paths import ROOT
-from tests.system.released.archives import RELEASES, last_release, unpack
+from tests.system.released.archives import PREVIOUS_RELEASE, RELEASES, unpack
 from tests.system.torture.actors.children import die_with_parent
 
 DATABASES = ("sqlite", "postgresql", "mariadb", "mysql")
@@ -44,7 +44,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--other-release",
         choices=[*RELEASES, "none"],
-        default=last_release(),
+        default=PREVIOUS_RELEASE,
         help="half of the pumps are of this release (default: %(default)s)",
     )
     options = parser.parse_args(arguments)

@@ -11,7 +11,7 @@ from django.db import connection
 
 from tests.support.paths import ROOT
 from tests.support.scale import SCALE
-from tests.system.released.archives import last_release
+from tests.system.released.archives import PREVIOUS_RELEASE
 
 SECONDS = str(12 * SCALE)
 #: The command makes a database of its own, and is told about it by nobody.
@@ -38,10 +38,10 @@ def torture(*arguments: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize(
     "other",
     [
-        pytest.param("none", marks=pytest.mark.each_database),
-        last_release(),
-        pytest.param("1.0.0", marks=pytest.mark.long, id="version-1.0"),
-        pytest.param("ab0cb6a", marks=pytest.mark.long, id="before-1.0"),
+        pytest.param("none", marks=pytest.mark.database(each=True)),
+        PREVIOUS_RELEASE,
+        pytest.param("1.0.0", marks=pytest.mark.cost("long"), id="version-1.0"),
+        pytest.param("ab0cb6a", marks=pytest.mark.cost("long"), id="before-1.0"),
     ],
 )
 def test_no_invariant_breaks_under_torture(seed, other):

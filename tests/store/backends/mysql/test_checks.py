@@ -16,7 +16,7 @@ from backwave_django.store import default_store
 from testproject.devmysql import PROGRAMS, PrivateMySQL
 from tests.support.store.mysql_sessions import sql
 
-pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
 
 def hints(messages):

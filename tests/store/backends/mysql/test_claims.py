@@ -5,7 +5,7 @@ import pytest
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import ACTOR, SECOND, T0, claim_request, new_job
 
-pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
 REQUEST = claim_request(limit=2)
 SELECTS = Statement("SHOW SESSION STATUS LIKE 'Com_select'")

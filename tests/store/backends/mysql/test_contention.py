@@ -15,7 +15,7 @@ from tests.support.builders import new_job
 from tests.support.store.mysql_sessions import sql
 from tests.system.torture.races.concurrency import run_concurrently
 
-pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
 RIVALS, ROUNDS = 12, 10
 

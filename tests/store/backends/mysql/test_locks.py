@@ -40,7 +40,7 @@ from tests.support.store.mysql_sessions import run_on_other_connection, sql, wai
 from tests.support.waiting import until
 from tests.system.conformance.subjects import locked_row
 
-pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
 
 def test_key_has_one_holder_although_no_index_is_unique(store):

@@ -34,7 +34,7 @@ from tests.support.builders import (
 from tests.support.monitor.failures import worst_failures
 from tests.support.store.mysql_sessions import sql
 
-pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
 EACH = 1_500
 KINDS = (

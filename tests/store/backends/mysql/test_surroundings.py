@@ -25,7 +25,7 @@ from tests.support.builders import T0, claim_request, new_job, succeeded
 from tests.support.pumps.attempts import temporary_job_type
 from tests.support.store.mysql_sessions import run_on_other_connection, sql
 
-pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
 
 def error_of(statement):

@@ -17,7 +17,7 @@ from backwave_django.store.sql.statements import Statement
 from tests.support.builders import ACTOR, T0, claim_request, edges_to, new_job, succeeded, uid
 from tests.support.store.mysql_sessions import sql
 
-pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
 ALIKE = ["ab", "aB", "Ab", "ab ", "áb", "😀", "😁", "a'\\%s"]
 
@@ -71,7 +71,7 @@ def test_batches_larger_than_a_packet_are_cut(store):
     assert Job.objects.filter(state="succeeded", payload=text, output=text).count() == count
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize("policy", IfDuplicate)
 def test_no_statement_of_an_enqueue_grows_with_its_batch(policy):
     def longest(numbers):

@@ -15,11 +15,11 @@ CASES = (
 )
 
 
-@pytest.mark.ci
-@pytest.mark.vendor("sqlite")
+@pytest.mark.cost("slow")
+@pytest.mark.database("sqlite")
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "cases", [CASES, pytest.param(("*",), marks=pytest.mark.long)], ids=["most", "all"]
+    "cases", [CASES, pytest.param(("*",), marks=pytest.mark.cost("long"))], ids=["most", "all"]
 )
 def test_a_pump_answers_as_a_worker_on_redis(tmp_path, cases):
     assert celery.VERSION[:2] == (5, 7), "run: python -m tests.system.celery.comparison record"
@@ -28,8 +28,8 @@ def test_a_pump_answers_as_a_worker_on_redis(tmp_path, cases):
     assert {"end:killed:own_process", "end:success:default", "call:00"} <= ours.keys()
 
 
-@pytest.mark.long
-@pytest.mark.vendor("sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("sqlite")
 @pytest.mark.timeout(900)
 def test_a_pump_answers_as_a_worker_with_sentry_opentelemetry_and_structlog(tmp_path):
     ours = sides.run_side("backwave://", tmp_path, is_instrumented=True)

@@ -8,7 +8,11 @@ import pytest
 
 from tests.support.paths import ROOT
 
-pytestmark = [pytest.mark.long, pytest.mark.vendor("postgresql"), pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.cost("long"),
+    pytest.mark.database("postgresql"),
+    pytest.mark.timeout(1800),
+]
 
 
 def test_integration_tests_of_celery_pass(need_program):

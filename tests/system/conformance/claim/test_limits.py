@@ -131,7 +131,7 @@ def test_negative_limit_is_refused(store: Store, observe: Observe) -> None:
 
 
 @pytest.mark.on_databases
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_claim_that_has_not_ended_withholds_its_queue_alone(store: Store) -> None:
     store.set_limit("queue:default", number=5, actor=ACTOR, now=T0)
     store.enqueue([*jobs(1, 2), new_job(3, queue="mail")])
@@ -142,7 +142,7 @@ def test_claim_that_has_not_ended_withholds_its_queue_alone(store: Store) -> Non
 
 
 @pytest.mark.on_databases
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_claim_that_has_not_ended_withholds_its_key_alone(store: Store) -> None:
     store.set_limit("a", number=5, actor=ACTOR, now=T0)
     store.enqueue([*jobs(1, 2, limit_key="a"), new_job(3, limit_key="b"), new_job(4, queue="mail")])
@@ -153,7 +153,7 @@ def test_claim_that_has_not_ended_withholds_its_key_alone(store: Store) -> None:
 
 
 @pytest.mark.on_databases
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize("key", ["a", "queue:default"])
 def test_operator_whose_transaction_stays_open_holds_up_no_job(store: Store, key: str) -> None:
     store.set_limit(key, number=2, actor=ACTOR, now=T0)

@@ -111,7 +111,7 @@ def test_jobs_whose_key_is_written_like_a_pattern_have_its_number(store: Store) 
 
 
 @pytest.mark.on_databases
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_key_that_another_claim_works_with_is_passed_over(store: Store) -> None:
     cap(store, "tenant:*", 2)
     tenants(store)

@@ -280,7 +280,7 @@ def test_slower_rate_holds_from_the_next_claim_on(store: Store) -> None:
 
 
 @pytest.mark.on_databases
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_claim_that_has_not_ended_withholds_the_tokens_of_its_queue_alone(store: Store) -> None:
     rate_queue(store)
     store.enqueue([*jobs(1, 2), new_job(3, queue="mail")])

@@ -20,7 +20,7 @@ from tests.system.conformance.differential.schedule_machine import ScheduleMachi
 from tests.system.conformance.differential.wait_machine import WaitMachine
 from tests.system.conformance.differential.workflow_machine import WorkflowMachine
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 EXAMPLES = 15 * SCALE
 STEPS = 30
@@ -37,7 +37,10 @@ def own_connection() -> Executor:
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     "make_executor",
-    [pytest.param(lambda: DjangoExecutor("default"), marks=pytest.mark.long), own_connection],
+    [
+        pytest.param(lambda: DjangoExecutor("default"), marks=pytest.mark.cost("long")),
+        own_connection,
+    ],
     ids=["django", "pump"],
 )
 @pytest.mark.parametrize("machine", [JobMachine, ScheduleMachine, WorkflowMachine, WaitMachine])

@@ -198,7 +198,7 @@ def test_child_that_another_transaction_holds_is_left_to_the_sweep(subject: Subj
     assert subject.observe().unsettled == set()
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_report_settles_a_thousand_children_and_the_sweep_the_rest(
     store: Store, observe: Observe
 ) -> None:
@@ -213,7 +213,7 @@ def test_report_settles_a_thousand_children_and_the_sweep_the_rest(
     assert (waiting, observe().unsettled) == (0, set())
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_deep_cascade_is_completed_by_the_sweep(store: Store, observe: Observe) -> None:
     chain = [new_job(1), *(new_job(n, parents=edges_to(n - 1)) for n in range(2, 1_103))]
     store.enqueue(chain)

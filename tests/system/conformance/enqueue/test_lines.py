@@ -159,7 +159,7 @@ def test_no_job_starts_beside_a_stopping_one_however_its_successor_ends(subject,
     assert run_all_jobs(store) == [(4,)]
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_report_of_a_parent_does_not_wait_for_the_job_ahead_of_its_child(subject):
     store = subject.store
     _stopping, parent = start_stopping_job_and_parent(store)

@@ -59,7 +59,7 @@ def test_leases_of_deleted_jobs_hold_back_no_recovery(subject: Subject) -> None:
 
 
 @pytest.mark.on_databases
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_sweep_keeps_its_limit_if_the_planner_expects_no_lease(subject: Subject) -> None:
     subject.store.enqueue([new_job(9)])
     subject.store.claim(claim_request(), now=T0)

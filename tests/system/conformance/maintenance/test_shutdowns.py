@@ -98,7 +98,7 @@ def test_at_most_once_job_waits_for_its_lease(store, observe):
 
 @pytest.mark.shutdown_locks
 @pytest.mark.on_databases
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_free_lock_on_another_server_is_no_evidence_and_is_forgotten_with_the_lease(store):
     store.enqueue([new_job(1)])
     begin_to_stop(store)

@@ -30,7 +30,7 @@ from tests.system.conformance.summaries import (
     states,
 )
 
-pytestmark = [pytest.mark.on_databases, pytest.mark.vendor("postgresql")]
+pytestmark = [pytest.mark.on_databases, pytest.mark.database("postgresql")]
 Observe = Callable[[], Snapshot]
 NOW, LATER = T0 + SECOND, T0 + HOUR
 NUL = "before\0after"

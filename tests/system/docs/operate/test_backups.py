@@ -60,8 +60,8 @@ def copy_database(database_url, tmp_path):
         server.execute(f'DROP DATABASE "{name}" WITH (FORCE)')
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "sqlite")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("staging", ["", "BACKWAVE = {'ENVIRONMENT': 'staging'}"])
 def test_a_copy_runs_no_job_until_it_is_adopted_and_resumed(

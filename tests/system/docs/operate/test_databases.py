@@ -25,7 +25,7 @@ def test_options_of_sqlite_end_the_warning(project, settings, monkeypatch, tmp_p
     assert warnings(databases) == []
 
 
-@pytest.mark.vendor("mysql")
+@pytest.mark.database("mysql")
 def test_mysql_needs_no_options(site, transactional_db):
     ours = {key: connection.settings_dict[key] for key in ("HOST", "PORT", "NAME", "USER")}
     settings = GUIDE.block("backends.mysql") + f'DATABASES["default"] |= {ours!r}\n'
@@ -38,8 +38,8 @@ def test_mysql_needs_no_options(site, transactional_db):
     assert "No migrations to apply" in site(migrate, **given)
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql")
 def test_pumps_run_through_pgbouncer_and_listen_past_it(site, pooler, database_url):  # noqa: F811
     recipe = GUIDE.block("DIRECT_DATABASE")
     recipe = recipe.replace("pooler.internal", "127.0.0.1")

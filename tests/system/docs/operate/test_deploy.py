@@ -38,14 +38,14 @@ def test_deploy_checks_migrates_and_plans_two_processes(transactional_db, settin
     )
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_memory_limit_is_accepted(site, database_settings):
     # This needs a new process, because that of the tests may have outgrown the limit.
     line = GUIDE.command("--max-memory").line
     assert "2 pumps" in site(line, "--dry-run", settings=database_settings)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_migrate_works_with_a_lock_timeout(site, database_settings):
     line = GUIDE.command("PGOPTIONS").line
     _, options, rest = line.split("'")
@@ -76,8 +76,8 @@ def test_preflight_names_the_jobs_that_a_new_argument_strands(db, monkeypatch):
     assert_shows(preflight.shown, manage(preflight, exits=1))
 
 
-@pytest.mark.long
-@pytest.mark.vendor("sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("sqlite")
 def test_router_keeps_the_tables_of_jobs_apart(site, tmp_path):
     settings = (
         'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop"}}\n'

@@ -14,7 +14,7 @@ from backwave_django.management.commands.runpumps import Command
 from backwave_django.pumps.supervisor.probes import HealthProbes
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 FILES = ROOT / "docs" / "deployment"
 DEFAULTS = GroupSettings()

@@ -27,7 +27,7 @@ with transaction.atomic():
 BOOKED = "from django.contrib.auth.models import Group; print(*Group.objects.all())"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_each_shard_runs_its_own_jobs_and_has_its_own_keys(site, postgres_server, tmp_path):
     (tmp_path / "sharded").mkdir()
     (tmp_path / "sharded/__init__.py").touch()

@@ -46,8 +46,8 @@ def mail():
         yield server
 
 
-@pytest.mark.ci
-@pytest.mark.vendor("postgresql")
+@pytest.mark.cost("slow")
+@pytest.mark.database("postgresql")
 def test_new_project_deploys(postgres_server, tmp_path, mail):
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 

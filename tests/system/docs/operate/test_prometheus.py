@@ -23,7 +23,7 @@ from tests.support.web_servers import free_port
 
 FILES = ROOT / "docs" / "monitoring"
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 @backwave.job("prometheus.fails")
@@ -129,7 +129,7 @@ RULE_CASES = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("case", RULE_CASES)
 def test_each_rule_fires_for_its_cause_only(case, need_program, tmp_path):
     changes, rule = RULE_CASES[case]
@@ -147,7 +147,7 @@ def test_each_rule_fires_for_its_cause_only(case, need_program, tmp_path):
     subprocess.run([need_program("promtool"), "test", "rules", file], check=True)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_each_panel_has_an_answer_and_failures_raise_an_alert(
     transactional_db, need_program, tmp_path
 ):

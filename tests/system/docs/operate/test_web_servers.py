@@ -13,7 +13,7 @@ from tests.system.docs.pages import Guide
 GUIDE = Guide("operate/deploy.md")
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("recipe", [GUIDE.block("CONN_MAX_AGE"), GUIDE.block("max_size")])
 def test_requests_share_sessions(project, db, recipe):
     databases = {"default": {**connection.settings_dict, "OPTIONS": {}}}

@@ -92,7 +92,7 @@ def test_rows_without_a_job_are_sent_in_one_batch_per_attempt(project, harness):
     assert [len(each.args[0]) for each in warehouse.send.mock_calls] == [500, 500, 100]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_transactions_that_record_rows_do_not_wait_for_each_other(project):
     project.module("stats", warehouse=Mock())

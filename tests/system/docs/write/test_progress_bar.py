@@ -46,7 +46,7 @@ urlpatterns = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.urls(__name__)
 def test_bar_shows_the_progress_and_the_page_reloads_at_the_end(
     live_server, need_program, tmp_path, admin_client, admin_user

@@ -15,7 +15,7 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sql
 TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
 """
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.cost("slow")
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def folder(tmp_path):
     return tmp_path
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_with_djangos_runner(folder):
     command = GUIDE.command("test notes")
     line = command.line.replace("python manage.py", f"{sys.executable} -m django")

@@ -2,4 +2,4 @@
 
 import pytest
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")

@@ -16,7 +16,7 @@ from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.statements import Statement
 from tests.system.processes.clusters import jobs, servers
 
-pytestmark = pytest.mark.vendor("mysql")
+pytestmark = pytest.mark.database("mysql")
 LOGIN = {"NAME": "shop", "HOST": servers.HOST, "USER": "root", "PASSWORD": ""}
 
 

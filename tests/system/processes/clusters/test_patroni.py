@@ -10,7 +10,7 @@ from tests.support.waiting import until
 from tests.system.docs.pages import Guide
 from tests.system.processes.clusters import servers
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 GUIDE = Guide("operate/grow.md")
 
 

@@ -9,7 +9,7 @@ from testproject.shop.models import OrderLine
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 BEFORE_THE_EVENT = ("saved ask", "saved ctx.wait_for approval", "saved ctx.waiting")
 AFTER_THE_EVENT = (

@@ -8,7 +8,7 @@ from django.db import connection
 from backwave_django.models import Job
 from tests.system.processes.app import jobs
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 POOLED = {"FIELD_POOL": json.dumps({"min_size": 1, "max_size": 3, "timeout": 20})}
 #: Where bodies' sessions come from: the dial, and what else the process is told.
@@ -29,7 +29,7 @@ def advisory_locks() -> int:
         return int(cursor.fetchone()[0])
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @kinds
 def test_what_a_body_sets_in_its_session_does_not_reach_the_next(runner, connections, environ):
     before = jobs.tell_session.enqueue()
@@ -45,7 +45,7 @@ def test_what_a_body_sets_in_its_session_does_not_reach_the_next(runner, connect
     assert process.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_pool_smaller_than_the_workers_only_makes_them_wait(runner):
     jobs.hold.enqueue_many([(0.05,)] * 40)
     process = runner.runpumps("--drain", POOL_SIZE=8, environ=POOLED)
@@ -53,7 +53,7 @@ def test_a_pool_smaller_than_the_workers_only_makes_them_wait(runner):
     assert Job.objects.filter(state="succeeded").count() == 40
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @kinds
 def test_sessions_that_bodies_close_themselves_are_not_missing_later(runner, connections, environ):
     jobs.break_session.enqueue_many([()] * 6)
@@ -63,7 +63,7 @@ def test_sessions_that_bodies_close_themselves_are_not_missing_later(runner, con
     assert Job.objects.filter(state="succeeded").count() == 12
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_no_session_outlives_its_attempt(runner):
     jobs.hold.enqueue_many([(0,)] * 100)
     process = runner.runpumps(POOL_SIZE=8)

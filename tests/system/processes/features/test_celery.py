@@ -97,7 +97,7 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert (mill.notes.count("worker_ready"), work.app.control.ping()) == (1, [])
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_a_locked_result_holds_up_only_its_task(mill):
     results = [work.add.delay(number, 1) for number in range(60)]
     backend, jobs = results[0].backend, Job.objects.filter(wire_name="celery:mill.add")
@@ -150,7 +150,7 @@ def test_a_pool_answers_ping_while_it_replaces_its_only_process(mill, conf):  # 
     assert all(each.ready() for each in results)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux is forked")
 def test_a_pool_goes_on_without_its_template(mill):
     pump = mill.start(MILL_POOL="prefork", processes=1)
@@ -162,7 +162,7 @@ def test_a_pool_goes_on_without_its_template(mill):
     assert pump.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_in_prefork_a_task_gets_the_signal_that_terminates_it(mill):
     mill.start(MILL_POOL="prefork")
 
@@ -195,7 +195,7 @@ def assert_no_pump_has_halted(mill):
     assert not Pump.objects.filter(health="halted").exists()
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_not(mill):
     pump = mill.start(MILL_POOL="prefork", MILL_LEASE="4")
     frozen = work.freeze.delay(7)
@@ -210,7 +210,7 @@ def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_no
     assert_no_pump_has_halted(mill)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
     pump = mill.start(MILL_POOL="prefork", processes=1)
     for result in [work.crash.delay() for _ in range(5)]:
@@ -221,7 +221,7 @@ def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
     assert pump.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_prefork_pool_is_ready_during_a_replacement_and_outlasts_failed_ones(mill, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -251,7 +251,7 @@ def test_a_fork_does_not_end_its_task_and_a_task_does_not_get_the_terminal(mill)
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_shutdown_is_announced_while_it_waits_for_a_task(mill, pool):
     pump, result = mill.start(MILL_POOL=pool), work.build.delay("a", str(mill.runner.gate))
     mill.runner.until(
@@ -272,7 +272,7 @@ def steps(mill):
     return Counter(note for note in mill.notes if not note.startswith(("worker", "boot")))
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_with_acks_late_a_canvas_ends_and_only_a_killed_step_repeats(mill):
     result = (
         late.s(0, name="a", dies="after")
@@ -288,7 +288,7 @@ def test_with_acks_late_a_canvas_ends_and_only_a_killed_step_repeats(mill):
     assert Job.objects.filter(wire_name__startswith="celery:").count() == 4
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(mill):
     members = [early.s(name="c", dies="during")]
     result = (early.s(0, name="a") | chord(members, total.s())).delay()
@@ -303,7 +303,7 @@ def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(m
     assert steps(mill) == {"a": 1, "c": 2, "total [2]": 1}
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres_server):
     environ = {
         "DATABASE_URL": postgres_server.create_database("celery_restart"),
@@ -329,8 +329,8 @@ def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres
     assert "flour" in shell("print(grind.AsyncResult('t').get(50))")
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize("pool", ["threads", "prefork"])
 def test_task_resumes_early_after_a_kill_during_the_shutdown(mill, container, pool):
     result, runner = work.sift.delay(str(mill.runner.gate)), mill.runner
@@ -345,7 +345,7 @@ def test_task_resumes_early_after_a_kill_during_the_shutdown(mill, container, po
     assert result.get(PATIENCE) == "sifted"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("pool", ["threads", "prefork"])
 def test_task_whose_subprocess_dies_of_the_stop_signal_has_not_failed(mill, pool):
     result, worker = work.sift.delay(str(mill.runner.gate)), mill.start(MILL_POOL=pool)

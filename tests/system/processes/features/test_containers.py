@@ -62,7 +62,7 @@ def count_starts(ledger, container):
     return starts
 
 
-@pytest.mark.parametrize("processes", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("processes", [1, pytest.param(2, marks=pytest.mark.cost("long"))])
 def test_job_that_takes_too_much_memory_is_named_and_the_others_succeed(runner, ledger, processes):
     culprit = jobs.hold_memory.enqueue(500)
     harmless = jobs.sleep.enqueue_many([(1.2,)] * 19)
@@ -77,7 +77,7 @@ def test_job_that_takes_too_much_memory_is_named_and_the_others_succeed(runner, 
     assert "memory_limit" in culprit.explain()[0].text
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize(
     ("count", "room", "max_starts", "max_kills"),
     [(19, 2.5, 3, 2), (200, 2.5, 3, 2), (8, 1.3, 4, 4)],
@@ -93,7 +93,7 @@ def test_recovery_fits_into_the_container(runner, ledger, *, count, room, max_st
     assert Job.objects.filter(state="succeeded", spent=0).count() == count
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_thousands_of_async_jobs_recover_in_large_groups(runner, ledger):
     jobs.await_two_kills.enqueue_many([(6,)] * 2000)
     container = Container(runner, POOL_SIZE=2000)
@@ -105,7 +105,7 @@ def test_thousands_of_async_jobs_recover_in_large_groups(runner, ledger):
     assert Job.objects.filter(state="succeeded").count() == 2000
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_long_jobs_all_run_again_after_two_evictions(runner, ledger):
     jobs.until.enqueue_many([(str(runner.gate),)] * 8)
     container = Container(runner, POOL_SIZE=8)

@@ -51,7 +51,6 @@ def manage(runner, tmp_path):
     return run
 
 
-@pytest.mark.covers("Jobs belong to your transaction")
 def test_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(manage):
     manage("shell", "-c", ENQUEUE)
     assert set(Job.objects.values_list("unique_key", flat=True)) == {
@@ -87,7 +86,7 @@ def test_an_enqueue_in_a_transaction_of_another_database_is_warned_of_once(manag
     manage("shell", "-c", WARN)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_pumps_and_commands_use_the_jobs_database(manage):
     handle = noop.enqueue()
     ScheduleFactory.create(wire_name=noop.wire_name, owner=None)
@@ -99,7 +98,7 @@ def test_pumps_and_commands_use_the_jobs_database(manage):
         manage(f"backwave_{command}")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_staff_use_every_page_of_the_admin(manage):
     Incident()
     shown = (

@@ -34,7 +34,7 @@ def test_an_outage_costs_no_outcome_and_one_line_each_way(runner, ledger, postgr
     assert process.log.count("lost the connection for wake-up notifications") <= 1
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_process_that_is_started_before_its_database_says_so(runner, postgres_server):
     url = postgres_server.create_database("late")
     postgres_server.stop()
@@ -43,8 +43,8 @@ def test_a_process_that_is_started_before_its_database_says_so(runner, postgres_
     assert "refused" in process.log
 
 
-@pytest.mark.vendor("sqlite")
-@pytest.mark.long
+@pytest.mark.database("sqlite")
+@pytest.mark.cost("long")
 def test_after_a_fault_that_time_does_not_heal_pumps_start_again_five_times_at_most(
     runner, ledger, tmp_path
 ):

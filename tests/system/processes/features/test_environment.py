@@ -16,7 +16,7 @@ from tests.system.processes.processes import await_death, is_alive
 from tests.system.processes.studio.project import PREFORK, studio  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 SHOP = """
 FORCE_SCRIPT_NAME = "/shop"

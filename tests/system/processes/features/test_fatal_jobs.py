@@ -15,7 +15,6 @@ def ends() -> Counter[tuple[object, ...]]:
     return Counter(Job.objects.values_list("wire_name", "state", "cause", "spent"))
 
 
-@pytest.mark.covers("Jobs that kill their process")
 def test_three_killers_beside_twelve_neighbours(runner, ledger):
     neighbours = jobs.until.enqueue_many([(str(runner.gate),)] * 12)
     # Neither process has room for all neighbours, so each killer is beside some of them.
@@ -44,7 +43,7 @@ def test_three_killers_beside_twelve_neighbours(runner, ledger):
     assert parent.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothing(runner, ledger):
     count = 23
     jobs.await_file.enqueue_many([(str(runner.gate),)] * count)
@@ -72,7 +71,7 @@ def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothi
     assert process.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_no_exit_code_of_a_job_ends_the_other_processes(runner, ledger):
     parent = runner.runpumps("--processes", "2")
     # Each means something where a process ends by itself: drained, halted, left jobs behind.

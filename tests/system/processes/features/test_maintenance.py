@@ -36,7 +36,6 @@ def run_one_job(runner):
     assert process.wait() == 0, process.log
 
 
-@pytest.mark.covers("Pumps are replaced every few seconds")
 def test_a_pump_that_runs_one_job_recovers_leases_and_purges(runner):
     old = old_job()
     lost_job()
@@ -53,8 +52,8 @@ def test_after_an_outage_a_new_pump_leaves_time_to_renew_leases(runner):
     assert Lease.objects.exists()
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql")
 def test_a_failing_purge_is_named_and_not_repeated_at_once(runner):
     old_job()
     with connection.cursor() as cursor:

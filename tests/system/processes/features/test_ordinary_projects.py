@@ -34,7 +34,7 @@ def all_ended():
 
 
 @pytest.mark.parametrize("on_import", ["query", "thread", "socket"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_own_processes_share_nothing_that_an_import_has_opened(runner, on_import):
     handles = [enqueue("ask", number) for number in range(3 if on_import == "query" else 2)]
     process = runner.runpumps("--drain", environ={**APP, "ON_IMPORT": on_import})
@@ -46,8 +46,8 @@ def test_own_processes_share_nothing_that_an_import_has_opened(runner, on_import
     assert (f"imported: {on_import}" in process.log) is (on_import != "query")
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql")
 def test_pool_that_an_import_has_opened_does_not_cross_a_fork(runner):
     handle = enqueue("ask", 1)
     environ = {**APP, "ON_IMPORT": "query", "FIELD_POOL": "true"}
@@ -55,7 +55,7 @@ def test_pool_that_an_import_has_opened_does_not_cross_a_fork(runner):
     assert (handle.refresh().output["answers"], handle.output["is_fork"]) == ([1], True)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_programs_and_pools_of_jobs_end_however_the_jobs_end(runner, tmp_path):
     endings = {"return": None, "crash": None, "timeout": 1, "server": None}
     pools = [enqueue("pool"), enqueue("pool_apart")]
@@ -81,7 +81,7 @@ def test_job_is_left_alone_if_its_own_process_cannot_start(runner, tmp_path):
     assert (handle.refresh().state, Job.objects.get().spent) == ("scheduled", 0)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_web_process_isolates_jobs_and_lets_them_use_threads_while_it_ends(runner, tmp_path):
     port = free_port()
     options = (
@@ -103,7 +103,7 @@ def test_web_process_isolates_jobs_and_lets_them_use_threads_while_it_ends(runne
     assert "gunicorn has --max-requests and one worker" in server.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_systemd_hears_that_all_is_well_only_while_the_pumps_of_all_children_run(runner, tmp_path):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         name = f"backwave-{new_id()}"
@@ -122,7 +122,7 @@ def test_systemd_hears_that_all_is_well_only_while_the_pumps_of_all_children_run
         assert systemd.recv(100) == b"WATCHDOG=1"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_reload_sees_a_module_that_only_a_job_imports(runner, tmp_path, child_environ):
     module = tmp_path / "lazily.py"
     module.write_text("VERSION = 1")

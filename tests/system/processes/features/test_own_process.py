@@ -38,7 +38,7 @@ def test_attempts_in_their_own_process_return_run_out_of_time_and_out_of_memory(
 
 @pytest.mark.parametrize(
     "seconds",
-    [pytest.param(3, id="returns", marks=pytest.mark.long), pytest.param(600, id="hangs")],
+    [pytest.param(3, id="returns", marks=pytest.mark.cost("long")), pytest.param(600, id="hangs")],
 )
 def test_timed_out_process_overlaps_neither_its_retry_nor_its_limits_next_job(
     runner, tmp_path, seconds
@@ -53,7 +53,7 @@ def test_timed_out_process_overlaps_neither_its_retry_nor_its_limits_next_job(
     assert Outcome.objects.count() == 3
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_deaf_attempts_end_when_they_are_cancelled_and_with_their_pump(runner, ledger):
     process = runner.runpumps(HEARTBEAT_INTERVAL=0.3)
     first, second = jobs.deaf.enqueue(), jobs.deaf.enqueue()
@@ -67,14 +67,14 @@ def test_deaf_attempts_end_when_they_are_cancelled_and_with_their_pump(runner, l
     await_death(pids[second.id])
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_attempt_in_its_own_process_sees_that_its_lease_is_renewed(runner):
     handle = jobs.careful.enqueue()
     runner.runpumps(HEARTBEAT_INTERVAL=0.3)
     runner.until(lambda: handle.refresh().state == "succeeded")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_attempts_keep_their_own_process_and_their_trace_with_opentelemetry(runner):
     sender.enqueue()
     process = runner.runpumps("--max-jobs", "2", environ=TRACED)
@@ -90,14 +90,14 @@ def test_attempts_keep_their_own_process_and_their_trace_with_opentelemetry(runn
     assert "counted_apart" in process.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_collector_that_hangs_does_not_turn_a_success_into_a_timeout(runner):
     unheard.enqueue()
     assert runner.runpumps("--max-jobs", "1", environ=TRACED).wait() == 0
     assert Outcome.objects.get().kind == "succeeded"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_job_gets_its_own_process_after_another_has_changed_the_directory(runner):
     jobs.wander.enqueue(), jobs.apart_and_idle.enqueue()
     command = [sys.executable, "testproject/manage.py", "runpumps", "--group", "field", "--drain"]
@@ -117,7 +117,7 @@ def test_without_a_temporary_folder_jobs_are_released_or_run_in_the_pump(runner)
     assert Job.objects.get(pk=declared.id).spent == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_log_and_page_say_why_a_type_runs_in_separate_processes(runner, admin_client):
     url, note = "/admin/backwave/jobtype/field.overdue/change/", "separate processes for an hour"
     assert note not in admin_client.get(url).text

@@ -10,8 +10,8 @@ from tests.system.processes.studio.project import PREFORK, studio  # noqa: F401 
 PROCESSES = 12
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql")
 def test_an_idle_pool_has_one_connection_for_each_process_and_one_listener(studio, runner):  # noqa: F811
     studio.configure(PREFORK, f"CELERY_WORKER_CONCURRENCY = {PROCESSES}")
     pump = studio.start("runpumps")
@@ -23,8 +23,8 @@ def test_an_idle_pool_has_one_connection_for_each_process_and_one_listener(studi
     runner.until(lambda: sum(count_sessions().values()) == PROCESSES + 1)
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql")
 def test_a_pool_compares_its_need_with_the_limit_of_its_role(studio):  # noqa: F811
     role = f"{connection.settings_dict['NAME']}_limited"
     studio.configure(
@@ -47,8 +47,8 @@ def test_a_pool_compares_its_need_with_the_limit_of_its_role(studio):  # noqa: F
     ) in log
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "sqlite")
 def test_the_main_process_wakes_the_pool_for_new_jobs(studio, runner):  # noqa: F811
     never = {"POLL_INTERVAL": 600, "MAX_POLL_INTERVAL": 600, "MAINTENANCE_INTERVAL": 600}
     studio.configure(PREFORK, f"BACKWAVE['GROUPS']['default'] = {never}")

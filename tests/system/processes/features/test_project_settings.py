@@ -55,8 +55,8 @@ def test_default_for_primary_keys_needs_no_migration(manage):
     manage(settings, "makemigrations", "backwave", "--check", "--dry-run")
 
 
-@pytest.mark.long
-@pytest.mark.vendor("sqlite", "postgresql")
+@pytest.mark.cost("long")
+@pytest.mark.database("sqlite", "postgresql")
 @pytest.mark.parametrize("zone", ["America/Phoenix", "Asia/Tokyo"])
 def test_the_time_zone_of_a_database_moves_no_job(manage, zone):
     settings = f"DATABASES['default']['TIME_ZONE'] = {zone!r}"

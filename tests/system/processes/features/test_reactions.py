@@ -7,7 +7,7 @@ from tests.support.waiting import until
 from tests.system.processes.app import jobs, reactions
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_job_lost_by_a_crash_frees_who_waits_and_is_told_once(runner, ledger):
     lost = reactions.kill_for_good.enqueue()
     child = jobs.noop.options(after=lost, after_mode="on_any").enqueue()

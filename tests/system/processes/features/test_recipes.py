@@ -5,7 +5,7 @@ import pytest
 from tests.support.recipes import RecipeProject, Server
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 from backwave_django.models import Job, Notice
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 
 def test_admins_hear_that_mail_waits_and_a_new_pump_sends_it(child_environ):

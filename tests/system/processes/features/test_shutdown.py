@@ -46,7 +46,6 @@ def test_a_job_that_outlives_the_grace_is_free_at_once(runner, ledger):
     assert f"they will run again: field.stubborn {handle.id}" in process.log
 
 
-@pytest.mark.covers("Jobs that keep being interrupted")
 def test_a_job_that_deploys_keep_interrupting_backs_off_and_ends(runner, ledger):
     handle = jobs.until.enqueue(str(runner.gate))
     for earlier, state in ((9, "scheduled"), (99, "dead_lettered")):
@@ -65,7 +64,7 @@ def test_a_job_that_deploys_keep_interrupting_backs_off_and_ends(runner, ledger)
         assert (f"job {handle.id} was dead-lettered" in process.log) == (state != "scheduled")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_rolling_deploy_does_not_make_a_job_miss_its_deadline(runner, ledger):
     deadline = timezone.now() + timedelta(minutes=5)
     jobs.until.options(retry=Retry(initial=600), deadline=deadline).enqueue(str(runner.gate))
@@ -80,7 +79,7 @@ def test_a_rolling_deploy_does_not_make_a_job_miss_its_deadline(runner, ledger):
     runner.until(lambda: Job.objects.get().state == "succeeded")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_every_attempt_is_a_line_without_any_configuration(runner):
     good, bad = jobs.noop.enqueue(), jobs.fail.enqueue()
     process = runner.runpumps("--drain")
@@ -89,7 +88,7 @@ def test_every_attempt_is_a_line_without_any_configuration(runner):
     assert f"job {bad.id} (field.fail) failed on attempt 1, no further attempt" in process.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize(
     ("signum", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)], ids=["TERM", "INT"]
 )
@@ -111,7 +110,6 @@ def test_children_of_bodies_can_be_stopped(runner):
     assert handle.refresh().output == {"code": -15, "blocked": "0" * 16}
 
 
-@pytest.mark.covers("A function leaves threads or blocked signals behind")
 def test_threads_that_bodies_leave_behind_do_not_keep_the_process(runner, ledger):
     jobs.leave_behind.enqueue()
     process = runner.runpumps(SHUTDOWN_TIMEOUT=300)
@@ -120,7 +118,7 @@ def test_threads_that_bodies_leave_behind_do_not_keep_the_process(runner, ledger
     assert process.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_jobs_that_fail_are_a_clean_end(runner, ledger):
     jobs.fail.enqueue()
     assert runner.runpumps("--once").wait() == 0
@@ -139,7 +137,7 @@ WRONG = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_what_cannot_work_is_refused_with_a_sentence(runner):
     started = {
         name: runner.runpumps(*options, environ=environ)
@@ -162,7 +160,7 @@ def test_a_dry_run_says_what_would_run_and_ends(runner):
     assert "group other: 1 pump of 1 slots, queues other, critical, mail" in process.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_process_behind_a_rolling_deploy_hands_back_what_it_does_not_know(runner, ledger):
     job_id = new_id()
     enqueue_unknown("field.next_release", job_id=job_id)
@@ -186,7 +184,7 @@ def begin_to_convert(runner):
     return handle
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_signal_to_the_main_process_alone_lets_programs_of_jobs_finish(runner):
     parent = runner.runpumps("--processes", "2", SHUTDOWN_TIMEOUT=300)
     handle = begin_to_convert(runner)
@@ -205,7 +203,7 @@ os._exit(abs(os.waitstatus_to_exitcode(ended[1])))
 """
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_process_1_warns_and_a_shared_namespace_leaves_no_zombies(runner, namespace):
     alone = runner.runpumps("--drain", prefix=namespace)
     assert (alone.wait(), "shareProcessNamespace" in alone.log) == (0, True)
@@ -228,7 +226,7 @@ def test_in_a_shared_namespace_a_signal_during_the_start_is_not_lost(runner, nam
     assert pod.wait() == signal.SIGTERM
 
 
-@pytest.mark.parametrize("processes", ["1", pytest.param("2", marks=pytest.mark.long)])
+@pytest.mark.parametrize("processes", ["1", pytest.param("2", marks=pytest.mark.cost("long"))])
 def test_another_environments_name_ends_it_with_3(runner, processes):
     process = runner.runpumps("--processes", processes, HEARTBEAT_INTERVAL=0.2)
     runner.until(lambda: Pump.objects.count() == int(processes))

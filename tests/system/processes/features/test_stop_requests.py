@@ -9,7 +9,9 @@ from tests.system.processes.app import jobs
 from tests.system.processes.faults.pausing import sleep_for
 from tests.system.processes.processes import signal_descendants
 
-PROCESSES = pytest.mark.parametrize("processes", ["1", pytest.param("2", marks=pytest.mark.long)])
+PROCESSES = pytest.mark.parametrize(
+    "processes", ["1", pytest.param("2", marks=pytest.mark.cost("long"))]
+)
 
 
 @PROCESSES
@@ -24,7 +26,7 @@ def test_repeated_sigterm_lets_a_payment_finish(runner, ledger, processes):
     assert (worker.wait(), payment.refresh().state) == (0, "succeeded")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_sigterm_for_uv_and_its_worker_lets_a_payment_finish(runner, ledger, need_program):
     payment = jobs.pay.enqueue(str(runner.gate))
     launcher = runner.runpumps(prefix=[need_program("uv"), "run", "--no-project"])
@@ -55,7 +57,7 @@ def test_job_whose_subprocess_dies_of_the_stop_signal_runs_again(runner, tmp_pat
     assert set(Job.objects.values_list("state", flat=True)) == {"succeeded"}
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_other_failures_of_subprocesses_count(runner, tmp_path):
     stopped_alone = jobs.transcode.enqueue(str(runner.gate), "plain")
     failing = jobs.misbehave_at_stop.enqueue(str(runner.gate), "fail")
@@ -73,8 +75,8 @@ def test_other_failures_of_subprocesses_count(runner, tmp_path):
     "options",
     [
         ["--drain", "--max-time", "3s"],
-        pytest.param(["--max-time", "3"], marks=pytest.mark.long),
-        pytest.param(["--processes", "2", "--max-time", "0.5 min"], marks=pytest.mark.long),
+        pytest.param(["--max-time", "3"], marks=pytest.mark.cost("long")),
+        pytest.param(["--processes", "2", "--max-time", "0.5 min"], marks=pytest.mark.cost("long")),
     ],
 )
 def test_max_time_lets_running_jobs_finish_and_leaves_the_backlog(runner, ledger, options):

@@ -50,7 +50,7 @@ def test_child_that_waits_for_its_restart_does_not_start_during_a_shutdown(runne
     assert parent.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_children_drain_when_their_parent_is_gone(runner, ledger):
     parent = runner.runpumps("--processes", "2")
     runner.until(lambda: len(pids()) == 2)
@@ -65,7 +65,6 @@ def test_children_drain_when_their_parent_is_gone(runner, ledger):
     assert not pids()
 
 
-@pytest.mark.covers("A supervisor signals every process of the service")
 def test_a_signal_to_every_process_of_a_service_is_one_request(runner, ledger):
     jobs.until.enqueue_many([(str(runner.gate),)] * 4)
     parent = runner.runpumps("--processes", "2", SHUTDOWN_TIMEOUT=60)
@@ -80,7 +79,7 @@ def test_a_signal_to_every_process_of_a_service_is_one_request(runner, ledger):
     assert len(ledger.of("start")) == len(ledger.of("finish")) == 4
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_second_signal_to_the_parent_ends_its_children(runner, ledger):
     jobs.stubborn.enqueue()
     parent = runner.runpumps("--processes", "2", SHUTDOWN_TIMEOUT=300)
@@ -123,7 +122,7 @@ def supervise(runner, tmp_path, **environ):
     return runner.start(sys.executable, str(tmp_path / "manage.py"), *command, environ=environ)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_parent_checks_for_alerts_and_feeds_the_watchdog_while_children_start(runner, tmp_path):
     (tmp_path / "turn").touch()
     alerts = json.dumps({"ALERTS": "builtins.print"})
@@ -138,7 +137,7 @@ def test_parent_checks_for_alerts_and_feeds_the_watchdog_while_children_start(ru
     runner.until(Notice.objects.exists)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_first_signal_lets_jobs_finish_when_the_parent_has_already_given_up(
     runner, ledger, tmp_path
 ):
@@ -163,7 +162,7 @@ def version():
 """
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_changed_code_runs_next_and_a_syntax_error_is_survived(runner, ledger, tmp_path):
     app = tmp_path / "reloaded"
     app.mkdir()
@@ -221,7 +220,7 @@ def shut_down(pump):
     operations.drain(pump.pk, actor=Actor(name="maria"), now=timezone.now())
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_children_that_stop_or_die_are_replaced_and_three_deaths_raise_an_alert(runner):
     def replace(end):
         runner.until(lambda: len(pids()) == 2)
@@ -248,7 +247,7 @@ def test_children_that_stop_or_die_are_replaced_and_three_deaths_raise_an_alert(
     assert parent.wait() == 0
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_frozen_child_is_replaced_and_its_job_runs_again(runner):
     handle = jobs.freeze.enqueue()
     parent = runner.runpumps("--max-memory", "9GB", LEASE_DURATION=5)
@@ -256,7 +255,7 @@ def test_frozen_child_is_replaced_and_its_job_runs_again(runner):
     assert FROZEN in parent.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_frozen_child_does_not_hold_up_the_shutdown(runner, ledger):
     jobs.freeze.enqueue()
     parent = runner.runpumps("--max-memory", "9GB", LEASE_DURATION=600, SHUTDOWN_TIMEOUT=0)
@@ -266,7 +265,7 @@ def test_frozen_child_does_not_hold_up_the_shutdown(runner, ledger):
     assert (Job.objects.get().state, Lease.objects.count()) == ("scheduled", 0)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_large_process_finishes_its_jobs_and_is_replaced(runner, ledger):
     long = jobs.until.enqueue(str(runner.gate))
     parent = runner.runpumps("--max-memory", " 0.3 GiB", SHUTDOWN_TIMEOUT=0, **QUICK)
@@ -282,7 +281,7 @@ def test_large_process_finishes_its_jobs_and_is_replaced(runner, ledger):
     assert "finishing its jobs to be replaced" in parent.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_size_that_cannot_work_is_refused(runner):
     wrong = {"500": "use a unit", "1MB": "a new process already has"}
     started = {size: runner.runpumps("--max-memory", size) for size in wrong}
@@ -291,7 +290,7 @@ def test_size_that_cannot_work_is_refused(runner):
         assert wrong[size] in process.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("more", [["--group", "other"], ["--processes", "2"]])
 def test_command_ends_when_one_pump_has_made_its_attempts(runner, more):
     jobs.noop.enqueue()
@@ -299,7 +298,7 @@ def test_command_ends_when_one_pump_has_made_its_attempts(runner, more):
     assert Job.objects.get().state == "succeeded"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_process_ends_when_an_operator_shuts_one_of_its_pumps_down(runner):
     process = runner.runpumps("--group", "other", **QUICK)
     runner.until(lambda: Pump.objects.count() == 2)
@@ -308,7 +307,7 @@ def test_process_ends_when_an_operator_shuts_one_of_its_pumps_down(runner):
 
 
 @pytest.mark.parametrize("options", ["--once", "--max-jobs 1", "--drain --reload"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_jobs_that_stay_behind_are_counted(runner, options):
     call_command("backwave_limit", "--queue", "default", "--rate", "1/hour")
     jobs.noop.enqueue_many([()] * 3)
@@ -317,7 +316,7 @@ def test_jobs_that_stay_behind_are_counted(runner, options):
     assert process.log.count("due jobs in queue default, left for the next run: 2") == 1
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_reload_notices_a_new_module_of_jobs(runner, tmp_path):
     (tmp_path / "reloaded").mkdir()
     (tmp_path / "reloaded" / "__init__.py").touch()

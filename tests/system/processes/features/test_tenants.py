@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 
 def manage(environ, *arguments, **more):
@@ -31,7 +31,7 @@ def told(environ, story, **more):
     return json.loads(done.stdout.splitlines()[-1]), done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("recipe", ["ours", "by hand"])
 def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
     child_environ, recipe
@@ -54,13 +54,13 @@ def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
         assert seen["who"] == {name: ["Tenant", f"{name}.test"] for name in living}
 
 
-@pytest.mark.ci
+@pytest.mark.cost("slow")
 def test_running_job_stops_when_somebody_else_deletes_its_tenant(child_environ):
     seen, log = told(child_environ, "dropping")
     assert seen == {"states": [*["dead_lettered"] * 12, "succeeded"], "public": ["kept"]}, log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_environ):
     seen, log = told(child_environ, "crossing")
     assert seen == {"groups": ["commit", "view"], "content_type": 9001, "language": "fr"}, log
@@ -83,7 +83,7 @@ def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ)
     assert seen == {"acme": ["first"], "globex": ["own"], "public": []}, log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_callback_and_call_keep_the_tenant_in_which_they_were_made(child_environ):
     seen, log = told(child_environ, "committing")
     assert seen == {
@@ -111,7 +111,7 @@ def test_public_row_is_not_linked_with_the_job_about_a_tenants_row(child_environ
     assert told(child_environ, "linking")[0] == expected
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_subject_that_names_a_row_in_several_tenants_selects_no_jobs(child_environ):
     seen, log = told(child_environ, "erasing")
     assert (seen["waiting"], seen["left"]) == (3, ["public"]), log
@@ -126,7 +126,7 @@ def test_check_refuses_tables_of_jobs_in_each_tenant(child_environ):
         manage(child_environ, "check", IS_TENANT_APP="1")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
     seen, _log = told(child_environ, "browsing")
     assert seen.pop("routes") > 50
@@ -157,6 +157,6 @@ def test_observer_reaches_only_the_jobs_of_the_observed_tenant(child_environ):
     assert tried(child_environ, "observing") == ["acme"]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_success_in_one_tenant_leaves_out_no_job_of_another(child_environ):
     assert tried(child_environ, "recovering") == [["globex"], ["globex"]]

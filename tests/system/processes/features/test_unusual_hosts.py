@@ -17,8 +17,7 @@ from tests.system.processes.processes import children_of
 SHORT_LEASE = {"LEASE_DURATION": 2, "HEARTBEAT_INTERVAL": 0.4, "MAINTENANCE_INTERVAL": 0.5}
 
 
-@pytest.mark.covers("Clocks are wrong")
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_nodes_whose_clocks_differ_agree_on_the_databases(runner, ledger, need_program):
     nodes = [
         runner.runpumps(environ=environ, POOL_SIZE=4, **SHORT_LEASE)
@@ -52,7 +51,7 @@ def shifted(by: str, need_program: Callable[[str], str]) -> dict[str, str]:
     return {**preload, "FAKETIME_DONT_FAKE_MONOTONIC": "1", "DONT_FAKE_MONOTONIC": "1"}
 
 
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.database("postgresql", "sqlite")
 def test_a_job_enqueued_by_another_process_is_hinted_at(runner, ledger):
     process = runner.runpumps(POLL_INTERVAL=600)
     runner.until(listens)

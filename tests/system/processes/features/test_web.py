@@ -22,7 +22,7 @@ def started(runner: ProcessRunner, *arguments: str) -> Process:
 
 
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_web_process_runs_jobs_and_lets_them_finish_when_it_ends(
     runner: ProcessRunner, ledger: Ledger, server: str
 ) -> None:
@@ -59,7 +59,7 @@ def test_a_web_process_runs_jobs_and_lets_them_finish_when_it_ends(
         "gunicorn --preload --threads=4 --bind=127.0.0.1:{port} {module}:endless_wsgi",
         pytest.param(
             "gunicorn --preload --bind=127.0.0.1:{port} {module}:endless_wsgi",
-            marks=pytest.mark.long,
+            marks=pytest.mark.cost("long"),
         ),
         "uvicorn --port={port} {module}:endless_asgi",
     ],
@@ -80,7 +80,7 @@ def test_shutdown_begins_while_a_request_is_still_being_served(runner, ledger, c
     server.kill()
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_sigint_for_gunicorn_stops_the_pumps_of_a_uvicorn_worker(runner, ledger):
     jobs.until.enqueue(str(runner.gate))
     options = [
@@ -97,7 +97,7 @@ def test_sigint_for_gunicorn_stops_the_pumps_of_a_uvicorn_worker(runner, ledger)
     server.kill()
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_jobs_run_during_the_last_request_before_max_requests(runner):
     port, handle = free_port(), jobs.pay.enqueue(str(runner.gate))
     runner.open_gate()
@@ -110,7 +110,7 @@ def test_jobs_run_during_the_last_request_before_max_requests(runner):
     server.kill()
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_uvicorn_without_a_lifespan_causes_a_warning(runner):
     port = free_port()
     server = started(

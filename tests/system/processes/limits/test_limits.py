@@ -70,7 +70,7 @@ def test_strict_rate_holds_across_two_processes_and_a_kill(runner, ledger):
         late.LateOnAThread,
         late.LateInAProcess,
         late.LateOnTheLoop,
-        pytest.param(late.LateInATransaction, marks=pytest.mark.each_database),
+        pytest.param(late.LateInATransaction, marks=pytest.mark.database(each=True)),
     ],
     ids=lambda job_type: job_type.wire_name,
 )
@@ -88,21 +88,24 @@ def test_strict_rate_spreads_out_the_calls_of_jobs_that_start_late(runner, ledge
     assert third - opened_at >= 1 - CLOCKS_DIFFER_BY_SECONDS
 
 
-@pytest.mark.vendor("postgresql", "mysql")  # SQLite refuses a second worker with atomic jobs.
-@pytest.mark.parametrize("gets_ready", [True, pytest.param(False, marks=pytest.mark.long)])
+@pytest.mark.database("postgresql", "mysql")  # SQLite refuses a second worker with atomic jobs.
+@pytest.mark.parametrize("gets_ready", [True, pytest.param(False, marks=pytest.mark.cost("long"))])
 def test_jobs_that_a_shutdown_leaves_uncalled_do_not_use_up_their_rate(runner, ledger, gets_ready):
     late.LatePerDay.enqueue_many([()] * 4)
     environ = {"FIELD_APPS": "tests.system.processes.limits.late", "LIMITS_GATE": str(runner.gate)}
     first = runner.runpumps(environ=environ, SHUTDOWN_TIMEOUT=30 if gets_ready else 0.1)
     runner.until(lambda: Lease.objects.count() == 3)
-    runner.runpumps(environ=environ)
-    runner.until(lambda: Pump.objects.count() == 2)
-    first.terminate()
     if gets_ready:
+        runner.runpumps(environ=environ)
+        runner.until(lambda: Pump.objects.count() == 2)
+        first.terminate()
         # If the jobs' processes have not started yet, the worker has nothing to wait for.
         runner.until(lambda: "shutting down" in first.log or "was released" in first.log)
     else:
+        # A refund at the very end of a shutdown is skipped if another worker has locked the key.
+        first.terminate()
         first.wait()
+        runner.runpumps(environ=environ)
     runner.open_gate()
     runner.until(lambda: Job.objects.filter(state="succeeded").count() == 3)
     assert len(ledger.of("start")) == 3

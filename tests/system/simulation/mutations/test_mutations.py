@@ -17,7 +17,7 @@ from tests.system.simulation.scenarios import generate_plan
 SEEDS = 200
 
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from tests.system.torture.actors import enqueuers
 from tests.system.torture.actors.loops import Random
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.django_db(transaction=True)
 def test_client_that_is_cut_off_in_a_savepoint_reports_no_commit(monkeypatch, tmp_path):
     def cut() -> None:

@@ -92,7 +92,7 @@ def test_limits_hold_and_nobody_starves_under_eight_claimers(stores: list[PumpSt
     assert 2 <= max(counts["three"] for counts in seen) <= 3
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_a_deadlock_would_be_told_from_other_outages() -> None:
     both_hold_one = threading.Barrier(2, timeout=30)
 

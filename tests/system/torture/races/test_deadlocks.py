@@ -18,7 +18,7 @@ from tests.support.builders import ACTOR, T0, new_job, uid
 from tests.system.conformance.subjects import other_transaction
 from tests.system.torture.races.checks import beside
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.vendor("postgresql", "mysql")]
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.database("postgresql", "mysql")]
 
 ACTIONS = ["cancel", "requeue", "run_now", "move", "delete"]
 IDS = [uid(1), uid(2)]

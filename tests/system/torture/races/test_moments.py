@@ -21,7 +21,7 @@ from tests.system.torture.races.concurrency import APPLICATION_NAME, open_own_st
 from tests.system.torture.races.interposing import InterceptingExecutor
 
 # On SQLite an enqueue holds the only write lock from its first statement on.
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.vendor("postgresql")]
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.database("postgresql")]
 
 PURGED_AT_ONCE = StoreSettings(retention=Retention(succeeded=timedelta(0)))
 #: The look at the states of parents and holders, after the edges are written.

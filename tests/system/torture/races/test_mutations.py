@@ -46,11 +46,7 @@ CHANGED_CODE = (
 
 
 def _on(vendors: tuple[str, ...]) -> list[pytest.MarkDecorator]:
-    return (
-        []
-        if vendors == POSTGRESQL_AND_SQLITE
-        else [pytest.mark.vendor(vendor) for vendor in vendors]
-    )
+    return [] if vendors == POSTGRESQL_AND_SQLITE else [pytest.mark.database(*vendors)]
 
 
 WORDS = [

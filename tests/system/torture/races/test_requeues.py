@@ -19,7 +19,7 @@ from tests.support.builders import (
 )
 from tests.system.torture.races.interposing import InterceptingExecutor
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.each_database]
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.database(each=True)]
 
 
 @pytest.fixture(params=EdgeMode)

@@ -115,7 +115,7 @@ class Storm:
         self.counts["operated"] += len(chosen)
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_enqueuers_operators_pumps_and_purges_never_deadlock(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -134,7 +134,7 @@ def test_enqueuers_operators_pumps_and_purges_never_deadlock(
     assert all(storm.counts.values()), storm.counts
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_a_purge_does_not_wait_for_a_locked_job_with_the_key_of_a_success() -> None:
     now, keyed = database_clock(), {"unique_key": "order-7", "if_duplicate": "allow"}
     dead = JobFactory(state="dead_lettered", terminal_at=now - timedelta(minutes=2), **keyed)

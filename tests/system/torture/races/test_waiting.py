@@ -58,7 +58,7 @@ from tests.system.torture.races.mutations import Replacement, mutated
 
 pytestmark = pytest.mark.django_db(transaction=True)
 #: On SQLite, a transaction holds the only write lock from its first statement on.
-ROW_LOCKS = pytest.mark.vendor("postgresql")
+ROW_LOCKS = pytest.mark.database("postgresql")
 EVENT = event_key("go")
 TICK = timedelta(microseconds=1)
 
@@ -269,7 +269,7 @@ def test_last_change_is_run_however_claims_and_enqueues_meet():
     assert seen == [job.payload for job in Job.objects.order_by("created_at")]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_a_claim_waits_only_a_moment_for_another_claim_under_its_limit(is_frozen):
     with open_stores(2) as (one, other):

@@ -16,7 +16,6 @@ def in_sql(job_id):
     Job.objects.filter(id=job_id)._raw_delete("default")
 
 
-@pytest.mark.covers("Rows that you change by hand")
 @pytest.mark.parametrize("delete", [through_django, in_sql])
 def test_running_job_that_is_deleted_leaves_no_slot_taken_and_nobody_waiting(
     runner, ledger, assert_healthy, delete

@@ -21,8 +21,7 @@ def _started(ledger: Ledger, count: int) -> bool:
     return len(ledger.of("start")) == count
 
 
-@pytest.mark.covers("Polling finds every job", "The connection for notifications is lost")
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile(
     runner, ledger, assert_healthy
 ):
@@ -39,8 +38,8 @@ def test_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile(
     assert process.log.count("lost the connection for wake-up notifications") <= 4
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql", "sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "sqlite")
 def test_whatever_is_enqueued_wakes_a_pump(runner, ledger, assert_healthy):
     longest = "q" * MAX_QUEUE_CHARS
     process = runner.start_pump_and_wait(QUEUES=["default", longest], **HINTED)

@@ -22,8 +22,7 @@ HELD = (
 )
 
 
-@pytest.mark.covers("Another transaction locks a job or its lease")
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_a_transaction_that_holds_rows_holds_up_those_rows_only(runner, ledger, assert_healthy):
     parents = field_jobs.until.enqueue_many([(str(runner.gate),)] * len(HELD))
     children = [field_jobs.noop.options(after=parent).enqueue() for parent in parents]
@@ -55,8 +54,8 @@ def test_a_transaction_that_holds_rows_holds_up_those_rows_only(runner, ledger, 
     assert process.log.count("database call failed") == 0
 
 
-@pytest.mark.long
-@pytest.mark.vendor("sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("sqlite")
 def test_a_body_that_holds_the_only_lock_past_the_lease_runs_once(runner, ledger, assert_healthy):
     processes = [runner.start_pump_and_wait(), runner.start_pump_and_wait()]
     handle = jobs.hold_lock.enqueue("held", str(runner.gate))
@@ -72,13 +71,13 @@ def test_a_body_that_holds_the_only_lock_past_the_lease_runs_once(runner, ledger
     ]
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize("advised", [False, True], ids=["as Django comes", "as advised"])
 @pytest.mark.parametrize(
     "count",
     [
-        pytest.param(150, marks=pytest.mark.covers("Another process holds SQLite's write lock")),
-        pytest.param(1000, marks=pytest.mark.long),
+        150,
+        pytest.param(1000, marks=pytest.mark.cost("long")),
     ],
     ids=["small", "large"],
 )

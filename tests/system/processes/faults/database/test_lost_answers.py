@@ -18,7 +18,7 @@ from tests.system.processes.faults.servers import (
     kill_sessions,
 )
 
-pytestmark = pytest.mark.vendor("postgresql", "mysql")
+pytestmark = pytest.mark.database("postgresql", "mysql")
 
 
 def _succeeded(count: int) -> bool:
@@ -30,7 +30,6 @@ def kinds(handle):
     return list(rows.values_list("kind", flat=True))
 
 
-@pytest.mark.covers("The server's response is lost")
 def test_leases_of_a_claim_whose_answer_is_lost_come_back_unspent(
     runner, ledger, assert_healthy, proxy
 ):
@@ -85,8 +84,7 @@ def _poison(transactional_db):
     execute_sql("DROP FUNCTION ground_refuse CASCADE")
 
 
-@pytest.mark.covers("One bad value spoils one job")
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 @pytest.mark.usefixtures("_poison")
 def test_a_row_that_is_refused_as_data_ends_alone_and_says_why(runner, ledger, assert_healthy):
     words = [*(["fine"] * 5), "poison", *(["fine"] * 5)]
@@ -105,8 +103,7 @@ def test_a_row_that_is_refused_as_data_ends_alone_and_says_why(runner, ledger, a
     assert "database call failed" not in process.log
 
 
-@pytest.mark.covers("The server or a proxy returns an unknown error")
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_an_unknown_error_is_retried_like_an_outage(runner, ledger, assert_healthy):
     handle = jobs.say.enqueue("hello", str(runner.gate))
     process = runner.start_pump_and_wait(LEASE_DURATION=60)
@@ -128,7 +125,7 @@ def test_an_unknown_error_is_retried_like_an_outage(runner, ledger, assert_healt
     assert (kinds(handle), "halted" in process.log) == (["succeeded"], False)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("rounds", [1, 20], ids=["small", "large"])
 def test_sessions_that_are_cut_again_and_again_cost_no_outcome(
     runner, ledger, assert_healthy, rounds
@@ -146,7 +143,6 @@ def test_sessions_that_are_cut_again_and_again_cost_no_outcome(
     assert not Lease.objects.exists()
 
 
-@pytest.mark.covers("The server hangs, or tables are locked")
 def test_a_wire_that_hangs_is_given_up_in_time(runner, ledger, assert_healthy, proxy):
     handle = field_jobs.until.enqueue(str(runner.gate))
     process = runner.start_pump_and_wait(environ={"DATABASE_URL": proxy.url}, LEASE_DURATION=6)

@@ -1,14 +1,11 @@
 """Tables that change while pumps work with them."""
 
-import pytest
-
 from backwave_django.models import Outcome
 from tests.support.waiting import until
 from tests.system.processes.app.jobs import noop
 from tests.system.processes.faults.servers import execute_sql
 
 
-@pytest.mark.covers("A table is altered")
 def test_columns_that_are_altered_under_a_pump_cost_no_job_an_attempt(
     runner, ledger, assert_healthy, own_server
 ):

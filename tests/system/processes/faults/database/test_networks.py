@@ -10,7 +10,7 @@ from tests.system.processes.faults.networks import remote_host_for
 from tests.system.processes.faults.pausing import sleep_for
 from tests.system.processes.faults.servers import JOB_SESSIONS, count_sessions, fetch
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.long]
+pytestmark = pytest.mark.database("postgresql")
 
 #: How soon either side gives a silent connection up.
 NOTICED_SECONDS = 60
@@ -30,7 +30,6 @@ def host(own_server, postgres_server):
         yield host
 
 
-@pytest.mark.covers("The network is cut")
 def test_notifications_arrive_soon_after_the_link_is_back(host, runner, own_server):
     listener = runner.start(
         *host.prefix,
@@ -54,6 +53,7 @@ def test_notifications_arrive_soon_after_the_link_is_back(host, runner, own_serv
     until(lambda: hears("after"), seconds=15)
 
 
+@pytest.mark.cost("long")
 def test_job_on_a_cut_connection_fails_and_no_session_is_left(
     host, runner, ledger, assert_healthy, own_server
 ):

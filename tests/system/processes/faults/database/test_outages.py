@@ -43,7 +43,6 @@ def _pumps_failing(process: Process) -> int:
     return log.count("database call failed") - log.count("database recovered")
 
 
-@pytest.mark.covers("What a failover can lose")
 def test_a_restart_under_a_busy_pump_loses_nothing(runner, ledger, assert_healthy, own_server):
     jobs.work.enqueue_many([(0.02,)] * 150)
     process = runner.start_pump_and_wait(POOL_SIZE=8)
@@ -58,7 +57,7 @@ def test_a_restart_under_a_busy_pump_loses_nothing(runner, ledger, assert_health
 
 
 @pytest.mark.parametrize("way", ["stopped", "hanging"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_no_lease_of_a_healthy_pump_is_taken_after_an_outage_longer_than_it(
     runner, ledger, assert_healthy, own_server, way
 ):
@@ -87,7 +86,7 @@ def test_no_lease_of_a_healthy_pump_is_taken_after_an_outage_longer_than_it(
     assert not Outcome.objects.exclude(kind="succeeded").exists()
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_outcomes_wait_for_the_database_in_silence(runner, ledger, assert_healthy, own_server):
     field_jobs.until.enqueue_many([(str(runner.gate),)] * 4)
     later = field_jobs.noop.options(priority=-1).enqueue_many([()] * 3)
@@ -108,7 +107,6 @@ def test_outcomes_wait_for_the_database_in_silence(runner, ledger, assert_health
     assert {entry.attempt for entry in ledger.entries()} == {1}
 
 
-@pytest.mark.covers("The server stops, or is read-only after a failover")
 def test_sessions_that_are_read_only_are_given_up(runner, ledger, assert_healthy, own_server):
     handle = field_jobs.until.enqueue(str(runner.gate))
     process = runner.start_pump_and_wait()
@@ -133,7 +131,7 @@ def test_sessions_that_are_read_only_are_given_up(runner, ledger, assert_healthy
     ]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_djangos_pool_gives_up_sessions_that_are_read_only(
     runner, ledger, assert_healthy, own_server
 ):
@@ -151,7 +149,7 @@ def test_djangos_pool_gives_up_sessions_that_are_read_only(
     assert runner.stop(process) == [0]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("purges", [False, True], ids=["small", "large"])
 def test_every_duty_goes_on_after_the_tables_were_locked(
     runner, ledger, assert_healthy, own_server, purges
@@ -179,7 +177,7 @@ def test_every_duty_goes_on_after_the_tables_were_locked(
     assert runner.stop(process) == [0]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(
     runner, ledger, own_server
 ):
@@ -202,7 +200,7 @@ def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(
     assert str(ended.id) in unrecorded
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_process_is_replaced_however_long_the_outage_lasts(runner, own_server):
     parent = runner.start_pump_and_wait("--processes", "2", "--max-memory", "9GB", pumps=2)
     pid = Pump.objects.first().pid
@@ -214,8 +212,8 @@ def test_a_process_is_replaced_however_long_the_outage_lasts(runner, own_server)
     assert runner.stop(parent) == [0]
 
 
-@pytest.mark.long
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "mysql")
 def test_the_health_view_answers_while_the_database_is_silent(runner, proxy):
     script = (
         "from django.test import RequestFactory; from backwave_django import views;"

@@ -21,7 +21,7 @@ from tests.system.processes.faults.poolers import POOL_SIZE
 from tests.system.processes.faults.seeding import count_scheduled_jobs, schedule_every_second
 from tests.system.processes.faults.servers import count_sessions, fetch
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 #: What Django needs behind such a pooler, and what ``docs/how-to/operate/databases.md`` says.
 ADVISED = {"DISABLE_SERVER_SIDE_CURSORS": True}
@@ -95,7 +95,7 @@ def session_states(pooler):  # noqa: F811 - a fixture
         return {line for client in clients for (line,) in client.execute(state)}
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_all_works_through_a_pooler_with_hints_past_it(
     runner,
     ledger,
@@ -145,13 +145,13 @@ def test_without_a_way_past_the_pooler_a_warning_says_what_is_off(
     assert "Pumps cannot listen for new jobs" in process.log
 
 
-@pytest.mark.parametrize("prepares", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("prepares", [False, pytest.param(True, marks=pytest.mark.cost("long"))])
 @pytest.mark.parametrize(
     "setup",
     [
         "unconfigured",
-        pytest.param("as advised", marks=pytest.mark.long),
-        pytest.param("wrongly called direct", marks=pytest.mark.long),
+        pytest.param("as advised", marks=pytest.mark.cost("long")),
+        pytest.param("wrongly called direct", marks=pytest.mark.cost("long")),
     ],
 )
 def test_the_site_inherits_nothing_from_pumps(
@@ -176,7 +176,7 @@ def test_the_site_inherits_nothing_from_pumps(
     assert "database call failed" not in process.log
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("prepares", [False, True])
 @pytest.mark.parametrize("setup", ["unconfigured", "as advised"])
 def test_the_site_inherits_nothing_from_commands_and_the_public_api(
@@ -203,7 +203,7 @@ def test_the_site_inherits_nothing_from_commands_and_the_public_api(
     assert session_states(pooler) == set()
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("is_stated", [True, False])
 def test_pumps_use_their_sessions_behind_session_mode_or_say_why_not(
     runner,
@@ -241,13 +241,13 @@ def fill_the_pool(runner, pooler):  # noqa: F811 - a fixture
     return runner.start_pump_and_wait(environ=environ, database=ADVISED, POOL_SIZE=POOL_SIZE + 2)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_pump_whose_jobs_fill_the_pool_says_so(runner, pooler):  # noqa: F811 - a fixture
     process = fill_the_pool(runner, pooler)
     until(lambda: "the pooler may have no free connection" in process.log, seconds=30)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_with_a_pool_as_large_as_advised_each_job_starts_once(runner, ledger, start_pooler):  # noqa: F811 - a fixture
     process = fill_the_pool(runner, start_pooler(settings=f"default_pool_size = {POOL_SIZE + 3}"))
     until(lambda: len(ledger.of("holds")) == POOL_SIZE + 2)
@@ -259,7 +259,7 @@ def test_with_a_pool_as_large_as_advised_each_job_starts_once(runner, ledger, st
     assert len(ledger.of("start")) == POOL_SIZE + 2
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_direct_database_that_is_another_one_is_noticed(runner, ledger, database_url):
     elsewhere = database_url.rpartition("/")[0] + "/postgres"
     environ = {"GROUND_DIRECT": elsewhere}

@@ -20,7 +20,7 @@ from tests.system.processes.faults.servers import (
     count_sessions,
 )
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 POOL_SIZE = 6
 #: What a session is called that has no name of its own: those of bodies.
@@ -45,7 +45,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", list(WAYS))
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_sessions_stay_within_the_documented_number(runner, assert_healthy, way):
     database, dials, maximum, idle = WAYS[way]
     process = runner.start_pump_and_wait(
@@ -73,7 +73,7 @@ def test_sessions_stay_within_the_documented_number(runner, assert_healthy, way)
     until(lambda: not count_sessions(), what="all sessions are closed")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_parent_holds_no_session_and_its_children_what_one_process_holds(runner, ledger):
     process = runner.start_pump_and_wait("--processes", "2", pumps=4, PUMPS=2, environ=NAMED)
     expected = {"backwave:field": 4, "backwave:hints": 2}
@@ -93,7 +93,6 @@ def url(own_server):
     return own_server.url.replace("postgres://postgres@", "postgres://few@")
 
 
-@pytest.mark.covers("The server runs out of connections")
 def test_a_server_that_refuses_more_sessions_only_makes_bodies_wait(
     runner, ledger, assert_healthy, url
 ):
@@ -107,7 +106,7 @@ def test_a_server_that_refuses_more_sessions_only_makes_bodies_wait(
     assert process.log.count("allow 8 for this process") == 1
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_job_that_may_not_log_in_fails_with_the_reason(runner, url, own_server):
     runner.start_pump_and_wait(environ={"DATABASE_URL": url})
     with admin_session(own_server.url) as session:
@@ -116,7 +115,7 @@ def test_job_that_may_not_log_in_fails_with_the_reason(runner, url, own_server):
     until(Outcome.objects.filter(kind="failed", message__contains="not permitted to log in").exists)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_long_wait_for_a_session_uses_no_attempt_even_in_a_shutdown(runner, url, own_server):
     process = runner.start_pump_and_wait(
         environ={"DATABASE_URL": url}, LEASE_DURATION=60, SHUTDOWN_TIMEOUT=4

@@ -8,10 +8,9 @@ from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.faults import jobs
 from tests.system.processes.faults.servers import execute_sql
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.database("postgresql")
 
 
-@pytest.mark.covers("The database user is replaced")
 def test_a_pump_reconnects_as_the_new_user(runner, ledger, own_server):
     """Like Vault, this lets each session act as a role, and then replaces that role."""
     login, old, new = (f"{own_server.name}_{name}" for name in ("login", "old", "new"))
@@ -32,7 +31,6 @@ def test_a_pump_reconnects_as_the_new_user(runner, ledger, own_server):
     assert (len(ledger.of("start")), Pump.objects.count()) == (1, 1)
 
 
-@pytest.mark.covers("Database settings that weaken these guarantees")
 def test_a_worker_warns_of_a_risky_setting_and_leaves_it_alone(runner, own_server):
     execute_sql(f"ALTER DATABASE {own_server.name} SET synchronous_commit = off")
     handle = jobs.show_setting.enqueue("synchronous_commit")

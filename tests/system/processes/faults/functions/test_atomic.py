@@ -48,7 +48,7 @@ def test_body_that_dies_with_its_process_leaves_no_write_and_runs_again(runner, 
     assert not Lease.objects.exists()
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_commit_whose_answer_is_lost_is_looked_for(runner, ledger, assert_healthy, proxy):
     environ = {**ATOMIC, "DATABASE_URL": proxy.url}
     process = runner.start_pump_and_wait(environ=environ, LEASE_DURATION=60, POOL_SIZE=1)
@@ -68,7 +68,7 @@ def test_commit_whose_answer_is_lost_is_looked_for(runner, ledger, assert_health
     assert Job.objects.get(pk=handle.id).spent == 0
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.database("postgresql")
 def test_pool_of_django_serves_atomic_bodies(runner):
     handles = [enqueue(f"pooled {number}") for number in range(8)]
     pool = json.dumps({"min_size": 1, "max_size": 2, "timeout": 20})
@@ -78,7 +78,7 @@ def test_pool_of_django_serves_atomic_bodies(runner):
     assert names() == {f"pooled {number} 1" for number in range(8)}
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 @pytest.mark.parametrize("options", [["--processes", "2"], ["--group", "other"]])
 def test_sqlite_lets_no_other_pump_start_beside_atomic_bodies(runner, options):
     process = runner.start_pump(*options, environ=ATOMIC)
@@ -86,8 +86,8 @@ def test_sqlite_lets_no_other_pump_start_beside_atomic_bodies(runner, options):
     assert "'field.write_atomically' is atomic, and 2 pumps would share" in process.log
 
 
-@pytest.mark.long
-@pytest.mark.vendor("sqlite")
+@pytest.mark.cost("long")
+@pytest.mark.database("sqlite")
 def test_sqlite_lets_no_other_process_start_beside_atomic_bodies(runner):
     first = runner.start_pump_and_wait(environ=ATOMIC)
     second = runner.start_pump(environ=ATOMIC)

@@ -23,7 +23,6 @@ def after(handle, *states):
     until(lambda: handle.refresh().state in states, what=f"it is {states}")
 
 
-@pytest.mark.covers("A function leaves a transaction open, or changes its session")
 @pytest.mark.parametrize("way", list(WAYS))
 def test_what_a_body_does_to_its_connection_ends_with_it(runner, ledger, assert_healthy, way):
     process = runner.start_pump_and_wait(POOL_SIZE=1, **WAYS[way])
@@ -41,9 +40,6 @@ def test_what_a_body_does_to_its_connection_ends_with_it(runner, ledger, assert_
     assert not Outcome.objects.filter(job__wire_name="ground.query", kind="failed").exists()
 
 
-@pytest.mark.covers(
-    "A function recurses or allocates without end", "A function forks, and the child returns"
-)
 def test_bodies_that_fork_recurse_devour_and_block_signals_end_alone(
     runner, ledger, assert_healthy
 ):
@@ -69,7 +65,6 @@ def test_bodies_that_fork_recurse_devour_and_block_signals_end_alone(
     assert not Lease.objects.exists()
 
 
-@pytest.mark.covers("A function never returns")
 def test_bodies_that_ignore_being_cancelled_or_timed_out_are_left_behind(
     runner, ledger, assert_healthy
 ):
@@ -89,7 +84,7 @@ def test_bodies_that_ignore_being_cancelled_or_timed_out_are_left_behind(
         until(lambda: fetch("SELECT 1 FROM pg_stat_activity WHERE state LIKE 'idle in%'") == [])
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_body_that_kills_its_process_again_and_again_ends_as_crashed(
     runner, ledger, assert_healthy
 ):

@@ -35,7 +35,7 @@ def starts(ledger, handle):
     return [entry.attempt for entry in ledger.of("start") if entry.job_id == handle.id]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_what_does_not_run_when_it_is_cancelled_never_starts_again(runner, ledger, assert_healthy):
     process = runner.start_pump_and_wait()
     retried = jobs.fail_first.enqueue()
@@ -55,7 +55,7 @@ def test_what_does_not_run_when_it_is_cancelled_never_starts_again(runner, ledge
         assert starts(ledger, handle) == begun
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_body_that_looks_is_stopped_and_one_that_does_not_ends_as_it_likes(
     runner, ledger, assert_healthy
 ):
@@ -78,7 +78,7 @@ def test_a_body_that_looks_is_stopped_and_one_that_does_not_ends_as_it_likes(
     assert [starts(ledger, handle) for handle in running] == [[1]] * 3
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_what_has_ended_stays_as_it_is_and_nobody_is_made_up(runner, ledger, assert_healthy):
     finished, failed = field_jobs.noop.enqueue(), field_jobs.fail.enqueue()
     process = runner.start_pump_and_wait()

@@ -24,7 +24,7 @@ def kinds(handle):
 
 
 @pytest.mark.parametrize("first", ["lost", "waits for its retry"])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_lost_jobs_come_back_though_the_key_of_one_is_asked_for_again(
     runner, ledger, assert_healthy, first
 ):
@@ -63,7 +63,7 @@ def turns(ledger, handles):
     return sorted(spans)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_killed_jobs_limit_is_free_after_its_lease_and_anothers_is_never_passed(
     runner, ledger, assert_healthy
 ):

@@ -16,7 +16,7 @@ def begun(ledger, handles):
     return [entry for entry in ledger.of("start") if entry.job_id in ids]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("order", [BY_QUEUE, BY_PRIORITY], ids=["queues", "priorities"])
 def test_strict_order_lets_nothing_less_urgent_by(runner, ledger, assert_healthy, order):
     high, low, served = order
@@ -32,7 +32,7 @@ def test_strict_order_lets_nothing_less_urgent_by(runner, ledger, assert_healthy
     assert runner.stop(process) == [0]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_pump_for_the_less_urgent_queue_runs_it_at_once(runner, ledger, assert_healthy):
     gate = str(runner.gate)
     urgent = [field_jobs.until.options(queue="high").enqueue(gate) for _ in range(12)]

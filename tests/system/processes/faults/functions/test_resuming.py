@@ -67,7 +67,6 @@ def finish(runner: FaultRunner) -> None:
     assert runner.start_pump("--drain", POOL_SIZE=1, LEASE_DURATION=600).wait() == 0
 
 
-@pytest.mark.covers("Exactly-once execution and idempotency")
 def test_import_that_a_deploy_stops_and_that_is_killed_writes_each_row_once_and_pays_once(
     runner, ledger
 ):
@@ -85,8 +84,7 @@ def test_import_that_a_deploy_stops_and_that_is_killed_writes_each_row_once_and_
     assert Job.objects.get(pk=handle.id).spent == 0
 
 
-@pytest.mark.covers("A process freezes while it has locked the row of a lease")
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.database("postgresql", "mysql")
 def test_process_that_was_frozen_in_a_chunk_writes_nothing_when_it_wakes_up(runner):
     handle = field_jobs.import_rows.enqueue(ROWS, SIZE, str(runner.gate), saves=True)
     first = begun(runner)
@@ -100,7 +98,7 @@ def test_process_that_was_frozen_in_a_chunk_writes_nothing_when_it_wakes_up(runn
     assert (kinds(handle), counted()) == (["lapsed", "succeeded"], (ROWS, ROWS))
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_same_import_without_checkpoints_writes_rows_twice(runner):
     field_jobs.import_rows.enqueue(ROWS, SIZE, str(runner.gate), saves=False)
     kill_while_it_writes(runner, times=1)

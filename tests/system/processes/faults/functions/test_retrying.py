@@ -29,7 +29,7 @@ def has_ended(handle, *, times):
 
 
 @pytest.mark.parametrize(("job_type", "attempts"), [(jobs.hang, 1), (jobs.hang_thrice, 3)])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_time_out_is_final_after_the_last_attempt(
     runner, ledger, assert_healthy, job_type, attempts
 ):
@@ -44,7 +44,7 @@ def test_a_time_out_is_final_after_the_last_attempt(
     assert starts == list(range(1, attempts + 1))
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_restart_neither_shortens_a_wait_nor_begins_it_again(
     runner, ledger, assert_healthy, client
 ):
@@ -83,7 +83,7 @@ def test_a_restart_neither_shortens_a_wait_nor_begins_it_again(
     ]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_thousand_failures_come_back_spread_out_and_hold_up_no_other_queue(
     runner, ledger, assert_healthy
 ):

@@ -14,7 +14,7 @@ from tests.system.processes.faults.runner import QUICK_TIMINGS
 from tests.system.processes.faults.seeding import count_scheduled_jobs, schedule_every_second
 
 # On SQLite the database's clock is the machine's.
-pytestmark = pytest.mark.vendor("postgresql", "mysql")
+pytestmark = pytest.mark.database("postgresql", "mysql")
 
 LEASE = QUICK_TIMINGS["LEASE_DURATION"]
 A_WHILE = timedelta(seconds=60)
@@ -36,7 +36,7 @@ def clock(tmp_path, need_program):
     return SkewedClock(tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_delay_counts_from_the_databases_clock_whoever_enqueues(
     runner, ledger, assert_healthy, clock
 ):
@@ -65,7 +65,7 @@ def test_a_delay_counts_from_the_databases_clock_whoever_enqueues(
     assert runner.stop(process) == [0]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_clock_that_is_set_while_pumps_run_changes_nothing(runner, ledger, assert_healthy, clock):
     schedule_every_second()
     wrong, right = runner.start_pump_and_wait(environ=clock.environ), runner.start_pump_and_wait()

@@ -11,7 +11,7 @@ from tests.system.processes.processes import enqueue_unknown
 UNKNOWN = "unroutable"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_pumps_leave_new_job_types_to_those_that_know_them(runner, ledger, assert_healthy):
     old = runner.start_pump_and_wait(pumps=3, PUMPS=3)
     new = runner.start_pump_and_wait(environ={"FIELD_RELEASE": "2"})

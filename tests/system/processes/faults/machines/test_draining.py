@@ -18,7 +18,7 @@ def drain(runner, *options, **settings):
 
 
 @pytest.mark.parametrize("has_lease", [True, False])
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_drain_runs_the_job_of_a_lost_pump(runner, ledger, has_lease):
     handle = jobs.until.enqueue(str(runner.gate))
     first = runner.start_pump_and_wait()
@@ -34,7 +34,7 @@ def test_drain_runs_the_job_of_a_lost_pump(runner, ledger, has_lease):
     assert handle.refresh().state == "succeeded"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_drain_waits_for_no_heartbeat_if_the_lost_pump_was_on_its_machine(runner, ledger):
     handle = jobs.until.enqueue(str(runner.gate))
     first = runner.start_pump_and_wait()
@@ -64,7 +64,7 @@ def test_drain_runs_a_job_whose_parent_has_ended(runner):
     assert child.refresh().state == "succeeded"
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_drain_runs_all_of_many_jobs_that_wait_for_one(runner):
     parent = jobs.noop.enqueue()
     jobs.noop.options(after=parent).enqueue_many([()] * 1_100)
@@ -72,7 +72,7 @@ def test_drain_runs_all_of_many_jobs_that_wait_for_one(runner):
     assert Job.objects.filter(state="succeeded").count() == 1_101
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("processes", ["1", "2"])
 def test_drain_warns_once_of_the_jobs_that_a_rate_holds_back(runner, processes):
     call_command("backwave_limit", "--queue", "default", "--rate", "1/hour")

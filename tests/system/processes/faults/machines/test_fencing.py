@@ -17,7 +17,6 @@ LEASE = QUICK_TIMINGS["LEASE_DURATION"]
 HINTED = {"POLL_INTERVAL": 600}
 
 
-@pytest.mark.covers("Outcomes count once", "A process freezes until its leases expire")
 def test_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(
     runner, ledger, assert_healthy
 ):
@@ -50,7 +49,7 @@ def test_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(
     ) == ["lapsed", "succeeded"]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_lonely_pump_that_slept_goes_on_where_it_was(runner, ledger, assert_healthy):
     schedule_every_second()
     process = runner.start_pump_and_wait()
@@ -75,9 +74,9 @@ def test_a_lonely_pump_that_slept_goes_on_where_it_was(runner, ledger, assert_he
 
 
 @pytest.mark.parametrize(
-    "count", [40, pytest.param(500, marks=pytest.mark.long)], ids=["small", "large"]
+    "count", [40, pytest.param(500, marks=pytest.mark.cost("long"))], ids=["small", "large"]
 )
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
     runner, ledger, assert_healthy, count
 ):
@@ -107,8 +106,8 @@ def test_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
 
 
 # On SQLite, the pump's thread may hold the only write lock at that moment.
-@pytest.mark.vendor("postgresql", "mysql")
-@pytest.mark.long
+@pytest.mark.database("postgresql", "mysql")
+@pytest.mark.cost("long")
 def test_a_body_that_holds_the_interpreter_past_the_lease_is_fenced(runner, ledger, assert_healthy):
     pumps = [runner.start_pump_and_wait(), runner.start_pump_and_wait()]
     handle = jobs.seize_interpreter.enqueue(3 * LEASE)

@@ -28,7 +28,7 @@ SETTINGS = {
     "SHUTDOWN_TIMEOUT": 300,
     "POOL_SIZE": 8,
 }
-ON_SERVERS = pytest.mark.vendor("postgresql", "mysql")
+ON_SERVERS = pytest.mark.database("postgresql", "mysql")
 
 
 def await_locks(runner):
@@ -55,14 +55,12 @@ def assert_only_interrupted(times=1):
 
 
 @ON_SERVERS
-@pytest.mark.each_database
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize(
     "processes",
     [
-        pytest.param(
-            "1", marks=pytest.mark.covers("When a deploy kills a worker", "Kills during a shutdown")
-        ),
-        pytest.param("2", marks=pytest.mark.long),
+        "1",
+        pytest.param("2", marks=pytest.mark.cost("long")),
     ],
 )
 def test_jobs_resume_on_another_host_before_their_leases_end(runner, ledger, container, processes):
@@ -81,7 +79,7 @@ def test_jobs_resume_on_another_host_before_their_leases_end(runner, ledger, con
 
 
 @ON_SERVERS
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_six_jobs_all_run_after_three_deploys_and_the_doctor_says_so_once(
     runner, ledger, container
 ):
@@ -103,7 +101,7 @@ def test_six_jobs_all_run_after_three_deploys_and_the_doctor_says_so_once(
 
 
 @ON_SERVERS
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn"])
 def test_jobs_of_a_web_process_resume(runner, ledger, container, server):
     port, module = free_port(), "tests.system.processes.app.web"
@@ -137,13 +135,13 @@ def check_that_expired_leases_count_as_a_shutdown(runner, ledger, **options):
     assert not Pump.objects.exclude(shutdown_lock_server=None).exists()
 
 
-@pytest.mark.vendor("sqlite")
+@pytest.mark.database("sqlite")
 def test_without_a_server_jobs_wait_for_their_leases(runner, ledger, container):
     check_that_expired_leases_count_as_a_shutdown(runner, ledger, prefix=container)
 
 
-@pytest.mark.vendor("postgresql")
-@pytest.mark.long
+@pytest.mark.database("postgresql")
+@pytest.mark.cost("long")
 def test_behind_a_pooler_jobs_wait_for_their_leases(runner, ledger, container, request):
     program = request.getfixturevalue("need_program")("pgbouncer")
     with (
@@ -174,7 +172,7 @@ def misbehave_during_shutdown(runner, ledger, how, *options):
 
 
 @ON_SERVERS
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_worker_that_holds_the_gil_keeps_its_job(runner, ledger, container):
     handle, worker = misbehave_during_shutdown(runner, ledger, "gil")
     runner.start_pump_and_wait(prefix=container, **SETTINGS)
@@ -182,8 +180,8 @@ def test_worker_that_holds_the_gil_keeps_its_job(runner, ledger, container):
     assert (worker.wait(), handle.refresh().state, len(ledger.of("start"))) == (0, "succeeded", 1)
 
 
-@pytest.mark.vendor("postgresql")
-@pytest.mark.long
+@pytest.mark.database("postgresql")
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("fault", ["restart", "crashed session"])
 def test_silent_worker_keeps_its_job_when_the_server_loses_its_locks(
     runner, ledger, own_server, fault
@@ -203,7 +201,7 @@ def test_silent_worker_keeps_its_job_when_the_server_loses_its_locks(
 
 
 @ON_SERVERS
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_forked_process_does_not_hold_the_lock(runner, ledger, container, tmp_path):
     handle, worker = misbehave_during_shutdown(runner, ledger, "fork")
     runner.open_gate()
@@ -217,7 +215,7 @@ def test_forked_process_does_not_hold_the_lock(runner, ledger, container, tmp_pa
 
 
 @ON_SERVERS
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_crash_that_the_parent_sees_is_a_loss_even_during_a_shutdown(runner, ledger):
     _handle, worker = misbehave_during_shutdown(runner, ledger, "segfault", "--processes", "2")
     runner.open_gate()
@@ -225,7 +223,7 @@ def test_crash_that_the_parent_sees_is_a_loss_even_during_a_shutdown(runner, led
     assert Job.objects.values_list("lost", "interrupted").get() == (1, None)
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_kill_after_max_jobs_is_a_loss(runner, ledger, container):
     jobs.until.enqueue(str(runner.gate))
     worker = runner.start_pump("--max-jobs", "1", prefix=container)
@@ -236,8 +234,8 @@ def test_kill_after_max_jobs_is_a_loss(runner, ledger, container):
     assert Job.objects.values_list("lost", "interrupted").get() == (1, None)
 
 
-@pytest.mark.vendor("postgresql")
-@pytest.mark.long
+@pytest.mark.database("postgresql")
+@pytest.mark.cost("long")
 def test_parent_records_the_shutdown_of_a_child_that_holds_the_gil(runner, tmp_path, container):
     runner.open_gate()
     jobs.misbehave_at_stop.enqueue(str(runner.gate), "gil")

@@ -7,7 +7,7 @@ import pytest
 from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cost("long")
 
 ENDS = {
     "drained": ["--drain"],

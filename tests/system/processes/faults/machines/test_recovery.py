@@ -34,7 +34,7 @@ def from_elsewhere():
     Pump.objects.update(boot_id="another boot of another host")
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_longer(
     runner, ledger, assert_healthy
 ):
@@ -58,7 +58,7 @@ def test_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_longer(
     assert [entry.run for entry in ledger.of("finish")] == [2]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_jobs_are_recovered_although_the_rows_of_their_pump_are_gone(
     runner, ledger, assert_healthy
 ):
@@ -79,7 +79,7 @@ def test_jobs_are_recovered_although_the_rows_of_their_pump_are_gone(
     assert [Job.objects.get(pk=handle.id).spent for handle in handles] == [0, 0]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_job_of_the_future_belongs_to_nobody_and_runs_once(runner, ledger, assert_healthy):
     later = field_jobs.noop.options(delay=timedelta(seconds=LEASE + 1)).enqueue()
     first, *others = (runner.start_pump_and_wait() for _ in range(3))
@@ -93,7 +93,7 @@ def test_a_job_of_the_future_belongs_to_nobody_and_runs_once(runner, ledger, ass
     assert [entry.attempt for entry in ledger.of("start") if entry.job_id == later.id] == [1]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_the_only_attempt_survives_a_deploy_and_the_death_of_its_process(
     runner, ledger, assert_healthy
 ):
@@ -129,7 +129,7 @@ def begun_again(ledger, handle):
     return first.pid, again.pid
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_killed_job_does_not_wait_for_its_back_off(runner, ledger, assert_healthy):
     handle = jobs.patient.enqueue(str(runner.gate))
     first = runner.start_pump_and_wait(**ENDLESS)
@@ -141,7 +141,7 @@ def test_a_killed_job_does_not_wait_for_its_back_off(runner, ledger, assert_heal
     assert runner.stop(second) == [0]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_lapsed_job_of_another_host_does_not_wait_any_longer(runner, ledger, assert_healthy):
     handle = jobs.patient.enqueue(str(runner.gate))
     first = runner.start_pump_and_wait()
@@ -156,7 +156,7 @@ def test_a_lapsed_job_of_another_host_does_not_wait_any_longer(runner, ledger, a
     assert runner.stop(second) == [0]
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_parent_frees_the_jobs_of_a_dead_child_although_nobody_starts(
     runner, ledger, assert_healthy
 ):
@@ -178,7 +178,7 @@ def test_a_parent_frees_the_jobs_of_a_dead_child_although_nobody_starts(
     assert len(ledger.of("finish")) == 2
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 def test_a_wrong_guess_about_who_is_dead_is_harmless(runner, ledger, assert_healthy):
     handle = jobs.first_waits.enqueue(str(runner.gate))
     process = runner.start_pump_and_wait(**ENDLESS)
@@ -196,7 +196,7 @@ def test_a_wrong_guess_about_who_is_dead_is_harmless(runner, ledger, assert_heal
 
 
 @pytest.mark.parametrize(
-    "count", [600, pytest.param(100_000, marks=pytest.mark.long)], ids=["small", "large"]
+    "count", [600, pytest.param(100_000, marks=pytest.mark.cost("long"))], ids=["small", "large"]
 )
 @pytest.mark.timeout(900)
 def test_many_leases_that_lapse_at_once_hold_up_nobody(runner, ledger, assert_healthy, count):

@@ -10,7 +10,7 @@ from django.db import connection
 from tests.support.paths import ROOT
 
 
-@pytest.mark.long
+@pytest.mark.cost("long")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("command", [("soak", "--minutes", "5"), ("mixed",), ("hints",)])
 def test_what_people_run_by_hand_runs(command):
