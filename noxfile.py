@@ -55,9 +55,6 @@ ON_EACH_DATABASE = [
     for name in ("sqlite", "postgresql", "mariadb")
 ]
 CORES = os.cpu_count() or 2
-#: Most tests with real processes wait a lot, so two of them can share a core.
-ROBUST = (f"-n{min(2 * CORES, 6)}", "-m", "not cost(sensitive=True)")
-SENSITIVE = (f"-n{min(CORES, 6)}", "-m", "cost(sensitive=True)")
 STORE = ("tests/system/conformance", "tests/store")
 #: What is tried before its release, each with the packages that leave the lock file for that.
 PRERELEASES = {
@@ -90,15 +87,27 @@ def use_conda(session: nox.Session, *packages: str) -> Path:
     return machine.from_conda(*packages) or session.skip("micromamba is not installed")
 
 
-def report_options(session: nox.Session) -> list[str]:
+def report_options(session: nox.Session, part: str = "tests") -> list[str]:
     """Return the options with which pytest keeps its report and its failures beside the log."""
-    stem = folder_of(session.name) / "$TESTED_DATABASE"  # pytest expands the variable.
-    return [f"--junitxml={stem}.xml", "-o", f"cache_dir={stem}-cache"]
+    stem = folder_of(session.name) / f"{part}-$TESTED_DATABASE"  # pytest expands the variable.
+    return [f"--junitxml={stem}.xml", "-o", f"cache_dir={stem}-cache", *session.posargs]
 
 
-def test(session: nox.Session, *arguments: str) -> None:
-    """Run ``python -m tests``, with the options after ``--`` added."""
-    session.run("python", "-m", "tests", *report_options(session), *arguments, *session.posargs)
+def run_tests(session: nox.Session, *arguments: str, part: str = "tests") -> None:
+    """Run ``python -m tests``, unless this is a rerun and this part of the step has passed."""
+    passed = folder_of(session.name) / f"{part}.passed"
+    if not ("--last-failed" in session.posargs and passed.exists()):
+        workers = f"-n{min(CORES, 6)}"
+        session.run("python", "-m", "tests", workers, *arguments, *report_options(session, part))
+        passed.touch()
+
+
+def run_process_tests(session: nox.Session, *arguments: str) -> None:
+    """Run tests that often wait: two per core, but the sensitive ones with a core each."""
+    try:
+        run_tests(session, *arguments, "-m", "cost(sensitive=True)", part="sensitive")
+    finally:
+        run_tests(session, *arguments, "-m", "not cost(sensitive=True)", f"-n{min(2 * CORES, 6)}")
 
 
 def follow_readme(session: nox.Session, heading: str, *arguments: str) -> str:
@@ -108,7 +117,7 @@ def follow_readme(session: nox.Session, heading: str, *arguments: str) -> str:
     if found is None:
         session.error(f"README.md must have a block of one line under '## {heading}'")
     script = f"trap '' HUP; {{ {found[1]} {shlex.join(arguments)}; }} & wait $!"
-    output = str(session.run("bash", "-c", script, silent=True))
+    output = str(session.run("bash", "-c", script, silent=True, external=True))
     sys.stdout.write(output)
     return output
 
@@ -148,9 +157,10 @@ def package(session: nox.Session) -> None:
     session.run("python", ".ci/release.py")
 
 
-@nox.session(python=False, tags=["ci"])
+@nox.session(python=OLDEST, tags=["ci"])
 def readme(session: nox.Session) -> None:
     """Run the README's two lines in a clean copy: the demo and the everyday tier."""
+    machine.install_from_debian({"ensurepip": "python3-venv"})  # Debian's Python lacks it.
     lines = (ROOT / ".gitignore").read_text().split()
     ignored = [line.strip("/").rpartition("/")[2] for line in lines]
     with tempfile.TemporaryDirectory() as copy, session.chdir(copy):
@@ -158,13 +168,16 @@ def readme(session: nox.Session) -> None:
         shutil.copytree(ROOT, copy, ignore=ignore, dirs_exist_ok=True)
         LOGS.mkdir(parents=True, exist_ok=True)
         Path("build").symlink_to(LOGS.parent)
-        for title, flags in (("SQLite", []), ("PostgreSQL", ["--postgres"])):
-            output = follow_readme(session, "Try it", "--orders", "150", *flags)
+        demo = (".venv/bin/python", "testproject/manage.py", "demo", "--orders=150", "--postgres")
+        for title, output in (
+            ("SQLite", follow_readme(session, "Try it", "--orders=150")),
+            ("PostgreSQL", str(session.run(*demo, silent=True, external=True))),
+        ):
             if "succeeded" not in output or title not in output:
                 session.error(f"the demo has run no job on {title}")
-        follow_readme(session, "Run the tests", *report_options(session), *session.posargs)
+        follow_readme(session, "Run the tests", *report_options(session))
         freeze = (".venv/bin/pip", "freeze", "--exclude-editable")
-        frozen = str(session.run(*freeze, silent=True, stderr=None))
+        frozen = str(session.run(*freeze, silent=True, stderr=None, external=True))
     locked = {line.partition(" ")[0] for line in LOCK.read_text().splitlines()}
     if unlocked := set(frozen.lower().replace("_", "-").split()) - locked:
         session.error(f"{sorted(unlocked)} are not in .ci/lock.txt; run .ci/lock")
@@ -173,19 +186,19 @@ def readme(session: nox.Session) -> None:
 @nox.session(tags=["ci"])
 @nox.parametrize("python,database", ON_EACH_DATABASE)
 def ci(session: nox.Session, database: str) -> None:
-    """Run the ci tier on one database, except for its sensitive tests."""
+    """Run the ci tier on one database."""
     install_with_programs(session, has_mysql=database == "mariadb")
-    test(session, "--tier=ci", f"--database={database}", *ROBUST)
+    run = run_process_tests if database == "postgresql" else run_tests
+    run(session, "--tier=ci", f"--database={database}")
 
 
 @nox.session(tags=["long"])
 @nox.parametrize("python,database", ON_EACH_DATABASE)
-@nox.parametrize("share", [ROBUST, SENSITIVE], ids=["robust", "sensitive"])
-def long(session: nox.Session, database: str, share: Sequence[str]) -> None:
-    """Run the robust or the sensitive tests of the long tier on one database."""
+def long(session: nox.Session, database: str) -> None:
+    """Run the long tier on one database."""
     machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"} | CLUSTERS.get(database, {}))
     install_with_programs(session, has_mysql=True)
-    test(session, "--tier=long", f"--database={database}", *share)
+    run_process_tests(session, "--tier=long", f"--database={database}")
 
 
 @nox.session(python=NEWEST, tags=["ci"])
@@ -193,7 +206,7 @@ def coverage(session: nox.Session) -> None:
     """Check that the core's own tests take each of its branches."""
     install(session)
     session.posargs.clear()  # A rerun of only the failed tests would miss most branches.
-    test(
+    run_tests(
         session,
         *("--database=sqlite", "--tier=everyday", "-k", "core or conf.py or memory"),
         *("--cov=backwave_django/core", "--cov-branch", "--cov-fail-under=100"),
@@ -211,8 +224,8 @@ def oldest(session: nox.Session) -> None:
     else:
         session.warn("This is not PostgreSQL 14, because micromamba is not installed.")
     others = [f"tests/jobs/{name}" for name in ("payload", "runtime", "tasks", "typed_values")]
-    test(session, "--database=postgresql", *STORE, "-m", "not cost")
-    test(session, "--database=sqlite", "--tier=everyday", "tests/core/test_cron.py", *others)
+    run_tests(session, "--database=postgresql", *STORE, "--quick", part="store")
+    run_tests(session, "--database=sqlite", "--tier=everyday", "tests/core/test_cron.py", *others)
 
 
 @nox.session(tags=["matrix"])
@@ -221,7 +234,7 @@ def repeats(session: nox.Session, database: str) -> None:
     """Run the tests that no other tier runs on this database."""
     machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"})
     install_with_programs(session, has_mysql=True)
-    test(session, "--tier=matrix", f"--database={database}")
+    run_tests(session, "--tier=matrix", f"--database={database}")
 
 
 @nox.session(tags=["matrix"])
@@ -240,7 +253,7 @@ def versions(session: nox.Session, django: str) -> None:
     """Run the everyday and ci tiers with one Python and one Django."""
     machine.install_from_debian(PROGRAMS)
     install(session, f"Django=={django}.*")
-    test(session, "--tier=everyday", "--tier=ci")
+    run_tests(session, "--tier=everyday", "--tier=ci")
 
 
 @nox.session(tags=["matrix"])
@@ -258,7 +271,7 @@ def prereleases(session: nox.Session, of: str) -> None:
     install(session, *requirements, extras="test")
     session.run("python", "--version")
     session.run("python", "-m", "pip", "freeze")
-    test(session)
+    run_tests(session)
 
 
 @nox.session(python=NEWEST, tags=["matrix"])
@@ -266,14 +279,14 @@ def prereleases(session: nox.Session, of: str) -> None:
 def sentry(session: nox.Session, version: str) -> None:
     """Test the Sentry integration with version 2 of the SDK. The lock file has version 3."""
     install(session, f"sentry-sdk=={version}")
-    test(session, "--database=sqlite", "--tier=all", "tests/sentry")
+    run_tests(session, "--database=sqlite", "--tier=all", "tests/sentry")
 
 
 @nox.session(python=OLDEST, tags=["matrix"])
 def lower_bounds(session: nox.Session) -> None:
     """Run the everyday tier with the oldest version of each dependency."""
     install(session, *oldest_dependencies(), extras="test")
-    test(session)
+    run_tests(session)
 
 
 @nox.session(python=OLDEST, tags=["matrix"])
@@ -282,7 +295,7 @@ def postgresql(session: nox.Session, version: str) -> None:
     """Test the store on an older PostgreSQL."""
     session.env["POSTGRES_BIN"] = str(use_conda(session, f"postgresql={version}"))
     install(session, extras="test")
-    test(session, "--database=postgresql", *STORE)
+    run_tests(session, "--database=postgresql", *STORE)
 
 
 @nox.session(python=OLDEST, tags=["matrix"])
@@ -291,7 +304,7 @@ def mysql(session: nox.Session) -> None:
     programs = use_conda(session, "mysql-server=8.4")
     install_with_programs(session, has_mysql=True)
     session.env["PATH"] = os.pathsep.join([session.bin, str(programs), machine.PATH])
-    test(session, "--tier=ci", "--database=mysql")
+    run_tests(session, "--tier=ci", "--database=mysql")
 
 
 @nox.session(python=OLDEST, tags=["matrix"])
@@ -301,7 +314,7 @@ def current_mariadb(session: nox.Session) -> None:
         session.skip("this needs root")
     install_with_programs(session, has_mysql=True)
     with machine.mariadb_of_debian_13() as session.env["DATABASE_URL"]:
-        test(session, "--tier=ci", "--database=mariadb")
+        run_tests(session, "--tier=ci", "--database=mariadb")
 
 
 @nox.session(python="3.14t", tags=["matrix"])
@@ -320,7 +333,7 @@ def free_threaded(session: nox.Session) -> None:
         POSTGRES_BIN=str(programs),
         LD_LIBRARY_PATH=str(programs.parent / "lib"),
     )
-    test(session, "tests/pumps", "tests/system/torture/test_torture.py")
+    run_tests(session, "tests/pumps", "tests/system/torture/test_torture.py")
 
 
 @nox.session(python="3.13", tags=["matrix"])

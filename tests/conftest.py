@@ -46,8 +46,11 @@ _DECLARATIONS = pytest.StashKey[Declarations]()
 def pytest_configure() -> None:
     """Prepare the process that runs the tests."""
     _obey_signals()
-    # By default, the garbage collector walks over all modules and tests again and again.
-    gc.set_threshold(20_000)
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the modules and tests, which live to the end."""
+    gc.freeze()
 
 
 def _obey_signals() -> None:

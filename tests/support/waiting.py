@@ -9,7 +9,8 @@ from backwave_django.pumps.clock import SystemClock
 T = TypeVar("T")
 
 PATIENCE_SECONDS = 60.0
-_POLL_SECONDS = 0.02
+#: Most conditions are queries, so frequent polls would take the CPU from what they wait for.
+_FIRST_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.01, 0.06
 
 
 def until(
@@ -17,8 +18,9 @@ def until(
 ) -> T:
     """Poll until ``fact()`` is true, and return its value. Fail after ``seconds``."""
     clock, pause = SystemClock(), threading.Event()
-    deadline = clock.monotonic() + seconds
+    deadline, interval = clock.monotonic() + seconds, _FIRST_PAUSE_SECONDS
     while not (value := fact()):
         assert clock.monotonic() < deadline, f"not within {seconds:g} s: {what or fact}"
-        pause.wait(_POLL_SECONDS)
+        pause.wait(interval)
+        interval = min(interval * 1.1, _MAX_PAUSE_SECONDS)
     return value

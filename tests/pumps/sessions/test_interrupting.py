@@ -34,6 +34,7 @@ def locks(*, is_late) -> None:
 
 @pytest.mark.usefixtures("_timeout_once_begun")
 @pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.cost(sensitive=True)
 def test_timeout_interrupts_a_query_that_holds_the_write_lock(is_late):
     handle, after = locks.enqueue(is_late=is_late), note.enqueue(1)
     with RunningNode(POOL_SIZE=1, LEASE_DURATION=3, HEARTBEAT_INTERVAL=0.2):

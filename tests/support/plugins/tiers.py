@@ -18,7 +18,6 @@ no mark           SQLite         everyday if in ``EVERYDAY``, or else ci
 """
 
 from enum import StrEnum
-from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -58,6 +57,20 @@ ABOUT_RECOVERY = _paths(
     "system/processes/faults/database system/processes/faults/machines "
     "system/processes/features/test_fatal_jobs.py system/processes/test_crashes.py system/torture"
 )
+#: These are not in the folders' ``__init__.py``, or each worker process would import pytest.
+MARKS_OF_FOLDERS = {
+    _paths("system/actions system/processes system/shop system/simulation system/torture"): (
+        pytest.mark.cost("slow")
+    ),
+    _paths("system/combinations system/message_brokers system/processes/clusters"): (
+        pytest.mark.cost("long")
+    ),
+    _paths(
+        "store/plans system/processes/clusters system/processes/faults/database "
+        "system/processes/faults/functions system/processes/faults/machines "
+        "system/processes/faults/measurements"
+    ): pytest.mark.cost(sensitive=True),
+}
 
 
 class Tier(StrEnum):
@@ -74,13 +87,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=[*map(str, Tier), "all"],
         help="run this tier (default: everyday, or all named tests that are not long)",
     )
+    parser.addoption("--quick", action="store_true", help="of the named tests, skip slow ones too")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Give a test the ``pytestmark`` of the packages around it, which pytest itself ignores."""
-    package = item.module.__name__
-    while package := package.rpartition(".")[0]:
-        if mark := getattr(import_module(package), "pytestmark", None):
+    for paths, mark in MARKS_OF_FOLDERS.items():
+        if item.nodeid.startswith(paths):
             item.add_marker(mark)
 
 
@@ -94,9 +106,10 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tiers, chosen, others = _chosen_tiers(config), [], []
+    too_costly = {"slow", "long"} if config.option.quick else {"long"}
     for item in items:
         tier = tier_of(item, connection.vendor)
-        is_wanted = (tier in tiers or "all" in tiers) if tiers else "long" not in _costs_of(item)
+        is_wanted = (tier in tiers or "all" in tiers) if tiers else not too_costly & _costs_of(item)
         (chosen if tier and is_wanted else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = chosen

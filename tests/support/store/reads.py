@@ -53,6 +53,9 @@ def _read(node: dict[str, Any]) -> int:
 
 def analyze_beside(jobs: list[Any]) -> None:
     """Make PostgreSQL's statistics describe a table with these jobs, and then delete them."""
+    with connection.cursor() as cursor:
+        # While any transaction on the server is open, VACUUM FULL keeps the last test's dead rows.
+        cursor.execute("TRUNCATE backwave_job CASCADE")
     default_store().enqueue(jobs)
     with connection.cursor() as cursor:
         cursor.execute("VACUUM FULL ANALYZE backwave_job")

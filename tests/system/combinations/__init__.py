@@ -2,7 +2,3 @@
 
 To add a feature, add one entry to ``FUNCTIONS`` or ``KINDS`` in ``jobs.py``.
 """
-
-import pytest
-
-pytestmark = pytest.mark.cost("long")

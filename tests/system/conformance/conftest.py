@@ -35,6 +35,13 @@ MARKS = {
     "django": [ON_A_DATABASE, pytest.mark.cost("slow")],
     "pump": [ON_A_DATABASE, pytest.mark.database(each=True)],
 }
+#: In production, these operations never use Django's connection. Only the test harness does that.
+ONLY_IN_PUMPS = (
+    "claim.",
+    *("maintenance.test_expire", "maintenance.test_settle"),
+    *("maintenance.test_trials", "report.test_heartbeat", "report.test_report"),
+    *("report.test_unroutable", "schedules.test_runs"),
+)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -57,7 +64,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         names += ["pump"] if needs_database or connection.vendor != "sqlite" else []
     elif not (needs_row_locks and connection.vendor == "sqlite"):
         names += ["django", "pump"]
-    parameters = [pytest.param(name, marks=MARKS[name]) for name in names]
+    marks = MARKS
+    if metafunc.module.__name__.removeprefix(f"{__package__}.").startswith(ONLY_IN_PUMPS):
+        marks = MARKS | {"django": [ON_A_DATABASE, pytest.mark.cost("long")]}
+    parameters = [pytest.param(name, marks=marks[name]) for name in names]
     if "django" in names and connection.vendor == "postgresql":
         tier = (
             pytest.mark.cost("slow")

@@ -11,7 +11,9 @@ pytestmark = pytest.mark.cost("slow")
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("first", range(0, 40, 10))
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(each, marks=pytest.mark.cost("long")) for each in (10, 20, 30))]
+)
 def test_generated_programs_have_the_effects_of_straight_code(first):
     results = Counter(compare(generate(seed)) for seed in range(first, first + 10))
     assert results["same"] >= 5

@@ -1,5 +1,1 @@
 """Tests with real ``runpumps`` processes."""
-
-import pytest
-
-pytestmark = pytest.mark.cost("slow")

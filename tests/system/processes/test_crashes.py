@@ -71,6 +71,7 @@ def test_a_drain_runs_the_killed_jobs_of_its_last_group_too(runner, ledger):
     assert kinds(handles[0].id) == ["lapsed", "succeeded"]
 
 
+@pytest.mark.cost(sensitive=True)
 def test_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(runner, ledger):
     handle = jobs.until.enqueue(str(runner.gate))
     first = runner.runpumps(**SHORT_LEASE)
@@ -122,6 +123,7 @@ def test_what_had_not_begun_has_spent_nothing(runner, ledger):
     assert len({entry.job_id for entry in finished}) == 6
 
 
+@pytest.mark.cost(sensitive=True)
 def test_a_job_longer_than_its_lease_runs_once(runner, ledger):
     settings = {"LEASE_DURATION": 3, "HEARTBEAT_INTERVAL": 0.3, "MAINTENANCE_INTERVAL": 0.2}
     processes = [runner.runpumps(**settings) for _ in range(2)]
@@ -145,6 +147,7 @@ def test_a_full_pump_leaves_the_waiting_jobs_to_another(runner, ledger):
 
 
 @pytest.mark.database("postgresql")
+@pytest.mark.cost(sensitive=True)
 def test_connections_that_are_cut_cost_no_outcome(runner, ledger):
     handles = jobs.until.enqueue_many([(str(runner.gate),)] * 4)
     process = runner.runpumps(**SHORT_LEASE)

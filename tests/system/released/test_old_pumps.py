@@ -17,7 +17,7 @@ from tests.system.processes.processes import ProcessRunner
 from tests.system.released.archives import PREVIOUS_RELEASE, RELEASES, unpack
 from tests.system.released.record import HERE
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database(each=True)]
+pytestmark = pytest.mark.cost("slow")
 
 #: Enqueues until the file in its argument exists, and then prints how many jobs it has enqueued.
 ENQUEUE = """
@@ -87,6 +87,7 @@ def test_missing_history_is_an_error(monkeypatch, tmp_path):
         for release in RELEASES
     ],
 )
+@pytest.mark.database(each=True)
 def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, release):
     def start(code, *arguments):  # -P keeps this checkout, the working directory, off the path.
         path = os.pathsep.join(map(str, (code, HERE / "project")))

@@ -35,13 +35,9 @@ def test_public_surface_has_lost_nothing_and_is_recorded(tmp_path):
     )
 
 
-def marks_on_servers(release):
+def marks_on_servers(release, *, oldest):
     """CI opens all data on SQLite. On a server, it opens the oldest and the newest."""
-    return (
-        []
-        if release in {FIRST_RELEASE, FIRST_ON_MYSQL, last_release()}
-        else [pytest.mark.cost("long")]
-    )
+    return [] if release in {oldest, last_release()} else [pytest.mark.cost("long")]
 
 
 @pytest.mark.cost("slow")
@@ -53,7 +49,10 @@ def marks_on_servers(release):
             pytest.param(
                 "postgresql",
                 each,
-                marks=[pytest.mark.database("postgresql"), *marks_on_servers(each)],
+                marks=[
+                    pytest.mark.database("postgresql"),
+                    *marks_on_servers(each, oldest=FIRST_RELEASE),
+                ],
             )
             for each in RELEASES
         ),
@@ -74,7 +73,7 @@ def test_data_opens_whole_and_unfinished_jobs_end(release, vendor, tmp_path, req
 @pytest.mark.parametrize(
     "release",
     [
-        pytest.param(each, marks=marks_on_servers(each))
+        pytest.param(each, marks=marks_on_servers(each, oldest=FIRST_ON_MYSQL))
         for each in RELEASES
         if each not in BEFORE_MYSQL
     ],

@@ -1,5 +1,1 @@
 """The shop that the demo, these tests and the benchmark run on."""
-
-import pytest
-
-pytestmark = pytest.mark.cost("slow")

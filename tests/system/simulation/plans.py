@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Any
 from zlib import crc32
 
+#: The plans that have caught a bug, real or planted. CI runs them all.
+SAVED_PLANS = Path(__file__).parent / "plans"
 #: What a job function does: how it ends, after how many seconds, and whether it stops when asked.
 Behaviour = tuple[str, float, bool]
 

@@ -76,6 +76,7 @@ FAULT_KINDS = (
     "hold",
     "leave",
 )
+SEEDS_IN_CI = 20
 
 
 def generate_plan(seed: int, *, level: str | None = None) -> Plan:

@@ -1,5 +1,3 @@
-from pathlib import Path
-
 import pytest
 
 from tests.support.values import replace
@@ -7,12 +5,12 @@ from tests.system.simulation import plans
 from tests.system.simulation.__main__ import main
 from tests.system.simulation.cluster.world import run_plan
 from tests.system.simulation.mutations.driver import DRIVER, mutated
-from tests.system.simulation.scenarios import generate_plan
+from tests.system.simulation.scenarios import SEEDS_IN_CI, generate_plan
 from tests.system.simulation.shrinking import shrink
 from tests.system.simulation.swarm import search_seeds
 
-PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
-BLOCK = 20
+PLANS = sorted(plans.SAVED_PLANS.glob("*.json"))
+BLOCK = SEEDS_IN_CI
 FORGETFUL = DRIVER[0]
 LATER = [pytest.param(block * BLOCK, marks=pytest.mark.cost("long")) for block in range(1, 8)]
 

@@ -44,6 +44,7 @@ def torture(*arguments: str) -> subprocess.CompletedProcess[str]:
         pytest.param("ab0cb6a", marks=pytest.mark.cost("long"), id="before-1.0"),
     ],
 )
+@pytest.mark.cost(sensitive=True)
 def test_no_invariant_breaks_under_torture(seed, other):
     done = torture("--seconds", SECONDS, "--seed", str(seed), "--other-release", other)
     print(done.stdout)  # noqa: T201 - shown with a failure, and swallowed otherwise

@@ -1,5 +1,1 @@
 """Real clusters of Patroni and Galera on the loopback address, with pumps under load."""
-
-import pytest
-
-pytestmark = pytest.mark.cost("long")

@@ -196,6 +196,7 @@ def assert_no_pump_has_halted(mill):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.cost(sensitive=True)
 def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_not(mill):
     pump = mill.start(MILL_POOL="prefork", MILL_LEASE="4")
     frozen = work.freeze.delay(7)

@@ -45,6 +45,7 @@ def test_a_process_that_is_started_before_its_database_says_so(runner, postgres_
 
 @pytest.mark.database("sqlite")
 @pytest.mark.cost("long")
+@pytest.mark.cost(sensitive=True)
 def test_after_a_fault_that_time_does_not_heal_pumps_start_again_five_times_at_most(
     runner, ledger, tmp_path
 ):

@@ -248,6 +248,7 @@ def test_children_that_stop_or_die_are_replaced_and_three_deaths_raise_an_alert(
 
 
 @pytest.mark.cost("long")
+@pytest.mark.cost(sensitive=True)
 def test_frozen_child_is_replaced_and_its_job_runs_again(runner):
     handle = jobs.freeze.enqueue()
     parent = runner.runpumps("--max-memory", "9GB", LEASE_DURATION=5)

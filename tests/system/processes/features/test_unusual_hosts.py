@@ -18,6 +18,7 @@ SHORT_LEASE = {"LEASE_DURATION": 2, "HEARTBEAT_INTERVAL": 0.4, "MAINTENANCE_INTE
 
 
 @pytest.mark.database("postgresql", "mysql")
+@pytest.mark.cost(sensitive=True)
 def test_nodes_whose_clocks_differ_agree_on_the_databases(runner, ledger, need_program):
     nodes = [
         runner.runpumps(environ=environ, POOL_SIZE=4, **SHORT_LEASE)

@@ -8,7 +8,6 @@ ATOMIC = (
         "driver.atomic:release_event_if_unrecorded",
         "row.verdict is ReportStatus.APPLIED",
         "True",
-        first=6,
     ),
     Mutation(
         "what a failed body wrote is committed",
@@ -22,28 +21,24 @@ ATOMIC = (
         "return e.AttemptReleased(",
         "return e.AttemptSucceeded(outcome.lease_id, outcome.started_at, outcome.finished_at)"
         " or e.AttemptReleased(",
-        first=6,
     ),
     Mutation(
         "a commit without an answer is taken for done",
         "driver.atomic:resolve_unconfirmed_commit",
         "if recorded:",
         "if True:",
-        first=7,
     ),
     Mutation(
         "a commit without an answer is reported again",
         "driver.atomic:resolve_unconfirmed_commit",
         "if recorded:",
         "if False:",
-        first=120,
     ),
     Mutation(
         "who looks for a commit finds any",
         "memory_store.reports:has_run_succeeded",
         "any(row.run == run and row.kind is OutcomeKind.SUCCEEDED for row in history)",
         "True",
-        first=108,
     ),
     Mutation(
         "a committed body keeps its slot",
@@ -56,6 +51,5 @@ ATOMIC = (
         "driver.slots:Slots.forget_committed",
         "(holdings.running, holdings.withheld, holdings.buffered, holdings.busy)",
         "(holdings.running,)",
-        first=1371,
     ),
 )

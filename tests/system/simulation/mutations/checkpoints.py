@@ -26,6 +26,5 @@ CHECKPOINTS = (
         "jobs.runtime.checkpoints:AttemptCheckpoints._get_saved_position",
         "saved = self.take(name)",
         "saved = None",
-        first=98,
     ),
 )

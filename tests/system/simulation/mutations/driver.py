@@ -20,16 +20,12 @@ PACKAGE_BY_PREFIX = {"memory_store.": "tests.support.", "jobs.runtime.": "backwa
 
 
 class Mutation(NamedTuple):
-    """Replaces ``old`` with ``new`` in the function at ``where``, which is ``module:dotted.name``.
-
-    The search starts at seed ``first``, because some bugs show only when several faults coincide.
-    """
+    """Replaces ``old`` with ``new`` in the function at ``where``: ``module:dotted.name``."""
 
     name: str
     where: str
     old: str
     new: str
-    first: int = 0
 
 
 def resolve_function(where: str) -> FunctionType:
@@ -84,7 +80,6 @@ DRIVER = (
         "driver.driver:Driver._on_report_returned",
         "busy[row.lease_id] = outcome",
         "outcome = None",
-        first=66,
     ),
     Mutation(
         "running bodies hold no slots",
@@ -97,7 +92,6 @@ DRIVER = (
         "driver.slots:HeldLeases.leases_to_renew",
         "if not attempt.discarded]",
         "if attempt.discarded]",
-        first=2,
     ),
     Mutation(
         "a lost lease is not abandoned",
@@ -110,7 +104,6 @@ DRIVER = (
         "driver.pacing:PollScheduler.record_claim_result",
         "now + (self._interval if busy else self._delay_at_last_poll)",
         "now + 100_000 * self._interval",
-        first=9,
     ),
     Mutation(
         "polls do not wait",
@@ -129,21 +122,18 @@ DRIVER = (
         "driver.driver:Driver._advance_drain",
         "self._slots.release_running_attempts(now=self._now)",
         "self._has_released = True",
-        first=31,
     ),
     Mutation(
         "a drain does not wait for outcomes",
         "driver.slots:HeldLeases.is_empty",
         "self.buffered or self.busy or",
         "",
-        first=3,
     ),
     Mutation(
         "a drain never runs out of patience",
         "driver.driver:Driver._advance_drain",
         "is_drained or (self._now >= ends_at + EXIT_GRACE and not may_release)",
         "is_drained",
-        first=3,
     ),
     Mutation(
         "orphans are not recovered",
@@ -156,7 +146,6 @@ DRIVER = (
         "driver.maintenance:HeartbeatScheduler.can_expire_leases",
         "now - self._in_contact_since >= self._interval",
         "True",
-        first=115,
     ),
     Mutation(
         "lapsed leases are not swept",
@@ -181,7 +170,6 @@ DRIVER = (
         "driver.slots:Slots._start_or_defer_timeouts",
         "attempt.timeout_at = now + timeout",
         "attempt.timeout_at = None",
-        first=12,
     ),
     Mutation(
         "the time-out of a held-back job runs from its claim",
@@ -255,6 +243,5 @@ DRIVER = (
         "driver.slots:HeldLeases.is_empty",
         "self.buffered or self.busy or ",
         "",
-        first=6,
     ),
 )

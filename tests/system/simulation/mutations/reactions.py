@@ -26,7 +26,6 @@ REACTIONS = (
         "memory_store.workflows:WorkflowActions._cancel",
         "lease.cancel_requested = True",
         "lease.cancel_requested = lease.cancel_requested",
-        first=21,
     ),
     Mutation(
         "a retried workflow keeps what was spent",
@@ -39,7 +38,6 @@ REACTIONS = (
         "memory_store.workflows:WorkflowActions._reschedule",
         "self._tables.move(job, initial.state, at=self._now)",
         "self._tables.move(job, JobState.SCHEDULED, at=self._now)",
-        first=84,
     ),
     Mutation(
         "what is done to a workflow leaves no trace",

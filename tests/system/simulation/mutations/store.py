@@ -8,7 +8,6 @@ STORE = (
         "memory_store.reports:_record_outcome",
         "tables.leases.get(outcome.lease_id)",
         "tables.leases.get(outcome.lease_id) or tables.lease_of.get(outcome.job_id)",
-        first=5085,
     ),
     Mutation(
         "an attempt is not counted",
@@ -27,7 +26,6 @@ STORE = (
         "memory_store.claims:MemoryClaimTables._capacity",
         "queue_and_limit_keys(lease.queue, lease.limit_key)",
         "queue_and_limit_keys(lease.queue, lease.limit_key)[:1]",
-        first=81,
     ),
     Mutation(
         "only the first of several limits is looked at",
@@ -52,14 +50,12 @@ STORE = (
         "memory_store.claims:MemoryClaimTables._capacity",
         "tables.buckets.get(key)",
         "None",
-        first=42,
     ),
     Mutation(
         "a start takes no token",
         "memory_store.claims:MemoryClaimTables.save_buckets",
         "update(buckets)",
         "update({})",
-        first=44,
     ),
     Mutation(
         "paused queues are served",
@@ -72,14 +68,12 @@ STORE = (
         "memory_store.claims:claimable_queues",
         "opens_at is None and",
         "",
-        first=33,
     ),
     Mutation(
         "deadlines do not keep a job from being claimed",
         "memory_store.claims:MemoryClaimTables.is_claimable",
         "and (job.deadline is None or job.deadline > now)",
         "",
-        first=5,
     ),
     Mutation(
         "a claim is not a run",
@@ -104,7 +98,6 @@ STORE = (
         "memory_store.lease_endings:_settle_edge",
         "child.pending_parents == 0",
         "child.pending_parents <= 1",
-        first=5,
     ),
     Mutation(
         "a parent's failure releases its dependents",
@@ -117,7 +110,6 @@ STORE = (
         "memory_store.lease_endings:settle_dependents",
         "tables.settle_queue[parent] = None",
         "tables.settle_queue.pop(parent, None)",
-        first=38,
     ),
     Mutation(
         "heartbeats renew nothing",
@@ -136,7 +128,6 @@ STORE = (
         "memory_store.lease_endings:end_lease",
         "and ending.state is not JobState.SUCCEEDED",
         "",
-        first=21,
     ),
     Mutation(
         "a lease outlives its outcome",
@@ -149,14 +140,12 @@ STORE = (
         "memory_store.sweeps:_release_lease",
         "OutcomeFields(OutcomeKind.RELEASED",
         "OutcomeFields(OutcomeKind.LAPSED",
-        first=5,
     ),
     Mutation(
         "jobs that ran expire",
         "memory_store.sweeps:settle_queue",
         "JobState.DEAD_LETTERED if job.run else JobState.EXPIRED",
         "JobState.EXPIRED",
-        first=5,
     ),
     Mutation(
         "live keys do not answer",
@@ -175,14 +164,12 @@ STORE = (
         "memory_store.operators:OperatorActions._requeue",
         "job.spent, job.due_at, job.deadline, job.unroutable_since = 0,",
         "job.spent, job.due_at, job.deadline, job.unroutable_since = job.spent,",
-        first=21,
     ),
     Mutation(
         "a requeue leaves dependents cancelled",
         "memory_store.operators:OperatorActions._with_dependents",
         "found.append(child)",
         "pass",
-        first=23,
     ),
     Mutation(
         "hand-backs have no grace",
@@ -201,7 +188,6 @@ STORE = (
         "memory_store.sweeps:release_unknown_leases",
         "and lease.acquired_at <= now",
         "",
-        first=1_254,
     ),
     Mutation(
         "each save starts a schedule again",
@@ -223,6 +209,5 @@ SHARES = (
         "claim.turns:TurnOrder.end_turn",
         "move_to_end(share)",
         "move_to_end(share, last=False)",
-        first=349,
     ),
 )

@@ -57,7 +57,6 @@ WAITING = (
         WAITS + "get_result_or_raise_timeout",
         "self._save_timeout_unless_event_arrived(event_key(wait.name))",
         "EVENT_TIMED_OUT",
-        first=493,
     ),
     Mutation(
         "a job polls for its children",
