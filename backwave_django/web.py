@@ -22,6 +22,7 @@ from django.db import connections
 from backwave_django import telemetry
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, StoreError
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.limitations import (
@@ -56,8 +57,8 @@ def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
 
     The pumps start with the first request that a process serves, so they start after the server
     has forked, and once in each process. A server that speaks ASGI's lifespan protocol starts them
-    before the first request. When the process ends, running jobs may finish within
-    ``SHUTDOWN_TIMEOUT``.
+    before the first request. They stop claiming jobs when the server is asked to stop. Running jobs
+    may finish within ``SHUTDOWN_TIMEOUT``, and keep their leases until its last request is over.
 
     Raises ``ConfigurationError`` if a group does not exist.
 
@@ -141,7 +142,9 @@ class _WebProcessPumps:
         from backwave_django.pumps.plans import max_shutdown_seconds, plan_node  # noqa: PLC0415
 
         self._config = get_config()
-        self._plan = plan_node(self._config, groups=groups)
+        self._plan = plan_node(
+            self._config, groups=groups, stop=PumpStopConditions(is_embedded=True)
+        )
         self._max_wait_seconds = max_shutdown_seconds(self._plan) + _THREAD_JOIN_MARGIN_SECONDS
         self._watch_server = watch_server
         self._lock = threading.Lock()
@@ -183,6 +186,8 @@ class _WebProcessPumps:
             return
         thread, self._thread = self._thread, None
         self._drain()
+        for pump in self._node.pumps if self._node else ():
+            pump.allow_exit()
         thread.join(self._max_wait_seconds)
 
     def _drain_when(self, is_server_stopping: Callable[[], bool]) -> None:

@@ -10,6 +10,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 from django.core import checks
 
+from backwave_django.conf import get_config
+
 #: For each setting, its risky values and a safe one.
 _Rules = Mapping[str, tuple[set[str], str]]
 
@@ -60,6 +62,7 @@ def warn_of_risky_settings(connection: Any) -> list[checks.CheckMessage]:
         *(_warn_of_lost_commits(*setting) for setting in losing),
         *(_warn_of_corruption(*risk) for risk in _find_risky_settings(values, _CORRUPTS[vendor])),
         *(_check_postgresql(connection, values) if vendor == "postgresql" else ()),
+        *(_check_pooler(connection, values) if vendor == "postgresql" else ()),
         *(_check_sqlite_isolation(values) if vendor == "sqlite" else ()),
     ]
 
@@ -148,6 +151,20 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
             "asynchronous. A failover to it can lose jobs, or run them twice.",
             hint="If it may take over, make it synchronous. Otherwise, silence this check.",
             id="backwave.W094",
+        )
+
+
+def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks.Info]:
+    from backwave_django.store.backends.postgresql.connection import is_behind_pooler  # noqa: PLC0415
+
+    is_unset = values.get("client_connection_check_interval") == "0"
+    is_named_direct = get_config().direct_database == connection.alias
+    if is_unset and not is_named_direct and is_behind_pooler(connection.connection):
+        yield checks.Info(
+            "Behind this pooler, the running statement of a killed worker continues, and may "
+            "commit after its job has started again.",
+            hint="Run: ALTER ROLE CURRENT_USER SET client_connection_check_interval = '1s'",
+            id="backwave.I096",
         )
 
 

@@ -375,12 +375,13 @@ class Store(Protocol):
         """End the leases of dead pumps immediately, as if the leases had expired."""
 
     def release_killed_pump_leases(
-        self, *, outage_ended_at: datetime | None, now: datetime
+        self, *, outage_ended_at: datetime | None, declared: DeclaredLimits, now: datetime
     ) -> SweepResult:
         """End the leases of pumps that have died while stopping, and retire those pumps.
 
         ``core.lifecycle.shutdowns`` says what counts as evidence. ``outage_ended_at`` is the end of
-        the last outage that the caller knows of. The leases of ``at_most_once`` jobs stay.
+        the last outage that the caller knows of, and ``declared`` has the limits in its code. The
+        leases of ``at_most_once`` jobs and of exclusive jobs stay.
         """
 
     def expire_leases(self, *, limit: int, now: datetime) -> SweepResult:

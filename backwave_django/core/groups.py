@@ -208,11 +208,15 @@ class PumpStopConditions(Struct, frozen=True, kw_only=True):
 
     ``when_idle``: once nothing is due and nothing runs. ``once``: after one claim.
     ``max_jobs``: after that many attempts were begun.
+
+    ``is_embedded`` means that the process does not end with its pumps, as in a web server. A
+    shutdown then releases no running job before the ``ProcessExiting`` event.
     """
 
     when_idle: bool = False
     once: bool = False
     max_jobs: int | None = None
+    is_embedded: bool = False
 
     def __post_init__(self) -> None:
         assert self.max_jobs is None or self.max_jobs >= 1

@@ -87,10 +87,22 @@ CopiedJobRow: Final = cast("Any", NamedTuple)(
 )
 
 #: The fields of ``LeasedJob`` that each way of leasing computes itself. The others are columns.
-_LEASE_FIELDS: Final = ("lease_id", "job_id", "retry", "expires_at", "has_progressed")
+_LEASE_FIELDS: Final = (
+    "lease_id",
+    "job_id",
+    "retry",
+    "expires_at",
+    "has_progressed",
+    "is_exclusive",
+)
 #: The columns of the job ``j`` that a claim returns.
 LEASED_COLUMNS_SQL: Final = ", ".join(
-    f"j.{name}" for name in LeasedJob._fields if name not in _LEASE_FIELDS
+    f"j.{name}" for name in (*LeasedJob._fields, "unique_key") if name not in _LEASE_FIELDS
+)
+#: Whether the job ``j`` is exclusive whatever its limits; see ``core.lifecycle.exclusivity``.
+RUNS_ALONE_SQL: Final = (
+    "(j.unique_key IS NOT NULL OR j.schedule IS NOT NULL"
+    " AND (SELECT s.no_overlap FROM {schedule} s WHERE s.name = j.schedule) IS TRUE)"
 )
 
 
@@ -102,6 +114,7 @@ def leased_job_sql(**computed: str) -> str:
         "interrupted": "COALESCE(j.interrupted, 0)",
         "blamed": "COALESCE(j.blamed, 0)",
         "has_progressed": "{false}",
+        "is_exclusive": RUNS_ALONE_SQL,  # The claim's search adds the jobs under limits.
     } | computed
     return ", ".join(
         f"{values[name]} AS {name}" if name in values else f"j.{name}" for name in LeasedJob._fields

@@ -57,7 +57,7 @@ UPDATE {pump} SET
   problem = %(problem)s, stopped_at = %(now)s, executing = COALESCE(%(executing)s, executing),
   succeeded = COALESCE(%(succeeded)s, succeeded), failed = COALESCE(%(failed)s, failed),
   shutdown_lock_server = NULL
-WHERE id = %(id)s
+WHERE id = %(id)s AND NOT (%(has_died)s AND stopped_at IS NOT NULL AND problem = '')
 """
 )
 

@@ -77,6 +77,7 @@ class DatabaseStore(Session):
     # Beside the contract:
     try_spend = translate_errors(spending.try_spend)
     close = shutdown_locks.close_with_shutdown_lock
+    may_hold_shutdown_lock = shutdown_locks.may_hold_shutdown_lock
     make_unroutable_jobs_due = translate_errors(unroutable.make_unroutable_jobs_due)
     list_recently_seen_pumps = translate_errors(pumps.list_recently_seen_pumps)
     measure_time_since_leases_expired = translate_errors(pumps.measure_time_since_leases_expired)

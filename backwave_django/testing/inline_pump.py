@@ -148,6 +148,7 @@ class InlinePump:
                 | c.SignalCancel()
                 | c.AbandonAttempt()
                 | c.ReplaceSlot()
+                | c.WarnOfOverlap()
                 | c.Exit()
             ):
                 raise AssertionError(f"{item}: no body runs while the driver is asked")

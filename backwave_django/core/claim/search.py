@@ -14,6 +14,7 @@ from backwave_django.core.claim.queues import QueueSearch
 from backwave_django.core.claim.tables import ClaimTables, Level, Survey
 from backwave_django.core.claim.tuning import ClaimTuning
 from backwave_django.core.contract import ClaimRequest, ClaimResult
+from backwave_django.core.lifecycle.exclusivity import is_exclusive
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import queue_and_limit_keys, queue_key
 from backwave_django.core.limits.permits import select_strict_rates
@@ -85,7 +86,7 @@ class ClaimSearch:
             if not blocking_keys.isdisjoint(queue_and_limit_keys(job.queue, job.limit_key))
         )
         return ClaimResult(
-            jobs=tuple(jobs),
+            jobs=tuple(map(self._mark_if_exclusive, jobs) if self._ledger.capacities else jobs),
             exhausted=False,
             next_due=self._now,
             clock=clock,
@@ -94,6 +95,11 @@ class ClaimSearch:
             charges=charges,
             needs_housekeeping=self._needs_housekeeping,
         )
+
+    def _mark_if_exclusive(self, job: LeasedJob) -> LeasedJob:
+        measured, keys = self._ledger.capacities, queue_and_limit_keys(job.queue, job.limit_key)
+        limits = [measured[key].cap for key in keys if key in measured]
+        return job._replace(is_exclusive=is_exclusive(runs_alone=job.is_exclusive, limits=limits))
 
     def subqueues_with_freed_slots(self) -> list[Subqueue]:
         """Return the subqueues of other pumps for which this claim has left a free slot."""

@@ -12,12 +12,13 @@ from datetime import datetime, timedelta
 from typing import TypeAlias
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.lifecycle.trials import TrialRequest
+from backwave_django.core.limits.keys import DeclaredLimits
 from backwave_django.core.limits.permits import CallWindow, PermitRequest
 from backwave_django.core.schedules.schedule import DueSchedulesQuery, ScheduleDecision
 from backwave_django.core.signals import CancelReason as CancelReason  # noqa: PLC0414 - part of the commands
@@ -92,6 +93,7 @@ class ReleaseKilledPumpLeases(Struct, frozen=True, kw_only=True):
     """
 
     outage_ended_at: datetime | None
+    declared: DeclaredLimits = field(default_factory=DeclaredLimits)
 
 
 class ExpireLeases(Struct, frozen=True, kw_only=True):
@@ -194,6 +196,12 @@ class ReplaceSlot(Struct, frozen=True, kw_only=True):
     lease_id: UUID
 
 
+class WarnOfOverlap(Struct, frozen=True, kw_only=True):
+    """Log that an exclusive job's lease ends, although its function is still running."""
+
+    lease_id: UUID
+
+
 class Halt(Struct, frozen=True, kw_only=True):
     """A command to stop the pump immediately because of an error. No command follows."""
 
@@ -238,14 +246,9 @@ StoreCommand: TypeAlias = (
     | ReleaseUnknownLeases
     | MaintenanceCommand
 )
-LocalCommand: TypeAlias = (
-    Execute
-    | AnswerPermit
-    | SignalStopping
-    | SignalCancel
-    | AbandonAttempt
-    | ReplaceSlot
-    | Halt
-    | Exit
+#: The commands about job functions that are running.
+AttemptCommand: TypeAlias = (
+    AnswerPermit | SignalStopping | SignalCancel | AbandonAttempt | ReplaceSlot | WarnOfOverlap
 )
+LocalCommand: TypeAlias = Execute | AttemptCommand | Halt | Exit
 Command: TypeAlias = StoreCommand | LocalCommand

@@ -25,6 +25,7 @@ from backwave_django.core.driver.maintenance import (
 )
 from backwave_django.core.driver.pacing import LockedOutcomeRetry, PollScheduler
 from backwave_django.core.driver.permits import PermitDesk
+from backwave_django.core.driver.rounds import RoundTimer
 from backwave_django.core.driver.slots import HeldLeases, RunningAttempt, Slots
 from backwave_django.core.driver.suspects import TrialScheduler
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -45,6 +46,7 @@ class Driver:
     - The driver keeps an outcome until the store returns ``applied`` or ``stale``, or a heartbeat
       finds its lease lost.
     - The driver issues no store command while another is unanswered.
+    - However slow the store is, the pump gets to read its inbox; see ``rounds``.
     - ``wake_at`` is at or before every deadline.
     """
 
@@ -68,6 +70,9 @@ class Driver:
         self._permits = PermitDesk()
         self._busy_retry = LockedOutcomeRetry(ceiling=config.poll_interval)
         self._drain_ends_at: datetime | None = None
+        #: Since when the process has been ready to end with this pump.
+        self._may_exit_since = None if config.stop.is_embedded else now
+        self._rounds = RoundTimer(now=now)
         self._has_seen_shutdown_locks = False
         self._has_released = False
         self._has_stopped = False
@@ -134,6 +139,7 @@ class Driver:
         if now < self._now:
             self._shift_deadlines(now - self._now)
         self._now = now
+        self._rounds.record_event(event, now=now)
         commands = (
             *self._handle_event(event),
             *self._handle_deadlines(),
@@ -193,6 +199,8 @@ class Driver:
                 self._maintenance.start(purges=purges, now=self._now)
             case e.DrainRequested():
                 return self._on_drain_requested()
+            case e.ProcessExiting():
+                self._may_exit_since = self._now
             case e.FinishRequested(when_idle=when_idle):
                 self._claiming.stop_claiming(when_idle=when_idle)
                 self._pacing.request_poll(now=self._now)
@@ -218,7 +226,6 @@ class Driver:
 
     def _record_attempt_end(self, event: e.ReportableAttemptEnd, attempt: RunningAttempt) -> None:
         if attempt.discarded:
-            self._held.buffer_withheld(event.lease_id)
             self._pacing.request_poll(now=self._now)
             return
         if isinstance(event, e.AttemptReleased) and event.rekeying_took is not None:
@@ -463,20 +470,30 @@ class Driver:
     def _advance_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
         has_refunds = self._permits.refunds and not self._has_released
         is_drained = self._held.is_empty() and not (self._in_flight or has_refunds)
-        # A process that was suspended across the grace has not had its chance to release yet.
-        may_release = not (self._has_released or self._in_flight or self._contact.retry_at)
-        if is_drained or (self._now >= ends_at + EXIT_GRACE and not may_release):
+        release_at = self._get_release_time(ends_at)
+        # After a slow round or a suspension, the pump has not had its chance to release yet.
+        is_unanswered = self._in_flight and not self._rounds.must_read_inbox
+        may_release = not (self._has_released or is_unanswered or self._contact.retry_at)
+        if is_drained or (release_at and self._now >= release_at + EXIT_GRACE and not may_release):
             return self._exit_gracefully()
         commands: tuple[c.Command, ...] = ()
         if self._now >= ends_at - DRAIN_CANCEL_LEAD_TIME:
             commands += self._slots.request_cancel_all(c.CancelReason.DRAIN)
-        may_send = not self._in_flight and not self._contact.is_waiting_to_retry(now=self._now)
-        if self._now >= ends_at and may_send and not self._has_released:
+        is_due = release_at and self._now >= release_at and not self._rounds.may_have_missed_ends
+        if is_due and self._may_begin_round():
             self._has_released = True
             self._slots.release_running_attempts(now=self._now)
             refunds = self._permits.build_last_request(now=self._now)
             commands += self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))
+            if self._held.left_to_expire:
+                # Unless a heartbeat has recorded the shutdown, these jobs would count as lost.
+                heartbeat = c.Heartbeat(leases=(), renews=False, is_stopping=True)
+                commands += self._in_flight.issue((heartbeat,))
         return commands
+
+    def _get_release_time(self, drain_ends_at: datetime) -> datetime | None:
+        """Return when to give up on the running jobs, or ``None`` while the process lives on."""
+        return self._may_exit_since and max(drain_ends_at, self._may_exit_since)
 
     def _exit_gracefully(self) -> tuple[c.Command, ...]:
         self._has_stopped = True
@@ -492,19 +509,22 @@ class Driver:
             yield from self._iter_drain_deadlines(self._drain_ends_at)
         can_ask = not (self._in_flight or self._contact.retry_at or self._has_released)
         yield from self._permits.iter_deadlines(can_ask=can_ask) if self._permits else ()
-        if self._in_flight or self._has_released:
-            return
+        if not (self._in_flight or self._has_released):
+            yield from self._iter_round_deadlines()
+
+    def _iter_round_deadlines(self) -> Iterator[datetime]:
         if self._contact.retry_at is not None:
             yield self._contact.retry_at
             return
-        yield (
-            self._now
-            if self._contact.recover or self._maintenance.has_due_commands()
-            else self._maintenance.next_check_at
-        )
+        if self._contact.recover or self._rounds.must_read_inbox:
+            yield self._now
+        if self._has_time_for_upkeep():
+            maintenance = self._maintenance
+            yield self._now if maintenance.has_due_commands() else maintenance.next_check_at
+            yield from filter(None, (self._slots.next_progress_at,))
         yield self._contact.next_heartbeat_at
         yield from (self._trials.check_at,) if self._held.waiting else ()
-        yield from filter(None, (self._slots.next_progress_at, self._busy_retry.at))
+        yield from filter(None, (self._busy_retry.at,))
         if self._can_claim():
             yield self._pacing.poll_at
             if self._pacing.follow_up_poll_at is not None:
@@ -514,9 +534,10 @@ class Driver:
         reasons = {c.CancelReason.DRAIN, c.CancelReason.OPERATOR}
         if any(attempt.signalled not in reasons for attempt in self._held.iter_active_attempts()):
             yield ends_at - DRAIN_CANCEL_LEAD_TIME
-        if not self._has_released and not self._in_flight and self._now < ends_at:
-            yield ends_at
-        yield ends_at + EXIT_GRACE
+        if release_at := self._get_release_time(ends_at):
+            if not self._has_released and not self._in_flight and self._now < release_at:
+                yield release_at
+            yield release_at + EXIT_GRACE
 
     def _shift_deadlines(self, delta: timedelta) -> None:
         """Shift all deadlines after the clock was set back.
@@ -530,6 +551,8 @@ class Driver:
         self._trials.shift_deadlines(delta)
         self._busy_retry.shift_deadlines(delta)
         self._permits.shift_deadlines(delta)
+        self._rounds.shift_deadlines(delta)
+        self._may_exit_since = self._may_exit_since and self._may_exit_since + delta
         self._drain_ends_at = self._drain_ends_at and self._drain_ends_at + delta
 
     # The next store commands
@@ -540,13 +563,16 @@ class Driver:
     def _can_claim(self) -> bool:
         return self._claiming.claimable_count(self._count_free_slots()) > 0
 
-    def _issue_store_commands(self, event: e.Event) -> tuple[c.Command, ...]:
-        must_wait = (
+    def _may_begin_round(self) -> bool:
+        return not (
             self._in_flight
+            or self._rounds.must_read_inbox
             or self._contact.is_waiting_to_retry(now=self._now)
             or self._has_released
         )
-        if self._has_stopped or must_wait:
+
+    def _issue_store_commands(self, event: e.Event) -> tuple[c.Command, ...]:
+        if self._has_stopped or not self._may_begin_round():
             return ()
         is_finished = self.finishing and self._held.is_empty() and not self._permits.refunds
         if is_finished and not self._maintenance.is_starting:
@@ -571,21 +597,27 @@ class Driver:
         )
         if not isinstance(event, e.StoreResultEvent) and not self._maintenance.is_starting:
             self._maintenance.requeue_deferred_commands()
-        maintenance = self._take_maintenance_command()
-        progress_heartbeat = self._slots.progress_heartbeat_if_due(
-            is_stopping=self.draining, now=self._now
-        )
+        upkeep: tuple[c.StoreCommand, ...] = ()
+        if self._has_time_for_upkeep():
+            upkeep = self._take_maintenance_command() + self._slots.progress_heartbeat_if_due(
+                is_stopping=self.draining, now=self._now
+            )
         # A pump reads its inbox only when no command is pending, and a search may take many claims.
         must_read_inbox = self._pacing.is_searching and isinstance(event, e.StoreResultEvent)
         claims = () if must_read_inbox else self._build_claim_commands(report)
-        return self._in_flight.issue(
-            (*permits, *report, *trials, *claims, *maintenance, *progress_heartbeat)
-        )
+        return self._in_flight.issue((*permits, *report, *trials, *claims, *upkeep))
+
+    def _has_time_for_upkeep(self) -> bool:
+        """Return false if a slow round could outlast the shutdown, and so its last outcomes."""
+        if self._drain_ends_at is None or not self._rounds.is_store_slow:
+            return True
+        release_at = self._get_release_time(self._drain_ends_at)
+        return release_at is None or self._now + 2 * self._rounds.time_away < release_at
 
     def _take_maintenance_command(self) -> tuple[c.StoreCommand, ...]:
         if self._has_seen_shutdown_locks:
             self._has_seen_shutdown_locks = False
-            if sweep := self._contact.build_killed_pump_sweep(now=self._now):
+            if sweep := self._contact.build_killed_pump_sweep(self._config.declared, now=self._now):
                 return sweep
         return self._maintenance.take(
             can_expire_leases=self._contact.can_expire_leases(now=self._now)
@@ -600,6 +632,7 @@ class Driver:
             or (self._pacing.poll_at <= self._now and self._can_claim())
             or not self._held.running
             or self.draining
+            or self._rounds.is_store_slow
         )
 
     def _build_report_command(self, *, flush: bool) -> tuple[c.Report, ...]:

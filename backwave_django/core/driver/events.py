@@ -297,6 +297,10 @@ class DrainRequested(Struct, frozen=True, kw_only=True):
     """A drain was requested: finish the running jobs and claim no more."""
 
 
+class ProcessExiting(Struct, frozen=True, kw_only=True):
+    """The process around an embedded pump is only waiting for that pump to stop."""
+
+
 class FinishRequested(Struct, frozen=True, kw_only=True):
     """The pump must stop claiming, now or once it is idle. Running jobs may take any time."""
 
@@ -348,6 +352,7 @@ Event: TypeAlias = (
     | Ticked
     | InboxEmpty
     | DrainRequested
+    | ProcessExiting
     | FinishRequested
 )
 

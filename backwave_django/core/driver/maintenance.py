@@ -27,6 +27,7 @@ from backwave_django.core.driver.commands import (
 )
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.shutdowns import MAX_BACKOFF_WHILE_STOPPING, TIME_TO_RECONNECT
+from backwave_django.core.limits.keys import DeclaredLimits
 from backwave_django.core.schedules.schedule import (
     DueSchedulesQuery,
     ScheduleDecision,
@@ -191,11 +192,13 @@ class HeartbeatScheduler:
         self._max_backoff = min(self._max_backoff, MAX_BACKOFF_WHILE_STOPPING)
         self._first_backoff = self._backoff = min(self._first_backoff, self._max_backoff)
 
-    def build_killed_pump_sweep(self, *, now: datetime) -> tuple[ReleaseKilledPumpLeases, ...]:
+    def build_killed_pump_sweep(
+        self, declared: DeclaredLimits, *, now: datetime
+    ) -> tuple[ReleaseKilledPumpLeases, ...]:
         """Return the command that looks for killed pumps, unless this pump is too new to judge."""
         if now - self._started_at < TIME_TO_RECONNECT:
             return ()
-        return (ReleaseKilledPumpLeases(outage_ended_at=self._outage_ended_at),)
+        return (ReleaseKilledPumpLeases(outage_ended_at=self._outage_ended_at, declared=declared),)
 
     def record_hint(self, *, now: datetime) -> None:
         """Bring the next heartbeat forward, because it may return a cancellation."""

@@ -57,6 +57,14 @@ class WaitingSuspect(Struct):
     is_marked: bool = False
 
 
+class WithheldOutcome(Struct):
+    """The timeout of a function that is still running. It is reported at ``until`` regardless."""
+
+    outcome: Outcome
+    until: datetime
+    is_exclusive: bool
+
+
 class HeldLeases:
     """The running attempts and unrecorded outcomes of one pump.
 
@@ -65,8 +73,9 @@ class HeldLeases:
     Only then does a lease stay in ``running`` while its outcome waits to be recorded. The lease of
     a suspect begins in ``waiting``.
 
-    If a job has its own process, its timeout is ``withheld`` until that process has ended. The job
-    keeps its lease meanwhile, so neither its retry nor the next job under its limit can start.
+    If a job is exclusive or has its own process, its timeout is ``withheld`` until its function has
+    ended. The job keeps its lease meanwhile, even after it has lost its slot, so neither its retry
+    nor the next job under its limit can start.
     """
 
     def __init__(self, *, pool_size: int) -> None:
@@ -75,24 +84,30 @@ class HeldLeases:
         #: Leases that have just left ``waiting`` without a start, and whose rates need a refund.
         self.never_started: list[UUID] = []
         self.running: dict[UUID, RunningAttempt] = {}
-        self.withheld: dict[UUID, Outcome] = {}
+        self.withheld: dict[UUID, WithheldOutcome] = {}
         self.buffered: dict[UUID, Outcome] = {}
         self.busy: dict[UUID, Outcome] = {}
         #: Leases of job functions that run on although their slots were given to others.
         self.replaced: set[UUID] = set()
+        #: Leases of exclusive jobs that were still running at the end of the shutdown.
+        self.left_to_expire: list[UUID] = []
 
     def pop_running(self, lease_id: UUID) -> RunningAttempt | None:
-        """Remove and return an ended attempt, or ``None`` if it has already lost its slot."""
+        """Remove and return an ended attempt, or ``None`` if it has already lost its slot.
+
+        Its timeout is no longer withheld.
+        """
+        if self.withheld:
+            self.buffer_withheld(lease_id)
         attempt = self.running.pop(lease_id, None)
         if attempt is None:
             self.replaced.discard(lease_id)
         return attempt
 
-    def buffer_withheld(self, *lease_ids: UUID) -> None:
-        """Let the next report record the withheld outcomes of these leases, if they have any."""
-        for lease_id in lease_ids:
-            if outcome := self.withheld.pop(lease_id, None):
-                self.buffered[lease_id] = outcome
+    def buffer_withheld(self, lease_id: UUID) -> None:
+        """Let the next report record the withheld outcome of a lease, if it has one."""
+        if withheld := self.withheld.pop(lease_id, None):
+            self.buffered[lease_id] = withheld.outcome
 
     def release_waiting(
         self, lease_ids: Iterable[UUID], *, due_at: datetime | None = None, now: datetime
@@ -128,7 +143,7 @@ class HeldLeases:
 
         This includes the leases of jobs whose result will be discarded.
         """
-        return tuple(dict.fromkeys((*self.running, *self.waiting, *self.buffered, *self.busy)))
+        return tuple(dict.fromkeys((*self.running, *self.leases_to_renew(), *self.left_to_expire)))
 
     def iter_active_attempts(self) -> Iterator[RunningAttempt]:
         """Iterate over the running attempts whose result will not be discarded."""
@@ -140,7 +155,8 @@ class HeldLeases:
 
     def outcomes(self) -> tuple[Outcome, ...]:
         """Return every outcome that the store has not confirmed yet."""
-        return (*self.buffered.values(), *self.busy.values(), *self.withheld.values())
+        withheld = (each.outcome for each in self.withheld.values())
+        return (*self.buffered.values(), *self.busy.values(), *withheld)
 
     def is_empty(self) -> bool:
         """Return whether the pump has no outcome to report, now or from a running attempt."""
@@ -320,13 +336,25 @@ class Slots:
             attempt.job = attempt.job._replace(**failure_counts._asdict())
 
     def release_running_attempts(self, *, now: datetime) -> None:
-        """Release the leases of all running attempts, and discard their later results."""
-        self._held.buffer_withheld(*self._held.withheld)
+        """Release the leases of the running attempts, and discard their later results.
+
+        The leases of exclusive jobs are left to expire instead.
+        """
+        left = self._held.left_to_expire
+        for lease_id, withheld in self._held.withheld.items():
+            if withheld.is_exclusive:
+                left.append(lease_id)
+            else:
+                self._held.buffered[lease_id] = withheld.outcome
+        self._held.withheld.clear()
         for attempt in tuple(self._held.iter_active_attempts()):
             attempt.discarded = True
-            self._held.buffered[attempt.job.lease_id] = verdicts.outcome_for_release(
-                attempt.job, started_at=attempt.started_at, ran=True, now=now
-            )
+            if attempt.job.is_exclusive:
+                left.append(attempt.job.lease_id)
+            else:
+                self._held.buffered[attempt.job.lease_id] = verdicts.outcome_for_release(
+                    attempt.job, started_at=attempt.started_at, ran=True, now=now
+                )
 
     def enforce_timeouts(self, *, now: datetime) -> tuple[c.Command, ...]:
         """Return the commands that time out overdue jobs.
@@ -341,7 +369,6 @@ class Slots:
             if attempt.replace_at is not None and attempt.replace_at <= now:
                 del self._held.running[lease_id]
                 self._held.replaced.add(lease_id)
-                self._held.buffer_withheld(lease_id)
                 # The next job of this type gets its own process, which can be killed.
                 self._suspect_tracker.mark_type_as_suspect(attempt.job.wire_name, now=now)
                 commands.append(c.ReplaceSlot(lease_id=lease_id))
@@ -352,7 +379,16 @@ class Slots:
             self._schedule_timeout_check(attempt.replace_at)
             if attempt.unstarted_timeout is not None:
                 self._schedule_timeout_check(now + attempt.unstarted_timeout)
-        return tuple(commands)
+        return (*commands, *self._stop_withholding_overdue(now=now))
+
+    def _stop_withholding_overdue(self, *, now: datetime) -> Iterator[c.WarnOfOverlap]:
+        for lease_id, withheld in tuple(self._held.withheld.items()):
+            if now < withheld.until:
+                self._schedule_timeout_check(withheld.until)
+                continue
+            self._held.buffer_withheld(lease_id)
+            if withheld.is_exclusive:
+                yield c.WarnOfOverlap(lease_id=lease_id)
 
     def request_progress_heartbeat(self, *, now: datetime) -> None:
         """Bring the next progress heartbeat forward, if one is planned."""
@@ -382,6 +418,8 @@ class Slots:
         self.next_check_at = self.next_check_at and self.next_check_at + delta
         self.next_progress_at = self.next_progress_at and self.next_progress_at + delta
         self.batching.until = None
+        for withheld in self._held.withheld.values():
+            withheld.until += delta
         for attempt in self._held.running.values():
             attempt.timeout_at = attempt.timeout_at and attempt.timeout_at + delta
             attempt.replace_at = attempt.replace_at and attempt.replace_at + delta
@@ -400,15 +438,23 @@ class Slots:
             self._held.buffered[job.lease_id] = verdicts.outcome_for_release(
                 job, started_at=attempt.started_at, ran=False, failure=NOT_BEGUN_FAILURE, now=now
             )
-        else:
-            outcomes = self._held.withheld if attempt.has_own_process else self._held.buffered
-            outcomes[job.lease_id] = verdicts.outcome_for_timeout(
-                job,
-                after=timeout,
-                final=job.at_most_once or job.wire_name in self._config.no_retry_on_timeout,
-                started_at=attempt.started_at,
-                now=now,
+            return commands
+        outcome = verdicts.outcome_for_timeout(
+            job,
+            after=timeout,
+            final=job.at_most_once or job.wire_name in self._config.no_retry_on_timeout,
+            started_at=attempt.started_at,
+            now=now,
+        )
+        if job.is_exclusive or attempt.has_own_process:
+            wait = self._config.lease_duration if job.is_exclusive else timedelta(0)
+            if attempt.has_own_process:  # It is killed within the grace period.
+                wait = max(wait, TIMEOUT_GRACE_PERIOD)
+            self._held.withheld[job.lease_id] = WithheldOutcome(
+                outcome, now + wait, job.is_exclusive
             )
+        else:
+            self._held.buffered[job.lease_id] = outcome
         return commands
 
     def _schedule_timeout_check(self, deadline: datetime | None) -> None:

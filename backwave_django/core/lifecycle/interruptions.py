@@ -32,6 +32,10 @@ BRIEF_RUN: Final = timedelta(minutes=1)
 #: A retry policy may have no delay at all, because its attempts are few.
 MIN_INTERRUPTION_BACKOFF: Final = timedelta(seconds=1)
 
+AT_MOST_ONCE_CAUTION: Final = (
+    "it is at_most_once and may already have done its work, so check before you requeue it"
+)
+
 #: This exception is never raised.
 INTERRUPTION_ERROR_CLASS: Final = "backwave_django.JobInterrupted"
 SHUTDOWN_FAILURE: Final = Failure(
@@ -105,8 +109,10 @@ def decide_after_interruption(
     return NextState(JobState.SCHEDULED, due_at), interruption.failure
 
 
-def describe_kill_during_shutdown(*, at_most_once: bool) -> Failure:
-    """Return the failure of an attempt whose pump was killed while it was stopping."""
+def describe_shutdown(*, was_killed: bool, at_most_once: bool) -> Failure:
+    """Return the failure of an attempt whose stopping pump has left its lease behind."""
+    if not was_killed:
+        return SHUTDOWN_FAILURE
     return _FINAL_KILL_FAILURE if at_most_once else _KILLED_DURING_SHUTDOWN_FAILURE
 
 

@@ -154,6 +154,7 @@ class LeasedJob(NamedTuple):
       have caused; see ``core.lifecycle.interruptions``.
     - ``retrying_since`` begins the job's age under a ``max_age``. It is void while ``spent`` is 0.
     - ``has_progressed`` means that this attempt has saved progress, which has reset these counts.
+    - ``is_exclusive`` means that the lease is also a lock; see ``core.lifecycle.exclusivity``.
     """
 
     lease_id: UUID
@@ -185,6 +186,7 @@ class LeasedJob(NamedTuple):
     blamed: int = 0
     retrying_since: datetime | None = None
     has_progressed: bool = False
+    is_exclusive: bool = False
 
     def __repr__(self) -> str:
         return (

@@ -9,11 +9,22 @@
    database frees when the process dies.
 4. A free lock is not enough either, because a live pump can lose a connection. The pump must also
    have been silent for a while, with no failover, restart or outage since its last heartbeat.
-5. An ``at_most_once`` job always keeps its lease, because a mistake would discard its only result.
+5. Even then, the pump may be alive. So an ``at_most_once`` job keeps its lease, because a mistake
+   would discard its only result. So does an exclusive job, because a mistake would break its lock.
 """
 
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
+
+from backwave_django.core.lifecycle.exclusivity import is_exclusive
+from backwave_django.core.limits.keys import (
+    UNLIMITED,
+    DeclaredLimits,
+    LimitTable,
+    job_limit_keys,
+    queue_key,
+    resolve_limit,
+)
 
 #: How long a stopping pump without its lock must be silent. Together with the default
 #: ``MAINTENANCE_INTERVAL``, this lets its jobs resume within 15 s.
@@ -30,3 +41,28 @@ def is_silent_without_excuse(
     """Return whether a stopping pump's heartbeats have ended, and no known outage explains that."""
     was_seen_since_outage = outage_ended_at is None or seen_at > outage_ended_at
     return was_seen_since_outage and now - seen_at >= SILENCE_OF_KILLED_PUMP
+
+
+class StrandedJob(NamedTuple):
+    """A job whose pump seems to have been killed."""
+
+    wire_name: str
+    queue: str
+    limit_key: str | None
+    at_most_once: bool
+    runs_alone: bool
+
+
+def may_take_over(job: StrandedJob, *, chosen: LimitTable, declared: DeclaredLimits) -> bool:
+    """Return whether a job's lease may end early, given the operators' and the declared limits."""
+    keys = job_limit_keys(job.limit_key)
+    job_types = dict.fromkeys(keys, job.wire_name) if job.wire_name in declared.by_job_type else {}
+    table = declared.with_job_type_limits(job_types)
+    of_queue, *of_keys = (
+        resolve_limit(key, chosen=chosen, declared=table).cap
+        for key in (queue_key(job.queue), *keys)
+    )
+    # A key for which this pump knows no limit may have one in the code of the other pump.
+    if job.at_most_once or UNLIMITED in of_keys:
+        return False
+    return not is_exclusive(runs_alone=job.runs_alone, limits=[of_queue, *of_keys])

@@ -14,8 +14,11 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.signals import CancelReason
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+from backwave_django.pumps.sessions.cancelling import cancelling_statements
+from backwave_django.pumps.sessions.connections import connections_of_thread
 
 if TYPE_CHECKING:
     from backwave_django.pumps.attempts.permits import CallPermit
@@ -54,6 +57,9 @@ class Assignment(Struct, eq=False):
     pump_id: UUID | None = None
     #: When the lease expires, by the pump's clock. ``None`` until a heartbeat renews it.
     renewed_until: datetime | None = None
+    #: When other pumps may take the job over, because its stopping pump seems to have been killed.
+    takeover_at: datetime | None = None
+    has_ended: bool = False
     start_timeout: Callable[[], object] | None = None
     #: Whether the attempt runs on the event loop.
     is_task: bool = False
@@ -73,6 +79,21 @@ class Assignment(Struct, eq=False):
         return self.config is not None and self.job.wire_name not in (
             self.config.job_versions or ()
         )
+
+    @property
+    def leased_until(self) -> datetime:
+        """The time before which no other pump can take the job."""
+        expires_at = self.renewed_until or self.job.expires_at
+        return min(expires_at, self.takeover_at or expires_at)
+
+    def time_out(self) -> None:
+        """Tell the job function that it has timed out, and cancel its SQL. Does not block."""
+        if self.sync_calls is not None:
+            connections = self.sync_calls.connections.borrowed
+        else:
+            connections = connections_of_thread(self.thread)
+        with cancelling_statements(connections, still_runs=lambda: not self.has_ended):
+            self.signals.cancel(CancelReason.TIMEOUT)
 
     def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:
         """Set the job's failure counts before a checkpoint commits.

@@ -492,10 +492,9 @@ class AttemptRunner:
         )
 
     def _get_remaining_lease_time(self, assignment: Assignment) -> timedelta:
-        if assignment.has_lost_lease:
+        if not assignment.is_result_valid:
             return timedelta(0)
-        until = assignment.renewed_until or assignment.job.expires_at
-        return max(until - self._clock.now(), timedelta(0))
+        return max(assignment.leased_until - self._clock.now(), timedelta(0))
 
     def _fail_outside_job_function(
         self,

@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
 from functools import partial
 from queue import SimpleQueue
@@ -22,6 +22,7 @@ from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import is_in_job_task
 from backwave_django.pumps.forks import exit_if_forked
+from backwave_django.pumps.sessions.connections import BorrowedConnection
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 logger = SafeLogger("backwave.pump")
@@ -45,6 +46,8 @@ class _ThreadProvider(Protocol):
 class _MovableConnections(Protocol):
     """The methods of ``AsyncAttemptConnections`` that tests replace, to keep their connection."""
 
+    @property
+    def borrowed(self) -> Sequence[BorrowedConnection]: ...
     def attach_to_thread(self) -> None: ...
     def try_detach_from_thread(self) -> bool: ...
     def end(self) -> None: ...
@@ -146,7 +149,7 @@ class SyncCallExecutor(Executor):
 
     def __init__(self, threads: _ThreadProvider, connections: _MovableConnections) -> None:
         self._threads = threads
-        self._connections = connections
+        self.connections = connections
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()
         self._pid = os.getpid()
         self._lock = threading.Lock()
@@ -194,10 +197,10 @@ class SyncCallExecutor(Executor):
 
     def run(self) -> None:
         """Run the next queued call here, and more while a transaction or cursor is open."""
-        self._connections.attach_to_thread()
+        self.connections.attach_to_thread()
         while True:
             _run_call_into_future(*self._calls.get(), pid=self._pid)
-            if self._connections.try_detach_from_thread():
+            if self.connections.try_detach_from_thread():
                 return
 
     def has_queued_calls(self) -> bool:
@@ -216,9 +219,9 @@ class SyncCallExecutor(Executor):
             self._has_attempt_ended = True
             was_requested = self._is_thread_requested
             if was_requested:
-                self._calls.put((cleanup, self._connections.end))
+                self._calls.put((cleanup, self.connections.end))
         if not was_requested:
-            self._connections.end()
+            self.connections.end()
             return
         cleanup_done = asyncio.wrap_future(cleanup)
         while not cleanup_done.done():

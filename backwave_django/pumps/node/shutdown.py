@@ -79,6 +79,8 @@ class GracefulShutdown:
             self._began_at = now
         elapsed = timedelta(seconds=now - self._began_at)
         if elapsed >= max_wait + _PUMP_STUCK_AFTER:
+            if any(pump.config.stop.is_embedded for pump in remaining):
+                return True  # They keep their leases until the web server ends the process.
             logger.error("pumps that did not stop: %d, no longer waiting for them", len(remaining))
             for pump in remaining:
                 pump.log_unfinished_jobs()

@@ -47,7 +47,7 @@ from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.client import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job, encode_end_event
 from backwave_django.pumps.reporting.progress import ProgressBuffer
-from backwave_django.pumps.sessions.connections import AttemptConnections
+from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
 from backwave_django.telemetry import opentelemetry
 
 _RELAY_INTERVAL_SECONDS: Final = 0.2
@@ -124,6 +124,7 @@ def _run_requested_attempt(
     )
     assignment = Assignment(
         decode_leased_job(request["job"]),
+        thread=threading.current_thread(),
         pump_id=UUID(request["pump_id"]),
         send_to_pump=lambda saved: channel.send(setbacks=saved.failure_counts),
         handed_over=request.get("handed_over"),
@@ -139,10 +140,11 @@ def _run_requested_attempt(
         middleware=(_lift_memory_limit_on_error, *load_middleware(config.middleware)),
     )
     with _PumpMessageRelay(channel, assignment, progress) as relay:
+        close_connections()  # The attempt would inherit them, and nothing could cancel their SQL.
+        attempts.prepare_worker_thread()
         relay.apply(*later_messages)
         if request.get("needs_permit"):
             assignment.permit = CallPermit(relay.ask_for_permit, assignment.signals)
-        attempts.prepare_worker_thread()
         opentelemetry.attach_parent_span(request.get("span"))
         _limit_memory(assignment.job.wire_name)
         event = attempts.run(assignment)
@@ -186,7 +188,9 @@ class _PumpMessageRelay:
                 self._assignment.renewed_until = until and datetime.fromisoformat(until)
             if "stop" in message:
                 self._signals.notify_shutdown(timedelta(seconds=message["stop"]))
-            if "cancel" in message:
+            if message.get("cancel") == CancelReason.TIMEOUT and not self._assignment.committing:
+                self._assignment.time_out()
+            elif "cancel" in message:
                 self._signals.cancel(CancelReason(message["cancel"]))
 
     def ask_for_permit(self, answer: PermitAnswer) -> None:

@@ -289,7 +289,7 @@ class _AttemptProcess:
         self._progress = progress
         self._sent_reasons: set[CancelReason | None] = {None}
         self._sent_stop = False
-        self._sent_lease: tuple[object, bool] = (None, False)
+        self._sent_lease: tuple[object, bool] = (assignment.job.expires_at, False)
         self._stop_requested_at: float | None = None
         self._aborted_at: float | None = None
         self._event: e.AttemptEnded | None = None
@@ -429,7 +429,7 @@ class _AttemptProcess:
                 self._progress.set_log_lines(self._assignment.job.lease_id, [message["log"]])
 
     def _forward_lease_and_stop_requests(self) -> None:
-        lease = (self._assignment.renewed_until, self._assignment.has_lost_lease)
+        lease = (self._assignment.leased_until, self._assignment.has_lost_lease)
         if lease != self._sent_lease:
             self._sent_lease = lease
             self._job_channel.try_send(lease=lease)

@@ -40,7 +40,7 @@ def dead_pumps(
 ) -> tuple[UUID, ...]:
     """Return the IDs of this host's dead pumps.
 
-    A pump is dead if it recorded no stop, although ``is_pid_dead(pid)`` is true.
+    A pump is dead if it recorded no stop or has leases, although ``is_pid_dead(pid)`` is true.
     """
     return tuple(pump.id for pump in _read_other_pumps_on_host(using) if is_pid_dead(pump.pid))
 

@@ -24,6 +24,7 @@ from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import FlightRecorder
 from backwave_django.core.errors import StoreError, StoreUnavailable
+from backwave_django.core.lifecycle.interruptions import AT_MOST_ONCE_CAUTION
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import (
     PUMP_FINISHING_MESSAGE,
@@ -33,6 +34,7 @@ from backwave_django.core.lifecycle.leases import (
     RenewalStatus,
 )
 from backwave_django.core.lifecycle.outcomes import Outcome, ReportStatus
+from backwave_django.core.lifecycle.shutdowns import SILENCE_OF_KILLED_PUMP
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
@@ -65,6 +67,10 @@ job_logger = SafeLogger("backwave.job")
 _MAX_JOBS_PER_LOG_LINE: Final = 10
 _WILL_BE_DEAD_LETTERED_MESSAGE: Final = "they are at_most_once and will be dead-lettered"
 _MAY_RUN_AGAIN_MESSAGE: Final = "they will run again unless they are at_most_once"
+_OVERLAP_MESSAGE: Final = (
+    "job %s (%s) is still running LEASE_DURATION after its timeout, so it loses its lease, and its "
+    "retry or the next job may run beside it; pass own_process=True to have it killed in time"
+)
 #: How long a stopping pump waits for jobs whose results no longer count.
 _CANCELLED_JOBS_WAIT_SECONDS: Final = 0.5
 
@@ -149,6 +155,10 @@ class Pump:
     def drain(self) -> None:
         """Ask the pump to finish its running jobs and stop. Safe in a signal handler."""
         self.inbox.put(e.DrainRequested())
+
+    def allow_exit(self) -> None:
+        """Tell an embedded pump that its process will end as soon as it has stopped."""
+        self.inbox.put(e.ProcessExiting())
 
     def finish(self, *, when_idle: bool) -> None:
         """Ask the pump to stop claiming, now or ``when_idle``, and to end after its last job."""
@@ -329,7 +339,7 @@ def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> s
     job = assignment.job
     if assignment.is_withdrawn:
         return "they had not begun, and will run later"
-    if assignment.signals.timed_out:
+    if assignment.signals.timed_out and not job.is_exclusive:
         return "they had timed out, which counts as a failed attempt"
     if assignment.has_lost_lease:
         return "they had lost their leases"
@@ -337,7 +347,12 @@ def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> s
         return "they had been cancelled or superseded"
     if job.deadline is not None and job.deadline <= now:
         return "they are past their deadlines and will be dead-lettered"
-    return _WILL_BE_DEAD_LETTERED_MESSAGE if job.at_most_once else "they will run again"
+    again = (
+        "they keep their locks until their leases end"
+        if job.is_exclusive
+        else "they will run again"
+    )
+    return _WILL_BE_DEAD_LETTERED_MESSAGE if job.at_most_once else again
 
 
 class _PumpLoop:
@@ -355,6 +370,7 @@ class _PumpLoop:
         self._pending: deque[_PendingWork] = deque()
         #: The leases that the last report has ended.
         self._last_reported_leases: frozenset[UUID] = frozenset()
+        self._takeover_at: datetime | None = None
 
     def run(self, first_events: list[e.Event]) -> None:
         """Process events until the pump stops, normally or after an error.
@@ -446,6 +462,7 @@ class _PumpLoop:
                 | c.SignalCancel()
                 | c.AbandonAttempt()
                 | c.ReplaceSlot()
+                | c.WarnOfOverlap()
             ):
                 self._signal_workers(command)
             case _:
@@ -453,13 +470,24 @@ class _PumpLoop:
 
     def _run_store_command(self, command: c.StoreCommand) -> None:
         sent_at = self._clock.now()
+        is_stopping = isinstance(command, c.Heartbeat) and command.is_stopping
+        if is_stopping and self._takeover_at is None:  # It may arrive even if its result does not.
+            self._expect_takeover(seen_at=sent_at)
         event = self._client.run_command(command)
         if isinstance(event, e.HeartbeatReturned):
             self._record_renewed_leases(event.answer, sent_at=sent_at)
+            if is_stopping:
+                self._expect_takeover(seen_at=sent_at)
         elif isinstance(event, e.ReportReturned) and self._driver.draining:
             assert isinstance(command, c.Report | c.Release)
             self._log_dead_letters_of_shutdown(command.outcomes, event.answer)
         self._handle_store_result(event)
+
+    def _expect_takeover(self, *, seen_at: datetime) -> None:
+        """Tell the jobs when other pumps may take them over, should this one stay silent."""
+        has_lock = self._client.store.may_hold_shutdown_lock()
+        self._takeover_at = seen_at + SILENCE_OF_KILLED_PUMP if has_lock else None
+        self._workers.expect_takeover(self._takeover_at)
 
     def _log_dead_letters_of_shutdown(
         self, outcomes: Iterable[Outcome], result: ReportResult
@@ -468,10 +496,13 @@ class _PumpLoop:
         for outcome in outcomes:
             if outcome.is_interruption and outcome.lease_id in dead:
                 self._pump.dead_lettered_by_shutdown.add(outcome.job_id)
+                workers, lease_id = self._workers, outcome.lease_id
+                job = workers.get_running_job(lease_id) or workers.find_recently_ended_job(lease_id)
+                must_not_restart = job and job.at_most_once and outcome.is_blamed
                 job_logger.warning(
-                    "job %s was dead-lettered at the shutdown, because it %s",
+                    "job %s was dead-lettered at the shutdown, because %s",
                     outcome.job_id,
-                    "was interrupted too often" if outcome.failure else "is at_most_once",
+                    AT_MOST_ONCE_CAUTION if must_not_restart else "it was interrupted too often",
                 )
 
     def _record_renewed_leases(self, result: HeartbeatResult, *, sent_at: datetime) -> None:
@@ -504,14 +535,7 @@ class _PumpLoop:
             self._inbox.put(e.CancelHinted())
         self._step_driver(event)
 
-    def _signal_workers(
-        self,
-        command: c.AnswerPermit
-        | c.SignalStopping
-        | c.SignalCancel
-        | c.AbandonAttempt
-        | c.ReplaceSlot,
-    ) -> None:
+    def _signal_workers(self, command: c.AttemptCommand) -> None:
         workers = self._workers
         match command:
             case c.AnswerPermit(lease_id=lease_id, window=window):
@@ -533,6 +557,10 @@ class _PumpLoop:
                     workers.get_running_job(lease_id), message, has_timed_out=True
                 )
                 workers.replace_stuck_thread(lease_id)
+            case c.WarnOfOverlap(lease_id=lease_id):
+                if job := workers.get_running_job(lease_id):
+                    extra = job_log_fields(job, pump=self._pump.info)
+                    job_logger.error(_OVERLAP_MESSAGE, job.job_id, job.wire_name, extra=extra)
 
     def _log_job_warning(
         self, job: LeasedJob | None, message: str, *, has_timed_out: bool = False

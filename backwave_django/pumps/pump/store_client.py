@@ -60,6 +60,9 @@ class PumpStore(Store, Protocol):
         ``None`` removes the limit.
         """
 
+    def may_hold_shutdown_lock(self) -> bool:
+        """Return false once it is certain that this pump gets no shutdown lock."""
+
     def make_unroutable_jobs_due(self, queues: Sequence[str], *, now: datetime) -> None:
         """Make due the jobs of ``queues`` that are waiting because no pump could run them."""
 
@@ -286,7 +289,7 @@ class StoreClient:
                 return result
             case c.ReleaseKilledPumpLeases():
                 return store.release_killed_pump_leases(
-                    outage_ended_at=command.outage_ended_at, now=now
+                    outage_ended_at=command.outage_ended_at, declared=command.declared, now=now
                 )
             case c.ExpireLeases():
                 return store.expire_leases(limit=command.limit, now=now)

@@ -38,7 +38,6 @@ from backwave_django.pumps.event_loop.task_groups import AttemptTasks
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.load import LoadMeter
 from backwave_django.pumps.pump.work_queue import WorkQueue
-from backwave_django.pumps.sessions.connections import interrupt_statements
 
 logger = SafeLogger("backwave.pump")
 
@@ -235,7 +234,7 @@ class Workers:
 
     def get_running_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that runs under a lease, or ``None`` if it has ended."""
-        assignment = self._running.get(lease_id)
+        assignment = self._running.get(lease_id) or self._replaced.get(lease_id)
         return None if assignment is None or assignment.committing else assignment.job
 
     def assignments(self) -> tuple[Assignment, ...]:
@@ -262,11 +261,9 @@ class Workers:
             has_timed_out = reason is CancelReason.TIMEOUT and not assignment.committing
             if has_timed_out and not assignment.is_withdrawn:
                 self._attempts.notify_timed_out(assignment)
-            assignment.signals.cancel(reason)
-            if has_timed_out and assignment.thread is not None:
-                interrupt_statements(
-                    assignment.thread, still_runs=lambda: lease_id in self._running
-                )
+                assignment.time_out()
+            else:
+                assignment.signals.cancel(reason)
 
     def cancel_all(self, reason: CancelReason) -> None:
         """Ask every job function to stop."""
@@ -285,6 +282,12 @@ class Workers:
             assignment = self._running.get(lease_id)
             if assignment is not None:
                 assignment.renewed_until = until
+
+    def expect_takeover(self, at: datetime | None) -> None:
+        """Tell the jobs that other pumps may take over early when that can happen."""
+        for assignment in self.assignments():
+            if not (assignment.job.at_most_once or assignment.job.is_exclusive):
+                assignment.takeover_at = at
 
     def replace_stuck_thread(self, lease_id: UUID) -> None:
         """Give a stuck job's slot to a new thread. The old thread ends with the job."""
@@ -367,7 +370,7 @@ class Workers:
         self._inbox.put(Ticked())
 
     def _finish_attempt(self, assignment: Assignment, event: AttemptEnded) -> None:
-        lease_id = assignment.job.lease_id
+        lease_id, assignment.has_ended = assignment.job.lease_id, True
         with self._slot_lock:
             self._running.pop(lease_id, None)
             if assignment.replaced:

@@ -29,12 +29,12 @@ class AsyncAttemptConnections:
 
     def __init__(self, pump_connections: AttemptConnections) -> None:
         self._pump_connections = pump_connections
-        self._borrowed: list[_AsyncBorrowedConnection] = []
+        self.borrowed: list[_AsyncBorrowedConnection] = []
 
     def attach_to_thread(self) -> None:
         """Give the calling thread this attempt's Django connections, and track any new ones."""
         thread_connections.lend = self._track_connection
-        for borrowed in self._borrowed:
+        for borrowed in self.borrowed:
             borrowed.attach_to_thread()
             connections[borrowed.wrapper.alias] = borrowed.wrapper
 
@@ -45,10 +45,10 @@ class AsyncAttemptConnections:
         Raises nothing.
         """
         if not self._pump_connections.is_hook_installed or any(
-            borrowed.is_in_use() for borrowed in self._borrowed
+            borrowed.is_in_use() for borrowed in self.borrowed
         ):
             return False
-        for borrowed in self._borrowed:
+        for borrowed in self.borrowed:
             borrowed.release_to_pool()
             with suppress(AttributeError):  # a job function may have deleted it
                 del connections[borrowed.wrapper.alias]
@@ -57,8 +57,8 @@ class AsyncAttemptConnections:
 
     def end(self) -> None:
         """Close all connections, even with an open transaction or cursor. Raises nothing."""
-        while self._borrowed:
-            borrowed = self._borrowed.pop()
+        while self.borrowed:
+            borrowed = self.borrowed.pop()
             borrowed.attach_to_thread()
             borrowed.end()
             with suppress(AttributeError):
@@ -71,7 +71,7 @@ class AsyncAttemptConnections:
         borrowed = _AsyncBorrowedConnection(
             wrapper, pump_connections.get_session_source(wrapper), slots=pump_connections.slots
         )
-        self._borrowed.append(borrowed)
+        self.borrowed.append(borrowed)
 
 
 class _AsyncBorrowedConnection(BorrowedConnection):

@@ -8,7 +8,7 @@ function has set.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final
@@ -20,7 +20,7 @@ from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
-from backwave_django.pumps.sessions.pool import SessionPools, SessionSource, UnpooledSessionSource
+from backwave_django.pumps.sessions.pool import SessionPools, SessionSource
 from backwave_django.pumps.sessions.session import Parameters, ServerSession
 from backwave_django.store.backends import backend_for_connection
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
@@ -36,7 +36,7 @@ class AttemptConnections:
     """
 
     def __init__(self, sessions: SessionPools | None, *, slots: int = 1) -> None:
-        self._sessions = sessions
+        self._sessions = sessions or SessionPools(reuses=False)
         self.slots: Final = slots
         self.is_hook_installed: Final = _install_connection_hook()
 
@@ -58,11 +58,7 @@ class AttemptConnections:
 
     def get_session_source(self, wrapper: BaseDatabaseWrapper) -> SessionSource:
         """Return the pool or other source of raw connections for Django's ``wrapper``."""
-        return (
-            UnpooledSessionSource()
-            if self._sessions is None
-            else self._sessions.get_session_source(wrapper)
-        )
+        return self._sessions.get_session_source(wrapper)
 
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
         thread_connections.lent.append(
@@ -81,22 +77,67 @@ class BorrowedConnection:
         # All else that ``connect()`` does stays Django's: time zone, role, connection_created.
         self._connect = wrapper.get_new_connection
         wrapper.get_new_connection = self._lend  # type: ignore[method-assign]  # of this one alone
+        wrapper.close = self._close  # type: ignore[method-assign]  # of this one alone
+        #: Held while a cancellation is on its way; see ``cancelling``.
+        self._cancelling = threading.Lock()
+        self._is_watched = self._may_be_busy = self._has_new_statement = False
 
     def _lend(self, conn_params: Parameters) -> Any:
         acquire_session = partial(self._source.lend, self.wrapper, self._connect, conn_params)
         self._session = acquire_with_backoff(acquire_session, self.wrapper, slots=self._slots)
         return self._session.raw
 
-    def interrupt(self) -> None:
-        """Interrupt the attempt's running SQL statement, if the database adapter supports that."""
-        with _release_lock:
-            if self._session is not None:
-                self._session.interrupt()
+    def watch_statements(self) -> None:
+        """Begin to track statements, so that they can be cancelled. Does not block."""
+        if not self._is_watched:
+            self._is_watched = self._may_be_busy = True
+            # At the front, because ``execute_wrapper()`` removes the last one when its block ends.
+            self.wrapper.execute_wrappers.insert(0, self._track_statement)
+
+    def _track_statement(self, execute: Callable[..., Any], *arguments: Any) -> Any:
+        with self._cancelling:
+            self._has_new_statement = self._may_be_busy = True
+        try:
+            return execute(*arguments)
+        finally:
+            self._may_be_busy = False
+
+    def cancel_lingering_statement(self) -> None:
+        """Cancel the running statement, unless it began after the previous call. Raises nothing."""
+        with self._cancelling:
+            is_new, self._has_new_statement = self._has_new_statement, False
+            if (session := self._session) is None:
+                return
+            is_busy = self._may_be_busy if session.is_busy() is None else session.is_busy()
+            if session.locks_whole_database or (is_busy and not is_new):
+                self._cancel(session)
+
+    def _cancel(self, session: ServerSession) -> None:
+        self._may_be_busy = False
+        try:
+            session.cancel_statement()
+        except Exception as error:
+            message = "could not cancel a job's SQL on database %r, so it may keep running: %s"
+            logger.warning(message, self.wrapper.alias, error)
+
+    def _forget_session(self) -> ServerSession | None:
+        """Return the session, once no cancellation is on its way. None will follow."""
+        with self._cancelling:
+            session, self._session = self._session, None
+            # An exception such as JobTimedOut can make a job leave its statement behind.
+            if session is not None and session.is_busy():
+                self._cancel(session)
+        return session
+
+    def _close(self) -> None:
+        self._forget_session()  # Django's own pool may now lend it to another attempt.
+        type(self.wrapper).close(self.wrapper)
 
     def end(self) -> None:
         """Return the raw connection to its pool, and borrow no more. Raises nothing."""
         # Other code may still refer to the wrapper. A session that it takes would never come back.
         vars(self.wrapper).pop("get_new_connection", None)
+        vars(self.wrapper).pop("close", None)
         self.release_to_pool()
 
     def release_to_pool(self) -> None:
@@ -104,9 +145,7 @@ class BorrowedConnection:
 
         This never raises.
         """
-        wrapper = self.wrapper
-        with _release_lock:  # from here on, an interruption would hit the next attempt
-            session, self._session = self._session, None
+        wrapper, session = self.wrapper, self._forget_session()
         if wrapper.connection is None:
             return
         try:
@@ -125,7 +164,8 @@ class BorrowedConnection:
         wrapper.connection = None
         try:
             if (
-                not wrapper.errors_occurred
+                not (wrapper.errors_occurred or self._is_watched)
+                and session.is_reusable
                 and session.reset_for_reuse()
                 and not session.has_other_references()
             ):
@@ -150,31 +190,11 @@ thread_connections: Final = _ThreadConnectionState()
 _borrowed_by_thread: Final[WeakKeyDictionary[threading.Thread, list[BorrowedConnection]]] = (
     WeakKeyDictionary()
 )
-_release_lock: Final = threading.Lock()
-_INTERRUPT_INTERVAL_SECONDS: Final = 1.0
 
 
-def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], bool]) -> None:
-    """Interrupt the statements of the attempt on ``thread``, on databases that can do that.
-
-    This is repeated until the attempt ends, because on SQLite, a later write would lock out all
-    pumps.
-    """
-    borrowed_connections = tuple(_borrowed_by_thread.get(thread, ()))
-    if not still_runs():  # They may be those of the next attempt.
-        return
-    for borrowed in borrowed_connections:
-        borrowed.interrupt()
-    if any(
-        database["ENGINE"].endswith(("sqlite3", "spatialite"))
-        for database in connections.settings.values()
-    ):
-        timer = threading.Timer(
-            _INTERRUPT_INTERVAL_SECONDS, interrupt_statements, [thread], {"still_runs": still_runs}
-        )
-        timer.daemon = True
-        with suppress(RuntimeError):  # The system has no thread left.
-            timer.start()
+def connections_of_thread(thread: threading.Thread | None) -> Sequence[BorrowedConnection]:
+    """Return the list in which a worker thread keeps the connections of its current attempt."""
+    return () if thread is None else _borrowed_by_thread.get(thread, ())
 
 
 def _close_and_wait_for_server(wrapper: BaseDatabaseWrapper) -> None:

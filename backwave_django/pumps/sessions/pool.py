@@ -4,12 +4,15 @@ import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from backwave_django.pumps.sessions.mysql import open_mysql
 from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSession
 from backwave_django.pumps.sessions.sqlite import open_sqlite
+
+OpenSession: TypeAlias = "Callable[[BaseDatabaseWrapper, Connect, Parameters], ServerSession]"
 
 #: How long a session waits for the next attempt.
 MAX_IDLE_SECONDS: Final = 5.0
@@ -30,11 +33,16 @@ class SessionSource(Protocol):
 class UnpooledSessionSource:
     """A supplier of raw database connections that always opens a new one, and reuses none."""
 
+    def __init__(self, open_session: OpenSession) -> None:
+        self._open_session = open_session
+
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
         """Open a new raw connection for Django's ``wrapper``. Raises what ``connect`` raises."""
-        return ServerSession(connect(parameters), wrapper, parameters)
+        session = self._open_session(wrapper, connect, parameters)
+        session.is_reusable = False
+        return session
 
     def take_back(self, _wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
         """Close a raw connection that an attempt no longer needs."""
@@ -49,9 +57,7 @@ class SessionPool:
     for each thread.
     """
 
-    def __init__(
-        self, open_session: Callable[[BaseDatabaseWrapper, Connect, Parameters], ServerSession]
-    ) -> None:
+    def __init__(self, open_session: OpenSession) -> None:
         self._open_session = open_session
         self._idle_sessions: deque[tuple[float, ServerSession]] = deque()
         self._pid = os.getpid()
@@ -100,9 +106,13 @@ class SessionPool:
 
 
 class SessionPools:
-    """The thread-safe pools of raw connections, one per alias, that a process's pumps share."""
+    """The thread-safe pools of raw connections, one per alias, that a process's pumps share.
 
-    def __init__(self) -> None:
+    Without ``reuses``, each attempt gets new connections.
+    """
+
+    def __init__(self, *, reuses: bool = True) -> None:
+        self._reuses = reuses
         self._sources: dict[str, SessionSource] = {}
 
     def get_session_source(self, wrapper: BaseDatabaseWrapper) -> SessionSource:
@@ -110,7 +120,8 @@ class SessionPools:
         try:
             return self._sources[wrapper.alias]
         except KeyError:
-            return self._sources.setdefault(wrapper.alias, _create_session_source(wrapper))
+            source = _create_session_source(wrapper, reuses=self._reuses)
+            return self._sources.setdefault(wrapper.alias, source)
 
     def close_idle(self) -> None:
         """Close the connections of all pools that have been idle for 5 s."""
@@ -128,25 +139,32 @@ class SessionPools:
         )
 
 
-def _create_session_source(wrapper: Any) -> SessionSource:
-    is_pooled = wrapper.settings_dict["OPTIONS"].get("pool")
-    if not is_pooled and not _is_opened_by_django(wrapper):
-        return UnpooledSessionSource()
+def _create_session_source(wrapper: Any, *, reuses: bool) -> SessionSource:
+    can_pool = reuses and _is_opened_by_django(wrapper)
     # Sessions are connections of a driver, on any of the project's databases.
     driver = getattr(getattr(wrapper, "Database", None), "__name__", "")
     if driver == "sqlite3.dbapi2" and not wrapper.is_in_memory_db():
-        return SessionPool(open_sqlite)
-    # MySQL has no safe reset: change_user() of MariaDB's client library writes to freed memory if
-    # the connection is lost, and mysqlclient lacks the protocol's own command.
+        return SessionPool(open_sqlite) if can_pool else UnpooledSessionSource(open_sqlite)
+    if driver in {"MySQLdb", "pymysql"}:
+        return UnpooledSessionSource(open_mysql)
     if driver != "psycopg":
-        return UnpooledSessionSource()
+        return UnpooledSessionSource(_open_plain_session)
     # This import is late, because a project on SQLite has no psycopg.
     from backwave_django.pumps.sessions.postgresql import (  # noqa: PLC0415
         DjangoPoolSessionSource,
         PostgresSessionOpener,
     )
 
-    return DjangoPoolSessionSource() if is_pooled else SessionPool(PostgresSessionOpener().open)
+    if reuses and wrapper.settings_dict["OPTIONS"].get("pool"):
+        return DjangoPoolSessionSource(wrapper.alias)
+    opener = PostgresSessionOpener(wrapper.alias)
+    return SessionPool(opener.open) if can_pool else UnpooledSessionSource(opener.open_for_one_use)
+
+
+def _open_plain_session(
+    wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+) -> ServerSession:
+    return ServerSession(connect(parameters), wrapper, parameters)
 
 
 def _is_opened_by_django(wrapper: BaseDatabaseWrapper) -> bool:

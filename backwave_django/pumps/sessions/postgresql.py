@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections import deque
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final
@@ -13,14 +12,15 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.errors import ConnectionTimeout
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
+from backwave_django.pumps.sessions.server_settings import ServerSettings
 from backwave_django.pumps.sessions.session import (
+    CANCEL_TIMEOUT_SECONDS,
     Connect,
     Parameters,
     ServerSession,
     parameters_without_password,
 )
 from backwave_django.store.backends.postgresql.connection import (
-    SERVER_KEEPALIVE_SETTINGS,
     with_socket_timeout,
 )
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
@@ -37,12 +37,6 @@ _DISCARD_ALL_EXCEPT_PREPARED: Final = (
     b"CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; UNLISTEN *; "
     b"SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES"
 )
-#: Applies the settings $1 if $2 is the server's process, as it is without a pooler. The project's
-#: own startup options win.
-_SET_UNLESS_POOLED: Final = (
-    b"SELECT set_config(name, $1::json ->> name, false) FROM pg_settings "
-    b"WHERE pg_backend_pid() = $2::bigint AND source <> 'client' AND $1::json ->> name IS NOT NULL"
-)
 #: The attributes of psycopg's connection that change with any use.
 _VOLATILE_ATTRIBUTES: Final = frozenset({"_autocommit", "_begin_statement"})
 #: The attributes that ``vars()`` must show. Otherwise, an attempt's change could go unnoticed.
@@ -54,7 +48,19 @@ _REQUIRED_ATTRIBUTES: Final = _VOLATILE_ATTRIBUTES | {
 _NO_REUSE_MESSAGE: Final = "each attempt opens new connections"
 
 
-class PostgresSession(ServerSession):
+class _CancellableSession(ServerSession):
+    """A psycopg connection whose statements can be cancelled."""
+
+    def is_busy(self) -> bool:
+        """Return whether the server is running a statement."""
+        return bool(self.raw.pgconn.transaction_status == TransactionStatus.ACTIVE)
+
+    def cancel_statement(self) -> None:
+        """Cancel the running statement. A pooler passes that on only to this client's session."""
+        self.raw.cancel_safe(timeout=CANCEL_TIMEOUT_SECONDS)
+
+
+class PostgresSession(_CancellableSession):
     """A psycopg connection that can be reset and reused."""
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
@@ -83,9 +89,11 @@ class PostgresSession(ServerSession):
         """
         if not self._can_reset():
             return False
-        prepares = self.raw.prepare_threshold is not None
-        self.execute_raw(_DISCARD_ALL_EXCEPT_PREPARED if prepares else b"DISCARD ALL")
+        self.execute_raw(self._build_reset(keeps_prepared=self.raw.prepare_threshold is not None))
         return _snapshot_client_state(self.raw) == self._initial_state
+
+    def _build_reset(self, *, keeps_prepared: bool) -> bytes:
+        return _DISCARD_ALL_EXCEPT_PREPARED if keeps_prepared else b"DISCARD ALL"
 
     def execute_raw(self, statement: bytes) -> PGresult:
         """Run one SQL statement directly through libpq, and return its result.
@@ -107,12 +115,6 @@ class PostgresSession(ServerSession):
             raise psycopg.DatabaseError(result.error_message.decode(errors="replace"))
         return result
 
-    def _is_direct(self) -> bool:
-        """Ask the server whether no pooler is in between."""
-        pid = self.execute_raw(b"SELECT pg_backend_pid()").get_value(0, 0)
-        # A pooler that shares sessions has to make up the number that clients cancel by.
-        return pid == str(self.raw.pgconn.backend_pid).encode()
-
     def _can_reset(self) -> bool:
         pgconn = self.raw.pgconn
         return bool(
@@ -122,65 +124,34 @@ class PostgresSession(ServerSession):
         )
 
 
-class _PoolerDetectingSession(PostgresSession):
-    """The first connection to an alias, which detects a pooler such as PgBouncer.
-
-    It is never reused.
-    """
-
-    def __init__(
-        self,
-        raw: Any,
-        wrapper: BaseDatabaseWrapper,
-        parameters: Parameters,
-        server: PostgresSessionOpener,
-    ) -> None:
-        super().__init__(raw, wrapper, parameters)
-        self._timezone_name = wrapper.timezone_name
-        self._server = server
-        self._set_server_keepalives()
-
-    def _set_server_keepalives(self) -> None:
-        """Set the keepalives that later connections get as startup options."""
-        pgconn = self.raw.pgconn
-        values = [json.dumps(SERVER_KEEPALIVE_SETTINGS).encode(), str(pgconn.backend_pid).encode()]
-        # This opens no transaction. If the connection has broken, its next use raises the error.
-        pgconn.exec_params(_SET_UNLESS_POOLED, values)
-
-    def reset_for_reuse(self) -> bool:
-        """Detect a pooler, which decides how later connections are opened.
-
-        Always returns false, because this connection is never reused.
-        """
-        if self._can_reset():
-            our_settings = {**SERVER_KEEPALIVE_SETTINGS, "TimeZone": self._timezone_name}
-            options = [f"-c {name}={value}" for name, value in our_settings.items()]
-            options.append(self.raw.info.options)  # the project's options come last, and win
-            self._server.set_startup_options(
-                self.parameters, " ".join(options) if self._is_direct() else None
-            )
-        return False
-
-
 class PostgresSessionOpener:
     """Opens the raw connections to one alias, and remembers whether attempts can reuse them.
 
     Behind a pooler that shares server sessions, they cannot: ``DISCARD ALL`` would reach another
-    client's session, and release its locks. Each attempt then gets a new connection to the pooler,
-    which costs little.
+    client's session, and release its locks. Each attempt then gets a new connection to the pooler.
 
     Reused connections get our settings as startup options, because those survive ``DISCARD ALL``. A
     pooler would refuse such options. So the first connection opens without them, to detect one.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, alias: str) -> None:
+        self._settings = ServerSettings(alias)
         #: The parameters of the first session, and the options for kept sessions (``None`` behind a
         #: pooler). They are one value, because many threads read it.
         self._startup_options: tuple[Parameters, str | None] | None = None
 
-    def set_startup_options(self, parameters: Parameters, options: str | None) -> None:
-        """Store the startup ``options`` for later connections, or ``None`` behind a pooler."""
-        self._startup_options = parameters, options
+    def open_for_one_use(
+        self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+    ) -> ServerSession:
+        """Open a raw connection without startup options. Raises whatever ``connect`` raises."""
+        session = _CancellableSession(connect(parameters), wrapper, parameters)
+        is_direct = self._settings.apply(session.raw)
+        if is_direct is not None:
+            ours = {**self._settings.values, "TimeZone": wrapper.timezone_name}
+            options = [f"-c {name}={value}" for name, value in ours.items()]
+            options.append(session.raw.info.options)  # the project's options come last, and win
+            self._startup_options = session.parameters, " ".join(options) if is_direct else None
+        return session
 
     def open(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
@@ -190,10 +161,8 @@ class PostgresSessionOpener:
         Raises whatever ``connect`` raises.
         """
         known_parameters, options = self._startup_options or (None, None)
-        if known_parameters != parameters_without_password(parameters):
-            return _PoolerDetectingSession(connect(parameters), wrapper, parameters, self)
-        if options is None:
-            return ServerSession(connect(parameters), wrapper, parameters)
+        if options is None or known_parameters != parameters_without_password(parameters):
+            return self.open_for_one_use(wrapper, connect, parameters)
         try:
             raw = connect({**parameters, "options": options})
         except ConnectionTimeout:
@@ -205,28 +174,40 @@ class PostgresSessionOpener:
 
 
 class _DjangoPoolSession(PostgresSession):
-    """A connection from Django's own pool. Behind a pooler, it is closed instead of reset."""
+    """A direct connection from Django's own pool, which got no startup options from us."""
 
-    #: The raw connections that are known to lead straight to the server.
-    _direct_connections: Final[WeakSet[Any]] = WeakSet()
+    settings: ServerSettings
 
-    def reset_for_reuse(self) -> bool:
-        """Reset the session, unless that could reach one that a pooler shares with others."""
-        if self.raw not in self._direct_connections:
-            if not (self._can_reset() and self._is_direct()):
-                return False
-            self._direct_connections.add(self.raw)
-        return super().reset_for_reuse()
+    def _build_reset(self, *, keeps_prepared: bool) -> bytes:
+        # DISCARD ALL cannot share a round trip with another statement.
+        deallocation = [] if keeps_prepared else [b"DEALLOCATE ALL"]
+        return b"; ".join(
+            [_DISCARD_ALL_EXCEPT_PREPARED, *deallocation, self.settings.build_statement(self.raw)]
+        )
 
 
 class DjangoPoolSessionSource:
-    """Lends connections from Django's own pool, and resets them, which that pool does not do."""
+    """Lends connections from Django's own pool, and resets them, which that pool does not do.
+
+    Behind a pooler, they are closed instead, because a reset could reach another client's session.
+    """
+
+    def __init__(self, alias: str) -> None:
+        self._settings = ServerSettings(alias)
+        #: The raw connections that lead straight to the server, and have our settings.
+        self._direct_connections: WeakSet[Any] = WeakSet()
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
         """Return a connection from Django's own pool. Raises what ``connect`` raises."""
-        return _DjangoPoolSession(connect(parameters), wrapper, parameters)
+        raw = connect(parameters)
+        if raw not in self._direct_connections and not self._settings.apply(raw):
+            return _CancellableSession(raw, wrapper, parameters)
+        self._direct_connections.add(raw)
+        session = _DjangoPoolSession(raw, wrapper, parameters)
+        session.settings = self._settings
+        return session
 
     def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
         """Return a reset connection to Django's pool, after repeating Django's one-time setup."""

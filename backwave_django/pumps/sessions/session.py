@@ -16,6 +16,7 @@ Connect: TypeAlias = "Callable[[Parameters], Any]"
 #: A ``CONN_MAX_AGE`` of 0 is about requests. For attempts this is the maximum instead, so that
 #: ``ALTER ROLE ... SET`` and the like reach them at some time.
 _DEFAULT_MAX_AGE_SECONDS: Final = 300.0
+CANCEL_TIMEOUT_SECONDS: Final = 5
 
 
 def count_raw_connection_references(holder: Any) -> int:
@@ -28,9 +29,12 @@ class ServerSession:
 
     #: The reference count of a connection that only its session refers to.
     baseline_refcount = count_raw_connection_references(SimpleNamespace(raw=object()))
+    #: Whether a transaction of brief statements can lock out all pumps.
+    locks_whole_database = False
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         self.raw = raw
+        self.is_reusable = True
         self.parameters = parameters_without_password(parameters)
         max_age = wrapper.settings_dict["CONN_MAX_AGE"]
         self._expires_at = (
@@ -53,8 +57,12 @@ class ServerSession:
         """Return false if the server is known to have closed this connection. Sends no query."""
         return True
 
-    def interrupt(self) -> None:
-        """Interrupt the SQL statement that another thread runs, if the adapter supports that."""
+    def is_busy(self) -> bool | None:
+        """Return whether the server is running a statement, or ``None`` if the driver hides it."""
+        return None
+
+    def cancel_statement(self) -> None:
+        """Cancel the statement that another thread runs, if the driver can. May block and raise."""
 
     def reset_for_reuse(self) -> bool:
         """Reset this connection, and return whether it is safe to reuse.

@@ -50,12 +50,13 @@ class SqliteSession(ServerSession):
     """A raw ``sqlite3`` connection, which the next attempt reuses if its state is unchanged."""
 
     baseline_refcount = _measure_baseline_refcount()
+    locks_whole_database = True
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         super().__init__(raw, wrapper, parameters)
         self._initial_state = _snapshot_connection_state(raw)
 
-    def interrupt(self) -> None:
+    def cancel_statement(self) -> None:
         """Abort the running SQL statement, which releases the lock of its transaction."""
         with suppress(sqlite3.ProgrammingError):  # the job function has closed it
             self.raw.interrupt()

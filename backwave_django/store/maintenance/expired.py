@@ -17,13 +17,14 @@ from backwave_django.core.lifecycle.crashes import (
     next_state_after_loss,
 )
 from backwave_django.core.lifecycle.interruptions import (
+    AT_MOST_ONCE_CAUTION,
     BRIEF_RUN,
     LEASE_GONE_FAILURE,
     MAX_BLAMELESS_INTERRUPTIONS,
     MAX_INTERRUPTIONS,
     Interruption,
     decide_after_interruption,
-    describe_kill_during_shutdown,
+    describe_shutdown,
 )
 from backwave_django.core.lifecycle.leases import Progress
 from backwave_django.core.lifecycle.outcomes import (
@@ -32,9 +33,14 @@ from backwave_django.core.lifecycle.outcomes import (
     ReportStatus,
 )
 from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.lifecycle.shutdowns import StrandedJob, may_take_over
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.trials import TrialStage
+from backwave_django.core.limits.keys import DeclaredLimits, queue_and_limit_keys
+from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.capacity import LimitUsage
 from backwave_django.store.hints import announce_jobs_in_any_queue
+from backwave_django.store.job_columns import RUNS_ALONE_SQL
 from backwave_django.store.maintenance.due import Sweep, get_cached_pending_sweeps
 from backwave_django.store.pumps import list_running_pumps
 from backwave_django.store.report.attempt_counts import add_attempt_counts
@@ -47,6 +53,8 @@ from backwave_django.store.sql.rows import ANY_LEASE, LeaseConditions
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import chain_statements, delete_found_ids_sql, lock_by_ids_sql
+
+logger = SafeLogger("backwave.job")
 
 
 class _LeaseRow(NamedTuple):
@@ -102,12 +110,15 @@ class _LostJobRow(NamedTuple):
     interrupted: int | None
     blamed: int | None
     deadline: datetime | None
+    limit_key: str | None
+    runs_alone: bool
 
 
 # Not joined with the leases: whatever the planner believes of the tables, it is one look-up each.
 _SELECT_LOST_JOBS: Final = Statement(
-    "SELECT j.id, j.due_at, j.lost, j.at_most_once, j.wire_name, j.interrupted, j.blamed,"
-    " j.deadline FROM {job} j WHERE j.id {any:jobs}",
+    "SELECT j.id, j.due_at, j.lost, j.at_most_once, j.wire_name, j.interrupted, j.blamed,"  # noqa: S608 - constants
+    f" j.deadline, j.limit_key, {RUNS_ALONE_SQL} AS runs_alone"
+    " FROM {job} j WHERE j.id {any:jobs}",
     _LostJobRow,
 )
 
@@ -116,10 +127,12 @@ class _ShutdownRow(NamedTuple):
     id: UUID
     stopping_since: datetime
     seen_at: datetime
+    was_killed: bool
 
 
 _SELECT_SHUTDOWNS: Final = Statement(
-    "SELECT p.id, p.stopping_since, p.seen_at FROM {pump} p"
+    "SELECT p.id, p.stopping_since, p.seen_at,"
+    " (p.stopped_at IS NULL OR p.problem <> '') AS was_killed FROM {pump} p"
     " WHERE p.id {any:pumps} AND p.stopping_since IS NOT NULL",
     _ShutdownRow,
 )
@@ -149,6 +162,7 @@ TRY_LOCK_ORPHANED_JOBS: Final = Statement(
 
 class _InterruptedJobRow(NamedTuple):
     id: UUID
+    wire_name: str
     at_most_once: bool
     interrupted: int
     blamed: int
@@ -158,7 +172,7 @@ class _InterruptedJobRow(NamedTuple):
 # Checked again under the lock: a claim may have committed meanwhile.
 _SELECT_STILL_ORPHANED_JOBS: Final = Statement(
     """
-SELECT j.id, j.at_most_once, COALESCE(j.interrupted, 0) AS interrupted,
+SELECT j.id, j.wire_name, j.at_most_once, COALESCE(j.interrupted, 0) AS interrupted,
   COALESCE(j.blamed, 0) AS blamed, j.deadline
 FROM {job} j{index:PRIMARY}
 WHERE j.id {any:jobs} AND j.state = 'leased'
@@ -219,13 +233,25 @@ def expire_dead_pump_leases(
     return SweepResult(count=count, full=False, clock=clock)
 
 
-def end_leases_of_repeatable_jobs(session: Session, pump_id: UUID, *, now: datetime) -> SweepResult:
-    """End a pump's leases, except those of ``at_most_once`` jobs.
+def take_over_leases(
+    session: Session, pump_id: UUID, *, declared: DeclaredLimits, now: datetime
+) -> SweepResult:
+    """End those leases of a seemingly killed pump that may end early.
 
-    The result is ``full`` if some remain, because their rows were locked.
+    The result is ``full`` if some of them remain, because their rows were locked.
     """
     leases = session.executor.fetch(_SELECT_LEASES_OF_PUMPS, {"pumps": [pump_id]})
-    leases = [lease for lease, job in _pair_with_jobs(session, leases) if not job.at_most_once]
+    jobs = {
+        lease: StrandedJob(
+            job.wire_name, lease.queue, job.limit_key, job.at_most_once, job.runs_alone
+        )
+        for lease, job in _pair_with_jobs(session, leases)
+    }
+    keys = {key for job in jobs.values() for key in queue_and_limit_keys(job.queue, job.limit_key)}
+    chosen = LimitUsage(session, keys).operator_limits
+    leases = [
+        lease for lease, job in jobs.items() if may_take_over(job, chosen=chosen, declared=declared)
+    ]
     count, clock = _end_leases_as_expired(session, leases, fence=ANY_LEASE, now=now)
     return SweepResult(count=count, full=count < len(leases), clock=clock)
 
@@ -286,13 +312,13 @@ def _find_expired_leases(
 
 def _end_leases_with_outcomes(
     session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
-) -> tuple[set[UUID], datetime]:
+) -> tuple[dict[UUID, JobState | None], datetime]:
     """Record the outcomes.
 
-    Return the IDs of the leases that ended, and the database's time.
+    Return the jobs' new states by the IDs of the leases that ended, and the database's time.
     """
     rows, clock = record_outcomes(session, outcomes, fence=fence, now=now)
-    ended = {row.lease_id for row in rows if row.verdict is ReportStatus.APPLIED}
+    ended = {row.lease_id: row.state for row in rows if row.verdict is ReportStatus.APPLIED}
     if ended and any(outcome.due_at is not None and outcome.due_at <= now for outcome in outcomes):
         announce_jobs_in_any_queue(session)  # the sweeping pump may serve other queues, or be full
     return ended, clock
@@ -316,6 +342,8 @@ def _end_leases_as_expired(
     ended, clock = _end_leases_with_outcomes(session, outcomes, fence=fence, now=now)
     counts = AttemptCountAccumulator()
     for (lease, job), outcome in zip(lost, outcomes, strict=True):
+        if job.at_most_once and ended.get(lease.id) is JobState.DEAD_LETTERED:
+            _log_dead_letter(job.id, job.wire_name, "its worker ended before it recorded a result")
         if lease.id in ended and lease.trial != TrialStage.WAITING:
             counts.add(
                 job.wire_name,
@@ -327,6 +355,11 @@ def _end_leases_as_expired(
             )
     add_attempt_counts(session, counts.take())
     return len(ended), clock
+
+
+def _log_dead_letter(job_id: UUID, wire_name: str, reason: str) -> None:
+    message = "job %s (%s) was dead-lettered, because %s; %s"
+    logger.warning(message, job_id, wire_name, reason, AT_MOST_ONCE_CAUTION)
 
 
 def _pair_with_jobs(
@@ -389,7 +422,7 @@ def _build_shutdown_outcome(
         earlier_blamed=job.blamed or 0,
         must_not_restart=job.at_most_once,
         retry=Retry.decode(lease.retry),
-        failure=describe_kill_during_shutdown(at_most_once=job.at_most_once),
+        failure=describe_shutdown(was_killed=shutdown.was_killed, at_most_once=job.at_most_once),
         is_blameless=not is_blamed,
         deadline=job.deadline,
     )
@@ -436,7 +469,10 @@ def _reschedule_orphaned_jobs(session: Session, *, limit: int, now: datetime) ->
         if ended := [job_id for job_id, row in rows.items() if row["is_over"]]:
             enqueue_observers_for_jobs(session, ended, among=(JobState.DEAD_LETTERED,), now=now)
             settle_dependents(session, ended, now=now)
-        return len(rows)
+    for job in jobs:
+        if job.at_most_once:
+            _log_dead_letter(job.id, job.wire_name, "its lease was deleted")
+    return len(rows)
 
 
 def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> dict[str, object]:

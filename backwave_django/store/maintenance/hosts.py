@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db.models import OuterRef, Subquery
+from django.db.models import Exists, OuterRef, Q, Subquery
 
 from backwave_django.models import Lease, Pump
 
@@ -22,12 +22,15 @@ def list_unstopped_pumps_on_host(
 ) -> tuple[HostPump, ...]:
     """Return the pumps registered under one boot of one host that have not stopped.
 
+    This includes pumps that have shut down, but left the leases of exclusive jobs behind.
     Returns nothing if the host cannot be identified.
     """
     if not boot_id or not pid_namespace:
         return ()
     rows = Pump.objects.using(using).filter(
-        boot_id=boot_id, pid_namespace=pid_namespace, stopped_at__isnull=True
+        Q(stopped_at=None) | Q(Exists(Lease.objects.filter(pump_id=OuterRef("id"))), problem=""),
+        boot_id=boot_id,
+        pid_namespace=pid_namespace,
     )
     return tuple(HostPump(pump_id, pid) for pump_id, pid in rows.values_list("id", "pid"))
 

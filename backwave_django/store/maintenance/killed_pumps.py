@@ -8,7 +8,8 @@ from backwave_django.core.contract import SweepResult
 from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE
 from backwave_django.core.lifecycle.shutdowns import is_silent_without_excuse
-from backwave_django.store.maintenance.expired import end_leases_of_repeatable_jobs
+from backwave_django.core.limits.keys import DeclaredLimits
+from backwave_django.store.maintenance.expired import take_over_leases
 from backwave_django.store.maintenance.shutdown_locks import read_shutdown_lock
 from backwave_django.store.pumps import retire
 from backwave_django.store.sql.session import Session
@@ -31,13 +32,13 @@ _FORGET_LOCK: Final = Statement("UPDATE {pump} SET shutdown_lock_server = NULL W
 
 
 def release_killed_pump_leases(
-    session: Session, *, outage_ended_at: datetime | None, now: datetime
+    session: Session, *, outage_ended_at: datetime | None, declared: DeclaredLimits, now: datetime
 ) -> SweepResult:
     """End the leases of killed pumps early; see ``Store.release_killed_pump_leases``."""
     count = 0
     for pump in session.executor.fetch(_SELECT_PUMPS_WITH_LOCKS, {}):
         if _was_killed(session, pump, outage_ended_at=outage_ended_at, now=now):
-            result = end_leases_of_repeatable_jobs(session, pump.id, now=now)
+            result = take_over_leases(session, pump.id, declared=declared, now=now)
             count += result.count
             if not result.full:
                 retire(session, pump_id=pump.id, problem=PUMP_DIED_MESSAGE, now=now)

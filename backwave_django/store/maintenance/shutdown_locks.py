@@ -8,12 +8,13 @@ server that changes in both cases.
 """
 
 import os
-from typing import Final, NamedTuple
+import threading
+from concurrent.futures import Future
+from typing import Final, NamedTuple, TypeAlias
 from uuid import UUID
 
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.executor import LockConnection
-from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -27,6 +28,10 @@ class LockState(NamedTuple):
     server: str
 
 
+_LockRequest: TypeAlias = "Future[tuple[LockConnection, LockState]]"
+
+#: How long a pump waits for its lock. If the lock comes later, a later heartbeat records it.
+MAX_WAIT_SECONDS: Final = 0.25
 _TAKE_LOCK: Final = Statement(
     "SELECT {take_shutdown_lock} AS is_free, {server_run} AS server", LockState
 )
@@ -42,7 +47,8 @@ class ShutdownLock:
 
     def __init__(self) -> None:
         self._connection: LockConnection | None = None
-        self._is_unavailable = False
+        self._request: _LockRequest | None = None
+        self.is_unavailable = False
 
     def verify(self, session: Session, pump_id: UUID) -> str | None:
         """Return the name of the session's server if the lock is still held there."""
@@ -54,30 +60,68 @@ class ShutdownLock:
     def take(self, session: Session, pump_id: UUID) -> str | None:
         """Take the lock on a new connection. Return the name of its server, or ``None``.
 
-        After an error, this gives up, because each further try could delay the heartbeats.
+        A distant server or a full pooler must not hold up the pump, so another thread connects. If
+        that takes more than a moment, a later call finds the result. After an error, this gives up.
         """
-        self.release()
-        if self._is_unavailable:
+        if self._request is None and not self.is_unavailable:
+            self.release()
+            connection = session.executor.create_lock_connection()
+            self._request = None if connection is None else _request_lock(connection, pump_id)
+            self.is_unavailable = self._request is None
+        if self._request is None or not self._request.done():
             return None
-        try:
-            self._connection = connection = session.executor.open_lock_connection()
-            if connection is not None:
-                (lock,) = connection.fetch(_TAKE_LOCK, _lock_parameters(pump_id))
-                _descriptors[self] = connection.fileno()
-                return lock.server if lock.is_free else None
-        except database_errors() as error:
+        request, self._request = self._request, None
+        if error := request.exception():
             message = "could not take a lock, so after a kill, jobs would wait for their leases: %s"
             logger.warning(message, error)
-            self.release()
-        self._is_unavailable = True
-        return None
+            self.is_unavailable = True
+            return None
+        self._connection, lock = request.result()
+        _descriptors[self] = self._connection.fileno()
+        return lock.server if lock.is_free else None
 
     def release(self) -> None:
-        """Free the lock by closing its connection."""
+        """Free the lock by closing its connection, now or as soon as that is open."""
+        request, self._request = self._request, None
+        if request is not None:
+            request.add_done_callback(_close_connection)
         connection, self._connection = self._connection, None
         if connection is not None:
             _descriptors.pop(self, None)
             connection.close()
+
+
+def _request_lock(connection: LockConnection, pump_id: UUID) -> _LockRequest:
+    """Start to take the lock on another thread, and wait a moment for that."""
+    request: _LockRequest = Future()
+
+    def take_lock() -> None:
+        try:
+            (lock,) = connection.fetch(_TAKE_LOCK, _lock_parameters(pump_id))
+        except Exception as error:  # The pump's thread logs it.
+            connection.close()
+            request.set_exception(error)
+        else:
+            request.set_result((connection, lock))
+
+    thread = threading.Thread(target=take_lock, name="backwave-shutdown-lock", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError as error:  # The interpreter is exiting, or has no thread left.
+        request.set_exception(error)
+    else:
+        thread.join(MAX_WAIT_SECONDS)
+    return request
+
+
+def _close_connection(request: _LockRequest) -> None:
+    if request.exception() is None:
+        request.result()[0].close()
+
+
+def may_hold_shutdown_lock(session: Session) -> bool:
+    """Return false once it is certain that the session's pump gets no shutdown lock."""
+    return not session.get_state(ShutdownLock).is_unavailable
 
 
 def read_shutdown_lock(session: Session, pump_id: UUID) -> LockState:

@@ -87,8 +87,8 @@ class Executor(ABC):
     def last_commit_callback(self) -> Callable[[], object] | None:
         """Return the last callback that still waits for the commit of this transaction."""
 
-    def open_lock_connection(self) -> LockConnection | None:
-        """Return a further connection whose session ends with this process, if there can be one."""
+    def create_lock_connection(self) -> LockConnection | None:
+        """Return an unopened connection whose session will end with this process, or ``None``."""
         return None
 
     def close(self) -> None:

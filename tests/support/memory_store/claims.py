@@ -330,7 +330,7 @@ def _lease_job(tables: Tables, job: JobRow, request: ClaimRequest, *, now: datet
         retry=policy.encode(),
     )
     tables.add_lease(lease)
-    return _build_leased_job(job, lease)
+    return _build_leased_job(job, lease)._replace(is_exclusive=tables.runs_alone(job))
 
 
 def _build_leased_job(job: JobRow, lease: LeaseRow) -> LeasedJob:

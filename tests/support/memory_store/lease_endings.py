@@ -16,7 +16,7 @@ from backwave_django.core.lifecycle.interruptions import (
     BRIEF_RUN,
     Interruption,
     decide_after_interruption,
-    describe_kill_during_shutdown,
+    describe_shutdown,
 )
 from backwave_django.core.lifecycle.outcomes import (
     ATTEMPT_USING_KINDS,
@@ -148,7 +148,9 @@ def _end_lease_of_stopping_pump(tables: Tables, lease: LeaseRow, *, now: datetim
         earlier_blamed=job.blamed,
         must_not_restart=job.at_most_once,
         retry=Retry.decode(lease.retry),
-        failure=describe_kill_during_shutdown(at_most_once=job.at_most_once),
+        failure=describe_shutdown(
+            was_killed=not pump.stopped_at or bool(pump.problem), at_most_once=job.at_most_once
+        ),
         is_blameless=not is_blamed,
         deadline=job.deadline,
     )

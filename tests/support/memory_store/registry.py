@@ -46,6 +46,8 @@ def retire(
     """Record that the pump has stopped; see the contract."""
     pump = tables.pumps.get(pump_id)
     if pump is not None:
+        if problem == PUMP_DIED_MESSAGE and pump.stopped_at and not pump.problem:
+            return
         was_draining = pump.health is PumpHealth.DRAINING and pump.problem != PUMP_FINISHING_MESSAGE
         was_asked_to_stop = (
             pump.drain_requested or was_draining or pump.health is PumpHealth.STOPPED

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     )
     from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome
     from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
-    from backwave_django.core.limits.keys import LimitChange
+    from backwave_django.core.limits.keys import DeclaredLimits, LimitChange
     from backwave_django.core.schedules.schedule import (
         DueSchedulesQuery,
         EnqueueRunsResult,
@@ -251,11 +251,11 @@ class MemoryStore:
 
     @enqueues_observers
     def release_killed_pump_leases(
-        self, *, outage_ended_at: datetime | None, now: datetime
+        self, *, outage_ended_at: datetime | None, declared: DeclaredLimits, now: datetime
     ) -> SweepResult:
         """See ``Store.release_killed_pump_leases``."""
         return sweeps.release_killed_pump_leases(
-            self.tables, outage_ended_at=outage_ended_at, now=now
+            self.tables, outage_ended_at=outage_ended_at, declared=declared, now=now
         )
 
     @enqueues_observers

@@ -16,8 +16,13 @@ from backwave_django.core.lifecycle.interruptions import (
 from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.core.lifecycle.shutdowns import is_silent_without_excuse
+from backwave_django.core.lifecycle.shutdowns import (
+    StrandedJob,
+    is_silent_without_excuse,
+    may_take_over,
+)
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+from backwave_django.core.limits.keys import DeclaredLimits, LimitTable
 from tests.support.memory_store.lease_endings import (
     NextJobState,
     OutcomeFields,
@@ -61,7 +66,7 @@ def expire_dead_pump_leases(tables: Tables, *, pumps: Sequence[UUID], now: datet
 
 
 def release_killed_pump_leases(
-    tables: Tables, *, outage_ended_at: datetime | None, now: datetime
+    tables: Tables, *, outage_ended_at: datetime | None, declared: DeclaredLimits, now: datetime
 ) -> SweepResult:
     """End the leases of pumps that have died while stopping; see the contract."""
     count = 0
@@ -78,13 +83,21 @@ def release_killed_pump_leases(
             for lease in tables.leases.values()
             if lease.pump_id == pump_id
             and lease.job_id in tables.jobs
-            and not tables.jobs[lease.job_id].at_most_once
+            and _may_take_over(tables, lease, declared)
         ]
         unlocked = [lease for lease in _leases_of(tables, {pump_id}) if lease in repeatable]
         count += settle_ended_leases(tables, end_expired_leases(tables, unlocked, now=now), now=now)
         if len(unlocked) == len(repeatable):
             retire(tables, pump_id=pump_id, problem=PUMP_DIED_MESSAGE, now=now)
     return _build_sweep_result(tables, count)
+
+
+def _may_take_over(tables: Tables, lease: LeaseRow, declared: DeclaredLimits) -> bool:
+    job = tables.jobs[lease.job_id]
+    stranded = StrandedJob(
+        job.new.wire_name, lease.queue, lease.limit_key, job.at_most_once, tables.runs_alone(job)
+    )
+    return may_take_over(stranded, chosen=LimitTable(tables.limits), declared=declared)
 
 
 def expire_leases(tables: Tables, *, limit: int, now: datetime) -> SweepResult:

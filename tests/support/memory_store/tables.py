@@ -215,6 +215,11 @@ class Tables:
         """Return a key's limit. An operator's limit overrides the one that a pump declares."""
         return resolve_limit(key, chosen=LimitTable(self.limits), declared=declared.limits).cap
 
+    def runs_alone(self, job: JobRow) -> bool:
+        """Return whether a job has a unique key, or a schedule with ``no_overlap``."""
+        schedule = self.schedules.get(job.new.schedule)
+        return job.new.unique_key is not None or bool(schedule and schedule.spec.no_overlap)
+
     def delete_job(self, job: JobRow) -> None:
         """Delete a job with its history and its edges."""
         assert job.state in TERMINAL_JOB_STATES, f"purge of a live job: {job.id} is {job.state}"

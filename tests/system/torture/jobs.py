@@ -26,6 +26,7 @@ TWICE = backwave.Retry(max_attempts=2, initial=timedelta(seconds=0.1))
 GATEWAY = "torture.gateway"
 GATEWAY_LIMIT = 2
 CAPPED_LIMIT = 3
+HAS_OTHER_RELEASE = os.environ.get("TORTURE_OTHER_RELEASE", "none") != "none"
 HAS_PUMPS_WITHOUT_SEVERAL_LIMITS = os.environ.get("TORTURE_OTHER_RELEASE") in {"341cac7", "ab0cb6a"}
 #: This event is never set. Job functions that ignore cancellation wait on it.
 _NEVER = threading.Event()

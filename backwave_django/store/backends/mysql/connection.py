@@ -193,7 +193,7 @@ class MySQLPumpConnection(PumpConnection):
             bound = [self.values.bind_parameters(row, rendered.names) for row in parameters]
             self._call_with_cursor(lambda cursor: cursor.executemany(rendered.named, bound))
 
-    def open_lock_connection(self) -> MySQLPumpConnection:
+    def create_lock_connection(self) -> MySQLPumpConnection:
         """Return a further connection."""
         return MySQLPumpConnection(self.using, self.database, lease_duration=self._lease_duration)
 

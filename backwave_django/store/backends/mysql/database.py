@@ -34,6 +34,8 @@ _EXACT_COLLATION: Final = (
 _ID_COLUMNS: Final = f"id varchar(36) {_EXACT_COLLATION} PATH '$', place FOR ORDINALITY"
 _TIME_COLUMNS: Final = "until datetime(6) PATH '$', place FOR ORDINALITY"
 _SERVER_ADDRESS: Final = "CONCAT(@@hostname, ':', @@port)"
+#: The upper bits of a short UUID are the server's ID and the time at which it started.
+SERVER_RUN_SQL: Final = f"CONCAT({_SERVER_ADDRESS}, ' ', UUID_SHORT() >> 24)"
 
 
 class MySQL(Database):
@@ -60,8 +62,7 @@ class MySQL(Database):
         f" JOIN {_json_table_sql('untils', _TIME_COLUMNS)} u ON u.place = p.place) AS s",
         "take_shutdown_lock": "GET_LOCK(%(lock)s, 0)",
         "is_shutdown_lock_free": "IS_FREE_LOCK(%(lock)s)",
-        # The upper bits of a short UUID are the server's ID and the time at which it started.
-        "server_run": f"CONCAT({_SERVER_ADDRESS}, ' ', UUID_SHORT() >> 24)",
+        "server_run": SERVER_RUN_SQL,
         "instant": SqlPlaceholder("%(?)s"),
         "now": "NULL",
         "clock": "UTC_TIMESTAMP(6)",

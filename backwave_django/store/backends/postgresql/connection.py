@@ -240,21 +240,17 @@ class PostgresPumpConnection(PumpConnection):
             # timeout, and a pump that freezes then would hold its locks forever.
             self._run_statement(statement, parameters[-1])
 
-    def open_lock_connection(self) -> PostgresPumpConnection | None:
+    def create_lock_connection(self) -> PostgresPumpConnection | None:
         """Return a further connection, or ``None`` behind a pooler that may share sessions."""
         if self.needs_transaction():
             return None
-        other = PostgresPumpConnection(
+        return _LockConnection(
             self.using,
             self.database,
             application_name=self._application_name,
             lease_duration=self._lease_duration,
             is_named_direct=self._is_named_direct,
         )
-        if other.needs_transaction():
-            other.close()
-            return None
-        return other
 
     def fileno(self) -> int:
         """Return the file descriptor of the open connection."""
@@ -368,6 +364,16 @@ class PostgresPumpConnection(PumpConnection):
         )
         values = [part for name, value in settings.items() for part in (name, value, local)]
         cursor.execute(f"SELECT {calls}", values)
+
+
+class _LockConnection(PostgresPumpConnection):
+    """A further connection of a pump that has already found that it shares no session."""
+
+    def _may_share_session(self, connection: psycopg.Connection[Any]) -> bool:
+        # Checking a pooler's mode again would take yet another of its sessions.
+        if not self._is_named_direct and is_behind_pooler(connection):
+            raise psycopg.OperationalError("a new connection has reached a pooler")
+        return False
 
 
 def format_array_literal(items: list[Any]) -> str:

@@ -78,7 +78,8 @@ def test_jobs_of_an_overtaken_claim_go_back_unspent():
     driver.step(TICK, now=at(1))
     driver.step(DRAIN, now=at(1))
     back = release(1, now=at(2), started_at=at(2), ran=False)
-    assert driver.step(claimed(job(1)), now=at(2)) == (c.Report(outcomes=(back,)),)
+    assert driver.step(claimed(job(1)), now=at(2)) == ()
+    assert driver.step(e.InboxEmpty(), now=at(2)) == (c.Report(outcomes=(back,)),)
     assert driver.step(report_applied(1), now=at(2)) == (DRAINED,)
 
 
@@ -111,7 +112,7 @@ def test_the_release_takes_buffered_and_busy_outcomes_along():
     driver = draining(*jobs(1, 2, 3), pool_size=3)
     advance_with_idle_store(driver, 20, 28)
     assert driver.step(attempt_succeeded(1), now=at(29)) == (report(1),)
-    driver.step(report_busy(1), now=at(29.5))
+    driver.step(report_busy(1), now=at(29.1))
     outcomes = (*report(2).outcomes, release(3, now=at(30)), *report(1).outcomes)
     assert driver.step(attempt_succeeded(2), now=at(30)) == (c.Release(outcomes=outcomes),)
 
@@ -121,7 +122,8 @@ def test_a_release_waits_for_the_round_trip_in_flight():
     advance_with_idle_store(driver, 20, 28)
     assert driver.step(e.CancelHinted(), now=at(29)) == (heartbeat(1, is_stopping=True),)
     assert driver.step(TICK, now=at(30)) == ()
-    assert driver.step(heartbeat_returned(), now=at(30.5)) == (
+    assert driver.step(heartbeat_returned(), now=at(30.5)) == ()
+    assert driver.step(e.InboxEmpty(), now=at(30.5)) == (
         c.Release(outcomes=(release(1, now=at(30.5)),)),
     )
 

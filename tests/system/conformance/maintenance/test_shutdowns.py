@@ -2,12 +2,22 @@
 
 import pytest
 
-from backwave_django.core.lifecycle.leases import Progress
+from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE, Progress
 from backwave_django.core.lifecycle.retries import RetryPolicies
+from backwave_django.core.limits.keys import (
+    NO_LIMIT_KEY,
+    DeclaredLimits,
+    LimitSpec,
+    LimitTable,
+    join_keys,
+)
+from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Pump
+from backwave_django.store.maintenance import shutdown_locks
 from backwave_django.store.maintenance.shutdown_locks import read_shutdown_lock
 from backwave_django.store.store import DatabaseStore
 from tests.support.builders import (
+    ACTOR,
     HOUR,
     MINUTE,
     OTHER_PUMP,
@@ -18,12 +28,21 @@ from tests.support.builders import (
     heartbeat_request,
     new_job,
     pump_info,
+    schedule_spec,
     uid,
 )
 from tests.support.waiting import until
 
 ONCE = RetryPolicies(at_most_once=frozenset({"shop.pay"}))
 SILENT = T0 + 8 * SECOND
+DECLARED = DeclaredLimits(
+    LimitTable({"customer:*": LimitSpec(1), "vendor": LimitSpec(rate=Rate.parse("5/second"))})
+)
+
+
+@pytest.fixture(autouse=True)
+def _first_heartbeat_gets_the_lock(monkeypatch):
+    monkeypatch.setattr(shutdown_locks, "MAX_WAIT_SECONDS", 30)
 
 
 def begin_to_stop(store, *, at=T0):
@@ -42,7 +61,9 @@ def free_lock(store):
 
 
 def release(store, *, now=SILENT, outage_ended_at=None):
-    return store.release_killed_pump_leases(outage_ended_at=outage_ended_at, now=now).count
+    return store.release_killed_pump_leases(
+        outage_ended_at=outage_ended_at, declared=DECLARED, now=now
+    ).count
 
 
 @pytest.mark.parametrize(("ran_for", "blamed"), [(59 * SECOND, 0), (MINUTE, 1)])
@@ -106,3 +127,50 @@ def test_free_lock_on_another_server_is_no_evidence_and_is_forgotten_with_the_le
     Pump.objects.update(shutdown_lock_server="the former primary")
     assert release(store) == release(store, now=T0 + MINUTE) == 0
     assert not store.settle(limit=10, now=T0 + MINUTE).has_shutdown_locks
+
+
+def assert_only_job_is_exclusive(store, *, expected):
+    store.register(pump_info(), now=T0)
+    (job,) = store.claim(claim_request(declared=DECLARED), now=T0).jobs
+    store.heartbeat(heartbeat_request(job.lease_id, is_stopping=True), now=T0)
+    free_lock(store)
+    assert (job.is_exclusive, release(store)) == (expected, int(not expected))
+
+
+@pytest.mark.shutdown_locks
+@pytest.mark.parametrize(
+    ("fields", "limited", "expected"),
+    [
+        ({"unique_key": "order-7"}, None, True),
+        ({"limit_key": "customer:7"}, None, True),
+        ({"limit_key": join_keys(["vendor", "customer:7"])}, None, True),
+        ({"limit_key": "vendor"}, "vendor", True),
+        ({}, "queue:default", True),
+        ({"limit_key": "vendor"}, None, False),
+        ({"limit_key": NO_LIMIT_KEY, "share": "shop"}, None, False),
+    ],
+)
+def test_only_exclusive_jobs_wait_for_their_leases(store, fields, limited, expected):
+    store.enqueue([new_job(1, **fields)])
+    if limited:
+        store.set_limit(limited, number=3, actor=ACTOR, now=T0)
+    assert_only_job_is_exclusive(store, expected=expected)
+
+
+@pytest.mark.shutdown_locks
+@pytest.mark.parametrize("no_overlap", [False, True])
+def test_run_of_a_schedule_is_exclusive_with_no_overlap(store, no_overlap):
+    spec = schedule_spec(no_overlap=no_overlap)
+    store.save_schedule(spec, actor=ACTOR, now=T0)
+    store.trigger_schedule(spec.name, actor=ACTOR, now=T0)
+    assert_only_job_is_exclusive(store, expected=no_overlap)
+
+
+def test_lease_that_a_stopped_pump_has_left_is_not_taken_for_a_kill(store, observe):
+    store.enqueue([new_job(1, wire_name="shop.pay")])
+    begin_to_stop(store)
+    store.retire(pump_id=PUMP, problem="", now=T0)
+    assert store.expire_dead_pump_leases(pumps=[PUMP], now=SILENT).count == 1
+    store.retire(pump_id=PUMP, problem=PUMP_DIED_MESSAGE, now=SILENT)
+    assert observe().pumps[PUMP]["problem"] == ""
+    assert "the worker shut down before" in str(observe().outcomes)

@@ -18,7 +18,7 @@ class DatabaseProxy:
 
     ``drop_response_to`` waits until a marker has passed in either direction. It then drops the
     response that ends that transaction, and closes the connection. ``hang`` silently stops all
-    traffic.
+    traffic. ``delay_seconds`` holds up each response.
     """
 
     def __init__(self, url: str) -> None:
@@ -29,6 +29,7 @@ class DatabaseProxy:
         self._flowing = threading.Event()
         self._flowing.set()
         self.response_dropped = threading.Event()
+        self.delay_seconds = 0.0
 
     @property
     def url(self) -> str:
@@ -55,7 +56,7 @@ class DatabaseProxy:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._listener.close()
+        self._close_socket(self._listener)
         self._flowing.set()
         for connection in tuple(self._sockets):
             self._close_socket(connection)
@@ -89,6 +90,7 @@ class DatabaseProxy:
         with suppress(OSError):
             while data := source.recv(_CHUNK):
                 self._flowing.wait()
+                threading.Event().wait(self.delay_seconds if answers else 0)
                 marker = self._marker
                 if marker is not None and marker in data:
                     self._marker = None

@@ -29,6 +29,7 @@ class FaultSchedule:
         self.plan = plan
         self._cut_off: dict[int, list[FaultWindow]] = {}
         self.outages: list[FaultWindow] = []
+        self._distances: list[FaultWindow] = []
         self._hints: dict[int, list[FaultWindow]] = {}
         self._trips: dict[tuple[int, str, int], str] = {}
         self._slow: dict[tuple[int, int], float] = {}
@@ -45,6 +46,8 @@ class FaultSchedule:
                 self._cut_off.setdefault(fault.node, []).append(window)
             case "outage":
                 self.outages.append(window)
+            case "distance":
+                self._distances.append(window)
             case "hints" if fault.node is not None:
                 self._hints.setdefault(fault.node, []).append(window)
             case "round trip" if fault.node is not None:
@@ -57,7 +60,7 @@ class FaultSchedule:
     @property
     def last_fault_ends_at(self) -> float:
         """The time at which the last temporary fault has healed."""
-        windows = [self.outages, *self._cut_off.values()]
+        windows = [self.outages, self._distances, *self._cut_off.values()]
         end_times = [window.ends for group in windows for window in group if window.ends != FOREVER]
         end_times += [fault.at + max(fault.lasts, 0.0) for fault in self.timed_faults]
         return max(end_times, default=0.0)
@@ -80,6 +83,10 @@ class FaultSchedule:
 
     def had_outage(self, *, begins: float, ends: float) -> bool:
         return any(window.overlaps(begins, ends) for window in self.outages)
+
+    def round_trip_seconds(self, time: float) -> float:
+        """Return how much longer every round trip takes at this time."""
+        return sum(float(window.how) for window in self._distances if window.covers(time))
 
     def hint_fault(self, node: int, time: float) -> str:
         """Return the fault that affects a hint sent to a node at this time, or ""."""

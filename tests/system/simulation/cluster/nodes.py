@@ -356,7 +356,7 @@ class Node:
         while self._pending and not isinstance(self._pending[0], c.StoreCommand) and self.alive:
             self._run_command(self._pending.popleft())
 
-    def _run_command(self, command: c.Command) -> None:
+    def _run_command(self, command: c.Command) -> None:  # noqa: C901, PLR0912 - one dispatch
         match command:
             case c.Execute(jobs=jobs):
                 for job in jobs:
@@ -368,6 +368,8 @@ class Node:
                     self._request_stop(execution, None)
             case c.SignalCancel() | c.AbandonAttempt() | c.ReplaceSlot():
                 self._signal_attempt(command)
+            case c.WarnOfOverlap(lease_id=lease_id):
+                self.observations.let_go.add(lease_id)
             case c.Exit() | c.Halt():
                 self._exit(command)
             case _:
@@ -491,6 +493,7 @@ class Node:
         del self.executions[execution.job.lease_id]
         event = execution.build_end_event(now=self.now())
         self.world.observer.on_execution_ended(execution, event)
+        self.world.observer.node_checker.on_execution_ended(self, execution)
         self.post_event(event)
 
     def _request_stop(self, execution: Execution, reason: c.CancelReason | None) -> None:

@@ -46,7 +46,8 @@ class RoundTrip:
         nth = node.round_trip_counts[request.name]
         node.round_trip_counts[request.name] += 1
         self._injected_fault = world.faults.round_trip_fault(node.number, request.name, nth)
-        if self._injected_fault == "slow":
+        self._distance = world.faults.round_trip_seconds(world.time) / 2
+        if self._injected_fault == "slow" or self._distance:
             node.last_slow_trip_at = world.time
         self._address = (node.number, request.name, nth)
         self._responses: tuple[e.Event, ...] = ()
@@ -69,7 +70,7 @@ class RoundTrip:
             world.call_later(self._latency("there"), self._apply)
 
     def _latency(self, direction: str) -> float:
-        seconds = 0.001 + 0.02 * self._world.plan.roll(direction, *self._address)
+        seconds = self._distance + 0.001 + 0.02 * self._world.plan.roll(direction, *self._address)
         return seconds + 0.4 * self._world.max_wait if self._injected_fault == "slow" else seconds
 
     def _apply(self) -> None:
@@ -216,7 +217,7 @@ class RoundTrip:
     def _release_killed_pump_leases(self, command: c.ReleaseKilledPumpLeases) -> Any:
         free_lost_shutdown_locks(self._world)
         return self._world.store.release_killed_pump_leases(
-            outage_ended_at=command.outage_ended_at, now=self._now
+            outage_ended_at=command.outage_ended_at, declared=command.declared, now=self._now
         )
 
     def _expire_dead_pump_leases(self, command: c.ExpireDeadPumpLeases) -> Any:

@@ -130,9 +130,15 @@ DRIVER = (
         "",
     ),
     Mutation(
+        "the timeout of an exclusive job is reported while its function runs",
+        "driver.slots:Slots._time_out_attempt",
+        "job.is_exclusive or attempt.has_own_process",
+        "attempt.has_own_process",
+    ),
+    Mutation(
         "a drain never runs out of patience",
         "driver.driver:Driver._advance_drain",
-        "is_drained or (self._now >= ends_at + EXIT_GRACE and not may_release)",
+        "is_drained or (release_at and self._now >= release_at + EXIT_GRACE and not may_release)",
         "is_drained",
     ),
     Mutation(

@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 #: The most consecutive empty polls that may come unprompted within half a poll interval.
 MAX_EARLY_POLLS = 25
+#: The most commands that may come between the end of an attempt and its report, unless they are so
+#: quick that they take less than a second together.
+MAX_COMMANDS_BEFORE_REPORT = 12
 
 
 @dataclass
@@ -37,6 +40,10 @@ class NodeObservations:
     cancelled: set[UUID] = field(default_factory=set)
     #: Leases of atomic jobs that are known to be committed.
     committed: set[UUID] = field(default_factory=set)
+    #: For each finished attempt that has not been reported: its end, and the commands since then.
+    unreported: dict[UUID, tuple[float, int]] = field(default_factory=dict)
+    #: Leases of exclusive jobs for whose timed-out functions the node has stopped waiting.
+    let_go: set[UUID] = field(default_factory=set)
     polled_at: float = -1e9
     early_polls: int = 0
     has_claimed: bool = False
@@ -60,8 +67,10 @@ class NodeChecker:
 
     def on_command_sent(self, node: "Node", command: Any) -> None:
         """Check a command that a node sends to the store."""
+        self._check_reports_are_prompt(node, command)
         match command:
             case c.Report(outcomes=outcomes) | c.Release(outcomes=outcomes):
+                self._check_locks_are_kept(node, outcomes)
                 reported_again = [
                     o.job_id.int
                     for o in outcomes
@@ -74,6 +83,32 @@ class NodeChecker:
                 self._check_claim(node, request)
             case _:
                 return
+
+    def on_execution_ended(self, node: "Node", execution: "Execution") -> None:
+        """Record that a job function has ended, so its outcome must soon be reported."""
+        if execution.cancel_reason is None:
+            node.observations.unreported[execution.job.lease_id] = (self._world.time, 0)
+
+    def _check_reports_are_prompt(self, node: "Node", command: Any) -> None:
+        unreported = node.observations.unreported
+        if node.driver._contact.retry_at is not None:  # The store has failed to answer.
+            unreported.clear()
+        reported = {outcome.lease_id for outcome in getattr(command, "outcomes", ())}
+        for lease_id, (ended_at, count) in tuple(unreported.items()):
+            if lease_id in reported or lease_id not in self._world.store.tables.leases:
+                del unreported[lease_id]
+                continue
+            # An outcome may have to wait for the batches before it.
+            unreported[lease_id] = (ended_at, 0 if reported else count + 1)
+            is_prompt = count < MAX_COMMANDS_BEFORE_REPORT or self._world.time < ended_at + 1
+            self._require("finished-work-reported", is_prompt, f"{node}: after {count} commands")
+
+    def _check_locks_are_kept(self, node: "Node", outcomes: Any) -> None:
+        for outcome in outcomes:
+            execution = node.executions.get(outcome.lease_id)
+            if execution is not None and execution.job.is_exclusive:
+                was_let_go = outcome.lease_id in node.observations.let_go
+                self._require("lock-outlasts-function", was_let_go, f"job {outcome.job_id.int}")
 
     def _check_claim(self, node: "Node", request: Any) -> None:
         observations, group, time = node.observations, node.group, self._world.time
@@ -350,6 +385,7 @@ class NodeChecker:
                 lease
                 for lease in world.store.tables.leases.values()
                 if lease.pump_id == node.pump_id
+                and lease.id not in node.driver._held.left_to_expire
                 and (lease.acquired_at <= latest or self._observer.clock_stepped_at < 0)
             ]
             self._require(

@@ -12,6 +12,7 @@ from tests.system.torture import logs
 from tests.system.torture.audits import (
     graphs,
     histories,
+    overlaps,
     promises,
     reactions,
     repeats,
@@ -25,6 +26,7 @@ Check = Callable[[Evidence], Iterator[tuple[str, str]]]
 CHECKS: tuple[Check, ...] = (
     *histories.CHECKS,
     *graphs.CHECKS,
+    *overlaps.CHECKS,
     *promises.CHECKS,
     *reactions.CHECKS,
     *repeats.CHECKS,

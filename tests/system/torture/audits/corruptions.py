@@ -209,6 +209,13 @@ def _scheduled_run_enqueued_twice(scene):
     scene.jobs["tick-1"]["scheduled_for"] = T0
 
 
+def _retry_beside_timed_out_run(scene):
+    ends = (("timed_out", 1, "scheduled"), ("succeeded", 2, "succeeded", "succeeded"))
+    job = scene.add_job("overrunning", *ends, unique_key="reject-overrunning")
+    scene.outcomes["overrunning"][0]["finished_at"] = job["created_at"]
+    scene.add_entry("body.returned", at=1.0, job="overrunning", run=1)
+
+
 def _scheduled_runs_overlap(scene):
     scene.jobs["tick-0"]["terminal_at"] = T0 + MINUTE
 
@@ -395,6 +402,7 @@ CORRUPTIONS = {
     "only-served-queues": (_run_by_pump_of_other_queue,),
     "tick-minted-once": (_scheduled_run_enqueued_twice,),
     "at-most-once-never-restarted": (restart_at_most_once_job,),
+    "lock-outlasts-function": (_retry_beside_timed_out_run,),
     "no-overlap-at-mint": (_scheduled_runs_overlap,),
     "committed-job-exists": (_commit_lost, _answered_with_anothers_id, _bulk_in_part),
     "rolled-back-job-is-not": (_rolled_back_job_exists, _nobody_asked_for_it),

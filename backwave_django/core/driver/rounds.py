@@ -1,0 +1,45 @@
+"""Keeps a slow store from starving a pump's inbox.
+
+The store commands of one step are a *round*. A pump reads its inbox only between rounds, and only
+if the last result has not started another one. On a slow store, something is always due by then: a
+heartbeat, a sweep or a poll. The pump would never learn that a job has ended, or that it must stop.
+"""
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from backwave_django.core.driver import events as e
+
+#: How long results may lead to further rounds before the pump must read its inbox.
+MAX_TIME_AWAY_FROM_INBOX: Final = timedelta(milliseconds=250)
+#: Any number of these can come before the ends of attempts.
+_NOTES: Final = (e.AttemptBegan, e.ProgressSaved, e.OverdueAttemptsChecked, e.JobTypesMeasured)
+
+
+class RoundTimer:
+    """Measures how long the store keeps a pump away from its inbox."""
+
+    def __init__(self, *, now: datetime) -> None:
+        self._inbox_read_at = now
+        #: The time from the last event of the inbox to the last result that followed it.
+        self.time_away = timedelta(0)
+        self.is_store_slow = False
+        #: Whether no round may begin before the next event of the inbox.
+        self.must_read_inbox = False
+        #: Whether attempts may have ended during a slow round, unknown to the driver.
+        self.may_have_missed_ends = False
+
+    def record_event(self, event: e.Event, *, now: datetime) -> None:
+        """Record the event of a step."""
+        if isinstance(event, e.StoreResultEvent):
+            self.time_away = now - self._inbox_read_at
+            self.must_read_inbox = self.is_store_slow = self.time_away > MAX_TIME_AWAY_FROM_INBOX
+        elif not (self.must_read_inbox and isinstance(event, _NOTES)):
+            self._inbox_read_at, self.must_read_inbox = now, False
+        self.may_have_missed_ends = self.must_read_inbox or (
+            self.may_have_missed_ends and not isinstance(event, e.InboxEmpty)
+        )
+
+    def shift_deadlines(self, delta: timedelta) -> None:
+        """Shift the stored time after the clock was set back."""
+        self._inbox_read_at += delta

@@ -1,0 +1,60 @@
+"""The settings by which PostgreSQL notices that the worker behind a job's session is gone.
+
+Without them, the server runs a dead worker's statement to its end and commits it, and keeps the
+locks of a worker that the network has cut off for hours.
+"""
+
+from typing import Any, Final
+
+from psycopg.pq import DiagnosticField
+
+from backwave_django.conf import get_config
+from backwave_django.store.backends.postgresql.connection import SERVER_KEEPALIVE_SETTINGS
+
+_CHECK_INTERVAL: Final = "client_connection_check_interval"
+#: The errors of a server that is too old for that setting, or whose operating system lacks it.
+_REFUSALS: Final = (b"42704", b"22023")
+
+
+class ServerSettings:
+    """Our settings for the sessions that jobs have on one alias."""
+
+    def __init__(self, alias: str) -> None:
+        self._is_named_direct = get_config().direct_database == alias
+        self._poolers: set[tuple[bytes, bytes]] = set()
+        self.values = {**SERVER_KEEPALIVE_SETTINGS, _CHECK_INTERVAL: "500"}
+        # This one would also end the session of a job that pauses while it reads a large result.
+        del self.values["tcp_user_timeout"]
+
+    def apply(self, raw: Any) -> bool | None:
+        """Make the settings, unless a pooler may share the session. This opens no transaction.
+
+        Returns whether no pooler is in between, or ``None`` after an error. If the connection has
+        broken, its next use raises that error.
+        """
+        address = (raw.pgconn.host, raw.pgconn.port)
+        if address in self._poolers and not self._is_named_direct:
+            return False
+        statement = self.build_statement(raw)
+        result = raw.pgconn.exec_(statement)
+        is_refused = result.error_field(DiagnosticField.SQLSTATE) in _REFUSALS
+        if is_refused and _CHECK_INTERVAL.encode() in statement:
+            self.values = {k: v for k, v in self.values.items() if k != _CHECK_INTERVAL}
+            return self.apply(raw)
+        if result.error_message:
+            return None
+        is_direct = bool(result.ntuples and result.get_value(0, 0) == b"t")
+        if not is_direct:
+            self._poolers.add(address)
+        return is_direct
+
+    def build_statement(self, raw: Any) -> bytes:
+        """Return the statement that makes the settings. The project's own startup options win."""
+        # A pooler has to make up the number by which its clients cancel statements.
+        is_direct, options = f"pg_backend_pid() = {raw.pgconn.backend_pid}", raw.info.options
+        calls = "".join(
+            f", set_config('{name}', '{value}', false)"
+            for name, value in self.values.items()
+            if name not in options
+        )
+        return f"SELECT {is_direct}{calls} WHERE {is_direct} OR {self._is_named_direct}".encode()

@@ -1,0 +1,83 @@
+"""Jobs that outlast their timeouts or their workers."""
+
+from pathlib import Path
+
+from asgiref.sync import sync_to_async
+from django.contrib.auth.models import Group
+from django.db import connection
+
+import backwave_django as backwave
+from tests.system.processes.app import ledger
+from tests.system.processes.app.jobs import ONCE
+from tests.system.processes.faults.pausing import sleep_for
+
+ALONE = backwave.Limit("overlaps.alone", 1)
+
+
+def _run_until(path):
+    """Ignore all requests to stop, and record the first one, and when the lease is nearly over."""
+    ctx, noted = backwave.current(), set()
+    while not (noted and Path(path).exists()):
+        is_short = ctx.lease_left.total_seconds() <= 8
+        for event, holds in {"start": True, "cancelled": ctx.cancelled, "short": is_short}.items():
+            if holds and event not in noted:
+                noted.add(event)
+                ledger.write(ctx, event)
+        sleep_for(0.02)
+    ledger.write(ctx, "finish")
+
+
+@backwave.job("overlaps.alone", limit=ALONE, retry=ONCE)
+def alone(path):
+    _run_until(path)
+
+
+@backwave.job("overlaps.free", retry=ONCE)
+def free(path):
+    _run_until(path)
+
+
+def _insert_slowly(name):
+    source = "FROM pg_sleep(300)"
+    if connection.vendor == "mysql":
+        source = "FROM (SELECT SLEEP(300) AS was_killed) s WHERE NOT was_killed"
+    with connection.cursor() as cursor:
+        cursor.execute(f"INSERT INTO auth_group (name) SELECT %s {source}", [name])
+
+
+@backwave.job("overlaps.sql", retry=ONCE)
+def sql(name):
+    try:
+        _insert_slowly(name)
+    finally:
+        Group.objects.create(name="cleaned up")
+
+
+@backwave.job("overlaps.late_sql", retry=ONCE)
+def late_sql(name):
+    while not backwave.current().cancelled:
+        sleep_for(0.02)
+    _insert_slowly(name)
+
+
+@backwave.job("overlaps.raising_sql", retry=ONCE, timeout_mode="raise")
+def raising_sql(name):
+    _insert_slowly(name)
+
+
+@backwave.job("overlaps.async_sql", retry=ONCE)
+async def async_sql(name):
+    await sync_to_async(_insert_slowly)(name)
+
+
+@backwave.job("overlaps.isolated_sql", retry=ONCE, own_process=True)
+def isolated_sql(name):
+    _insert_slowly(name)
+
+
+@backwave.job("overlaps.read_slowly", retry=ONCE)
+def read_slowly(seconds):
+    query = "COPY (SELECT repeat('x', 1000) FROM generate_series(1, 100000)) TO STDOUT"
+    with connection.cursor() as cursor, cursor.copy(query) as rows:
+        sleep_for(seconds)
+        return sum(1 for _ in rows)

@@ -1,0 +1,96 @@
+"""An exclusive job keeps its lease for as long as its function may be running."""
+
+import json
+import signal
+import sys
+
+import pytest
+
+from backwave_django.models import Job, Pump
+from tests.support.web_servers import answers, free_port
+from tests.system.processes.app.jobs import pay
+from tests.system.processes.faults.overlaps import jobs
+from tests.system.processes.faults.pausing import sleep_for
+from tests.system.processes.faults.proxies import DatabaseProxy
+from tests.system.processes.processes import signal_descendants
+
+
+def test_timed_out_job_holds_its_limit_until_its_function_ends(runner, ledger):
+    gate = str(runner.gate)
+    first, second = jobs.alone.options(timeout=1).enqueue(gate), jobs.alone.enqueue(gate)
+    other = jobs.free.options(timeout=2).enqueue(gate)
+    runner.runpumps()
+    runner.until(lambda: other.refresh().cause == "timed_out")
+    assert (first.refresh().state, second.refresh().state) == ("leased", "scheduled")
+    runner.open_gate()
+    runner.until(lambda: second.refresh().state == "succeeded")
+    assert first.refresh().cause == "timed_out"
+
+
+@pytest.mark.cost("long", sensitive=True)
+def test_worker_lets_go_after_a_lease_duration_and_names_own_process(runner):
+    handle = jobs.alone.options(timeout=1).enqueue(str(runner.gate))
+    worker = runner.runpumps(LEASE_DURATION=7)
+    runner.until(lambda: handle.refresh().cause == "timed_out")
+    assert "own_process=True" in worker.log
+
+
+def test_job_that_outlasts_a_shutdown_resumes_only_when_its_process_is_gone(runner, ledger):
+    exclusive, other = jobs.alone.enqueue(str(runner.gate)), jobs.free.enqueue(str(runner.gate))
+    payment = pay.enqueue(str(runner.gate))
+    keyed_payment = pay.options(unique="payment").enqueue(str(runner.gate))
+    old = runner.runpumps(SHUTDOWN_TIMEOUT=0, LEASE_DURATION=600)
+    runner.until(lambda: len(ledger.of("start")) == 4)
+    assert runner.stop(old) == [4]
+    assert (exclusive.refresh().state, other.refresh().state) == ("leased", "scheduled")
+    new = runner.runpumps()
+    runner.until(lambda: len(ledger.of("start")) == 6)
+    assert Job.objects.values_list("lost", "interrupted").get(pk=exclusive.id) == (0, 1)
+    assert not Pump.objects.exclude(problem="").exists()
+    for worker, handle in ((old, payment), (new, keyed_payment)):
+        lines = [line for line in worker.log.splitlines() if str(handle.id) in line]
+        assert any("may already have done its work" in line for line in lines)
+    assert "too often" not in old.log
+
+
+@pytest.mark.database("postgresql", "mysql")
+@pytest.mark.cost("long")
+def test_worker_whose_proxy_ends_first_keeps_its_exclusive_job(runner, ledger, database_url):
+    exclusive, other = jobs.alone.enqueue(str(runner.gate)), jobs.free.enqueue(str(runner.gate))
+    with DatabaseProxy(database_url) as sidecar:
+        environ = {"DATABASE_URL": sidecar.url}
+        old = runner.runpumps(environ=environ, LEASE_DURATION=600, SHUTDOWN_TIMEOUT=300)
+        runner.until(lambda: len(ledger.of("start")) == 2)
+        runner.runpumps(MAINTENANCE_INTERVAL=0.5)
+        old.terminate()
+        runner.until(Pump.objects.exclude(shutdown_lock_server=None).exists)
+    runner.until(Job.objects.filter(pk=other.id, run=2).exists)
+    assert Job.objects.values_list("state", "run").get(pk=exclusive.id) == ("leased", 1)
+    assert [(entry.job_id, entry.run) for entry in ledger.of("short")] == [(other.id, 1)]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "uvicorn --port={port} {module}:endless_asgi",
+        pytest.param(
+            "gunicorn --preload --threads=4 --bind=127.0.0.1:{port} {module}:endless_wsgi",
+            marks=pytest.mark.cost("long"),
+        ),
+    ],
+)
+def test_web_process_keeps_its_leases_during_its_last_request(runner, ledger, command):
+    handles = [kind.enqueue(str(runner.gate)) for kind in (jobs.alone, jobs.free, pay)]
+    port, environ = free_port(), {"FIELD_SETTINGS": json.dumps({"SHUTDOWN_TIMEOUT": 0})}
+    arguments = command.format(port=port, module="tests.system.processes.app.web").split()
+    server = runner.start(sys.executable, "-m", *arguments, environ=environ)
+    runner.until(lambda: answers(port))
+    runner.until(lambda: len(ledger.of("start")) == 3)
+    server.terminate()
+    runner.until(lambda: ledger.of("cancelled"))
+    sleep_for(4.5)  # By now, a worker of its own would have given up on its pumps.
+    runner.open_gate()
+    runner.until(Pump.objects.exclude(stopped_at=None).exists)
+    assert [handle.refresh().state for handle in handles] == ["succeeded"] * 3
+    signal_descendants(server.pid, signal.SIGKILL)
+    server.kill()

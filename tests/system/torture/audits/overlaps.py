@@ -1,0 +1,40 @@
+"""The invariant that an exclusive job holds its lock until its function has really ended."""
+
+from collections.abc import Iterator
+
+from backwave_django.core.limits.keys import job_limit_keys
+from tests.system.torture.audits.evidence import Evidence, Row
+from tests.system.torture.jobs import GATEWAY, HAS_OTHER_RELEASE
+from tests.system.torture.settings import BACKWAVE
+
+#: How long a pump waits for a timed-out function, less a margin for its clock.
+_WAIT_SECONDS = BACKWAVE["GROUPS"]["strict"]["LEASE_DURATION"] - 0.5
+
+
+def check_timed_out_functions_run_alone(evidence: Evidence) -> Iterator[tuple[str, str]]:
+    """No retry starts while the function of an exclusive job runs on after its timeout."""
+    if HAS_OTHER_RELEASE:  # Before 1.5, pumps let go at the timeout.
+        return
+    starts, ends = _times(evidence, "body.started"), _times(evidence, "body.returned")
+    for job_id, history in evidence.outcomes.items():
+        for row in history:
+            ended_at = ends.get((job_id, row["run"]))
+            if row["kind"] != "timed_out" or not (
+                ended_at and _is_exclusive(evidence.jobs[job_id])
+            ):
+                continue
+            held_until = min(ended_at, row["finished_at"].timestamp() + _WAIT_SECONDS)
+            if starts.get((job_id, row["run"] + 1), held_until) < held_until:
+                yield "lock-outlasts-function", f"{job_id}: run {row['run']} overlaps the next one"
+
+
+def _is_exclusive(job: Row) -> bool:
+    return bool(job["unique_key"]) or GATEWAY in job_limit_keys(job["limit_key"])
+
+
+def _times(evidence: Evidence, kind: str) -> dict[tuple[str, int], float]:
+    entries = evidence.entries_by_kind.get(kind, ())
+    return {(entry.data["job"], entry.data["run"]): entry.at for entry in entries}
+
+
+CHECKS = (check_timed_out_functions_run_alone,)
