@@ -133,9 +133,10 @@ class JobAdmin(RowActionsAdmin):
         if getattr(job, name) is None:  # A requeue has discarded the output.
             return HttpResponseRedirect(self.row_url(job.pk))
         from backwave_django.admin.jobs import detail  # noqa: PLC0415
+        from backwave_django.monitor.redaction import collect_secrets  # noqa: PLC0415
 
         steps = monitor.read_saved_steps(job, clock=timezone.now()).steps
-        secrets = detail.collect_secrets(job, steps)
+        secrets = collect_secrets(job, steps)
         response = HttpResponse(
             detail.render_payload_or_output(job, name, secrets, is_whole=True), "application/json"
         )

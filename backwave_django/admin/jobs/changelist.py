@@ -23,7 +23,6 @@ from backwave_django.admin.base.changelist import KeysetChangeList
 from backwave_django.admin.base.permissions import can_view_sensitive_data
 from backwave_django.admin.base.search import MAX_CHOICES, get_search_term, search_term_condition
 from backwave_django.admin.display import cells
-from backwave_django.admin.display.redaction import render_arguments_preview
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.strings import readable_job_name, strip_invisible
@@ -38,6 +37,7 @@ from backwave_django.monitor.jobs.matches import count_matching_jobs_by_tab
 from backwave_django.monitor.jobs.search import SearchFilter, describe_skipped_masked_arguments
 from backwave_django.monitor.jobs.short_ids import parse_job_id_prefix
 from backwave_django.monitor.jobs.superseded import read_cause_labels
+from backwave_django.monitor.redaction import render_arguments_preview
 from backwave_django.monitor.stats.counts import count_scheduled_jobs_by_timing
 from backwave_django.store.reads.pagination import (
     Cursor,

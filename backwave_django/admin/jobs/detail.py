@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final, TypeAlias
 from uuid import UUID
@@ -18,7 +18,7 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.base.actions import RowActionsAdmin
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
-from backwave_django.admin.display import cells, redaction
+from backwave_django.admin.display import cells
 from backwave_django.admin.display.timeline import draw_attempts_timeline
 from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.admin.mixins import related_object_admin_url
@@ -35,6 +35,7 @@ from backwave_django.jobs.records import get_stored_data
 from backwave_django.jobs.runtime.carried import import_tenants_module
 from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.models import Job
+from backwave_django.monitor import redaction
 from backwave_django.monitor.jobs.checkpoints import MAX_RESULT_PREVIEW_CHARS
 from backwave_django.monitor.jobs.lines import read_line_labels
 from backwave_django.monitor.jobs.superseded import read_cause_labels
@@ -107,7 +108,7 @@ class JobPageBuilder:
         self._request = request
         self._detail = detail
         self._may_see_sensitive = can_view_sensitive_data(request)
-        self._secrets = collect_secrets(detail.job, detail.saved.steps)
+        self._secrets = redaction.collect_secrets(detail.job, detail.saved.steps)
 
     def context(self, *, clock: datetime) -> dict[str, Any]:
         """Return the variables of the template."""
@@ -341,16 +342,6 @@ class JobPageBuilder:
             return workflow_id
         url = self._admin.url("change", workflow_id, model="workflow")
         return format_html('<a href="{}">{}</a>', url, workflow_id)
-
-
-def collect_secrets(job: Job, steps: Iterable[monitor.DurableStepView]) -> JobSecrets:
-    """Return the secrets in a job's arguments and in the results of its steps."""
-    secrets = JobSecrets(
-        job.wire_name, "" if "payload" in job.get_deferred_fields() else job.payload
-    )
-    for step in steps:
-        secrets.add_step_result(step.name, step.result)
-    return secrets
 
 
 def render_payload_or_output(

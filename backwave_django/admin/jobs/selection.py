@@ -174,9 +174,9 @@ class JobSelection(Struct, frozen=True, dict=True):
     def format_sample_jobs(self) -> list[object]:
         """Return the ID, type, state and visible arguments of the first jobs, as HTML."""
         # Every process imports this module, and only pages need these.
-        from backwave_django.admin.display.redaction import render_arguments_preview  # noqa: PLC0415
         from backwave_django.monitor.jobs.details import read_payload_and_error_previews  # noqa: PLC0415
         from backwave_django.monitor.jobs.lines import read_line_labels  # noqa: PLC0415
+        from backwave_django.monitor.redaction import render_arguments_preview  # noqa: PLC0415
 
         jobs = self.jobs[:MAX_LISTED]
         line_labels = read_line_labels(jobs)

@@ -12,11 +12,11 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from backwave_django import monitor
-from backwave_django.admin.display.redaction import render_arguments_preview, render_masked_values
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.payload.codec import encode, encode_call
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.search import MAX_CHARS
+from backwave_django.monitor.redaction import render_arguments_preview, render_masked_values
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html
 from tests.support.admin.searches import LIST, found
 from tests.support.factories import JobFactory, OutcomeFactory

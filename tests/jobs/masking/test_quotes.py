@@ -5,9 +5,9 @@ from base64 import b64encode
 
 import pytest
 
-from backwave_django.admin.display.redaction import render_masked_values
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.payload.codec import encode, encode_call
+from backwave_django.monitor.redaction import render_masked_values
 from tests.support.pumps.attempts import temporary_job_type
 
 MASK = "********"

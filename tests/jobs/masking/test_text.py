@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from backwave_django.admin.display.redaction import render_masked_values
 from backwave_django.jobs.masking.values import build_masked_json_regex
 from backwave_django.jobs.payload.codec import encode
+from backwave_django.monitor.redaction import render_masked_values
 
 
 def show(text):

@@ -8,9 +8,9 @@ from itertools import pairwise
 import pytest
 
 import backwave_django as backwave
-from backwave_django.admin.display.redaction import MAX_CHARS, render_masked_values
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.models import Dependency, Job
+from backwave_django.monitor.redaction import MAX_CHARS, render_masked_values
 from tests.support.jobs.workflow_jobs import work
 
 pytestmark = pytest.mark.cost("slow")

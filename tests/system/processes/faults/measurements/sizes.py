@@ -12,8 +12,8 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.admin.display.redaction import render_masked_values
 from backwave_django.jobs.payload.codec import decode, encode_output
+from backwave_django.monitor.redaction import render_masked_values
 from tests.support.jobs.workflow_jobs import work
 
 

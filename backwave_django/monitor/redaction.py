@@ -1,10 +1,10 @@
 """Redaction of a job's values: users see their shape, or the values with secrets masked.
 
-Nothing in here is HTML: templates escape what these functions return.
+Nothing in here is HTML: templates and commands escape what these functions return.
 """
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import cache
@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from msgspec import Struct
 
 from backwave_django.core.errors import UndecodablePayload
+from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.masking.values import (
     get_celery_kwargsrepr,
@@ -25,6 +26,8 @@ from backwave_django.jobs.masking.values import (
 )
 from backwave_django.jobs.payload.codec import DISPLAY_DECODER, EXTRA_PAYLOAD_KEYS, decode
 from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt
+from backwave_django.models import Job
+from backwave_django.monitor.jobs.checkpoints import DurableStepView
 
 #: The maximum number of characters of a value that a page shows.
 MAX_CHARS: Final = 16_000
@@ -53,6 +56,16 @@ def _mask_or_format(value: object) -> object:
 
 
 _ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=_mask_or_format)
+
+
+def collect_secrets(job: Job, steps: Iterable[DurableStepView]) -> JobSecrets:
+    """Return the secrets in a job's arguments and in the results of its steps."""
+    secrets = JobSecrets(
+        job.wire_name, "" if "payload" in job.get_deferred_fields() else job.payload
+    )
+    for step in steps:
+        secrets.add_step_result(step.name, step.result)
+    return secrets
 
 
 def render_types_without_values(encoded: str | None) -> str:

@@ -2,13 +2,13 @@
 
 import pytest
 
-from backwave_django.admin.display.redaction import (
+from backwave_django.jobs.masking.names import is_secret
+from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.monitor.redaction import (
     render_masked_values,
     render_types_without_values,
     utf8_size,
 )
-from backwave_django.jobs.masking.names import is_secret
-from backwave_django.jobs.payload.extended_types import MASK
 
 
 @pytest.mark.parametrize(
