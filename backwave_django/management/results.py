@@ -17,7 +17,6 @@ from backwave_django.core.actions import (
     ActionAnswer,
     ActionResult,
 )
-from backwave_django.core.lifecycle.states import JobState
 from backwave_django.management.progress import InterruptibleProgress
 from backwave_django.monitor.remedies import hanging_job_advice
 from backwave_django.operations.parts import PartsSummary
@@ -25,10 +24,16 @@ from backwave_django.operations.parts import PartsSummary
 _SUCCESS_MESSAGE_BY_ACTION: Final = {
     "requeue": "Requeued {}.",
     "rerun": "Enqueued {} again.",
+    "run_now": "Made {} due now.",
     "cancel": "Cancelled {}.",
     "delete": "Deleted {}.",
 }
-RERUN_ADVICE: Final = "A succeeded job cannot be requeued. To run it again, use backwave_rerun."
+#: The actions that make a job run. Each accepts other states, so a refusal names the right one.
+ADVICE_BY_RUN_ACTION: Final = {
+    "run_now": "To run a delayed or retrying job now, use backwave_run_now.",
+    "requeue": "To run a job again that has ended without success, use backwave_requeue.",
+    "rerun": "To run a succeeded job again, use backwave_rerun.",
+}
 KEY_SUCCEEDED_MESSAGE: Final = (
     "Left out: {} whose unique key has succeeded since. See --repeat-succeeded."
 )
@@ -119,8 +124,10 @@ def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Itera
     """Yield what the operator should know or do next. ``is_listed``: the job has its own line."""
     if answer.result is ActionResult.REQUESTED:
         yield f"To see where a job is still running, use backwave_why. {hanging_job_advice()}"
-    if action == "requeue" and answer.state is JobState.SUCCEEDED:
-        yield RERUN_ADVICE
+    if action in ADVICE_BY_RUN_ACTION and answer.result is ActionResult.REFUSED:
+        for other_action, advice in ADVICE_BY_RUN_ACTION.items():
+            if other_action != action and answer.state in operations.STATES[other_action]:
+                yield advice
     if action in {"delete", "rerun"} and answer.result is ActionResult.REFUSED and not is_listed:
         yield f"A job was left out, because {answer.detail}."
     for name in answer.kept_events:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Action, ArgumentError, ArgumentParser, Namespace
 from collections.abc import Iterable
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 from uuid import UUID
 
@@ -87,9 +87,10 @@ def run_action_on_selected_jobs(
     elif action == "requeue":
         ids = list(put_lines_in_order(ids))
     now = monitor.database_clock()
-    raise_unless_all_changed(
-        run_action_and_print_results(command, action, ids, now=now, **action_options)
-    )
+    counts = run_action_and_print_results(command, action, ids, now=now, **action_options)
+    if action == "run_now":
+        _print_blocking_reasons(command, ids)
+    raise_unless_all_changed(counts)
 
 
 def _run_action_on_matching_jobs(
@@ -103,7 +104,7 @@ def _run_action_on_matching_jobs(
     if action == "delete":
         _print_matching_schedules(command, conditions)
     if action == "requeue" and conditions.state is JobState.SUCCEEDED:
-        raise CommandError(results.RERUN_ADVICE)
+        raise CommandError(results.ADVICE_BY_RUN_ACTION["rerun"])
     rerun_ids = (
         _plan_and_describe_rerun(command, selection.ids(), options) if action == "rerun" else []
     )
@@ -120,6 +121,8 @@ def _run_action_on_matching_jobs(
             conditions, states=operations.target_states(action, conditions.state)
         )
     ids = rerun_ids if action == "rerun" else selection.ids()
+    # Once they are due, the jobs may no longer match.
+    first_ids = list(islice(selection.ids(), MAX_LISTED_ITEMS)) if action == "run_now" else []
     counts = run_action_and_print_results(
         command,
         action,
@@ -129,9 +132,21 @@ def _run_action_on_matching_jobs(
         **action_options,
     )
     _print_skipped_arguments_note(command, selection)
+    _print_blocking_reasons(command, first_ids)
     if action == "delete":
         _print_unfinished_job_count(command, conditions)
+    elif action in {"requeue", "rerun"} and not counts and _has_scheduled_jobs(conditions):
+        command.stderr.write(results.ADVICE_BY_RUN_ACTION["run_now"])
     raise_unless_all_changed(counts)
+
+
+def _has_scheduled_jobs(conditions: monitor.JobConditions) -> bool:
+    return any(monitor.MatchingJobs(conditions, states={JobState.SCHEDULED}).ids())
+
+
+def _print_blocking_reasons(command: BaseCommand, ids: list[UUID]) -> None:
+    for reason in monitor.blocking_reasons(ids[:MAX_LISTED_ITEMS], pauses=True) if ids else ():
+        command.stdout.write(f"* {reason}")
 
 
 def _confirmation_error(count: int) -> CommandError:
@@ -154,7 +169,7 @@ def _describe_parts(action: str, ids: Iterable[UUID], options: dict[str, Any]) -
         return []
     count = format_job_count(len(parts), "part")
     if options["with_parts"]:
-        return [f"This would also {action} {count}."]
+        return [f"This would also {action.removesuffix('_now')} {count}."]
     return [f"This would leave out {count}. To include parts, pass --with-parts."]
 
 

@@ -26,6 +26,7 @@ REASONS = {
     ("backwave_preflight", 1): "exit_codes.unknown",
     ("backwave_requeue", 1): "not changed",
     ("backwave_rerun", 1): "not changed",
+    ("backwave_run_now", 1): "not changed",
     ("backwave_status", 2): "no pump serves it",
     ("backwave_sync_schedules", 1): "schedules match the code",
 }

@@ -88,8 +88,11 @@ def test_status_as_json_is_one_document(live_pump, clock):
 
 
 def test_why_names_the_decisive_thing_first_and_shows_no_secrets(live_pump, clock):
-    job = JobFactory.create(run=1, spent=1, due_at=clock + timedelta(minutes=5), payload='"hun"')
-    OutcomeFactory.create(job=job, message="hunter2", finished_at=clock)
+    payload = '{"args": [], "kwargs": {"password": "hunter2-hunter2"}}'
+    job = JobFactory.create(run=1, spent=1, due_at=clock + timedelta(minutes=5), payload=payload)
+    OutcomeFactory.create(
+        job=job, message="hunter2-hunter2", traceback="hunter2-hunter2", finished_at=clock
+    )
     QueueFactory.create(name="default", paused=True, paused_by="ops")
     out, _code = run("backwave_why", job.pk)
     lines = out.splitlines()

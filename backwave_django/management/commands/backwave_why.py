@@ -10,6 +10,7 @@ from uuid import UUID
 from django.core.management.base import CommandError
 
 from backwave_django import monitor
+from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES, workflow_status_from_counts
 from backwave_django.core.strings import readable_job_name
@@ -20,6 +21,7 @@ from backwave_django.management.ids import resolve_job_ids
 from backwave_django.management.results import format_job_count
 from backwave_django.management.selection import MAX_LISTED_ITEMS
 from backwave_django.monitor.labels import state_label
+from backwave_django.monitor.redaction import collect_secrets, render_masked_arguments
 
 #: The states of a workflow's jobs that are listed. Causes come before their consequences.
 _STATES_BY_INTEREST: Final = (
@@ -35,8 +37,9 @@ class Command(DatabaseCommand):
     """Explain why a job is not running."""
 
     help = (
-        "Explain why a job is not running. The first reason is the decisive one. For a workflow, "
-        "give that reason for each job that has not succeeded."
+        "Explain why a job is not running. The first reason is the decisive one. Also show the "
+        "job's arguments, last error and traceback, with secrets masked. For a workflow, give the "
+        "decisive reason for each job that has not succeeded."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -46,7 +49,7 @@ class Command(DatabaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Explain a job or a workflow. Arguments, results and error messages are left out."""
+        """Explain a job or a workflow."""
         workflow_id = parse_id_or_none(options["job"])
         if workflow_id is not None and (workflow := monitor.read_workflow(workflow_id)):
             self._explain_workflow(workflow)
@@ -83,9 +86,9 @@ class Command(DatabaseCommand):
             self.stdout.write(f"{'*' if reason.blocks else '-'} {reason.text}")
 
     def _explain_job(self, job_id: UUID) -> None:
-        """Print the job's reasons, steps and attempts."""
-        clock = monitor.database_clock()
-        details = monitor.read_job(job_id, clock=clock)
+        """Print the job's reasons, steps and attempts, and then its arguments and last error."""
+        clock, shows_values = monitor.database_clock(), get_config().expose_sensitive
+        details = monitor.read_job(job_id, clock=clock, values=shows_values, failures=shows_values)
         if details is None:
             raise CommandError(
                 f"Job {job_id} does not exist: it was purged, rolled back or never saved."
@@ -104,3 +107,27 @@ class Command(DatabaseCommand):
             error = f" {outcome.error_class}" if outcome.error_class else ""
             label = monitor.outcome_label(outcome)
             self.stdout.write(f"  attempt {outcome.attempt}: {label}{error}, {when}")
+        if shows_values:
+            job = details.job
+            self._print_section("Arguments:", render_masked_arguments(job.payload, job.wire_name))
+            self._print_last_error(details)
+
+    def _print_last_error(self, details: monitor.JobDetail) -> None:
+        outcome = next(
+            (each.outcome for each in details.attempts if each.outcome.error_class), None
+        )
+        if outcome is None:
+            return
+        secrets = collect_secrets(details.job, details.saved.steps)
+        message = f": {secrets.mask(outcome.message)}" if outcome.message else ""
+        self._print_section(
+            f"Last error, in attempt {outcome.attempt}:", f"{outcome.error_class}{message}"
+        )
+        if outcome.traceback:
+            self._print_section("", secrets.mask_traceback(outcome.traceback))
+
+    def _print_section(self, heading: str, text: str) -> None:
+        """Print stored text indented, so that none of its lines can pass for a reason."""
+        self.stdout.write(heading)
+        for line in text.rstrip().split("\n"):
+            self.stdout.write(f"  {line}")

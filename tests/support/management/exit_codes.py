@@ -58,6 +58,7 @@ PROVOCATIONS = {
     ("backwave_preflight", 1): unknown_job,
     ("backwave_requeue", 1): succeeded_job,
     ("backwave_rerun", 1): running_job,
+    ("backwave_run_now", 1): running_job,
     ("backwave_status", 0): nothing,
     ("backwave_status", 2): unserved_job,
     ("backwave_sync_schedules", 1): unsynced_schedule,

@@ -182,6 +182,7 @@ ACCESS_PATHS = {
         for name, extra in (("backwave_requeue", "--reason=x"), ("backwave_delete", "--number=2"))
         for label, more in (("", []), (" many", [extra]), (" dry", ["--dry-run"]))
     },
+    "backwave_run_now": lambda it: capture_command_output("backwave_run_now", it.later),
     "backwave_rerun": lambda it: capture_command_output("backwave_rerun", it.done),
 }
 #: These report on the whole system. They must show no job's ID or data.
