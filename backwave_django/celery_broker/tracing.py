@@ -204,7 +204,8 @@ def _wrap_task_function(task: Any, run: Callable[..., Any]) -> Callable[..., Any
             raise UsageError(f"a Celery task cannot raise {error!r}: use self.retry()") from error
         except Exception as error:
             # This comes before Celery stores a failure and calls errbacks. A retry is no failure.
-            if not isinstance(error, TaskPredicate):
+            # A task that must not start twice cannot be released, so it fails as in Celery.
+            if not (isinstance(error, TaskPredicate) or step.ctx.leased.at_most_once):
                 release_if_subprocess_was_stopped(error, step.ctx.signals)
             raise
         if step.ctx.signals.timed_out or step.ctx.signals.cancel_reason == "lease_lost":

@@ -266,3 +266,8 @@ def sift(gate):
     script = 'touch "$0.begun"; until [ -e "$0" ]; do sleep 0.05; done'
     subprocess.run(["/bin/sh", "-c", script, gate], check=True)
     return "sifted"
+
+
+@task("sift_once", on_failure=lambda _task, error, *_: record_event(type(error).__name__))
+def sift_once(gate):
+    return sift.run(gate)

@@ -356,3 +356,15 @@ def test_task_whose_subprocess_dies_of_the_stop_signal_has_not_failed(mill, pool
     mill.runner.open_gate()
     mill.start(MILL_POOL=pool)
     assert result.get(PATIENCE) == "sifted"
+
+
+@pytest.mark.cost("long")
+@pytest.mark.parametrize("pool", ["threads", "prefork"])
+def test_task_that_cannot_run_again_fails_if_its_subprocess_dies_of_the_stop_signal(mill, pool):
+    result, worker = work.sift_once.delay(str(mill.runner.gate)), mill.start(MILL_POOL=pool)
+    mill.runner.until(mill.runner.gate.with_suffix(".begun").exists)
+    signal_descendants(worker.pid, signal.SIGTERM)
+    worker.terminate()
+    assert (worker.wait(), result.state) == (0, "FAILURE")
+    assert mill.notes.count("CalledProcessError") == 1
+    assert list(Job.objects.values_list("state", flat=True)) == ["dead_lettered"]
