@@ -5,6 +5,11 @@
 # ruff: noqa: F401 - The imports are the exports.
 
 from backwave_django.jobs.records import Alert
+from backwave_django.monitor.at_most_once import (
+    describe_started_at_most_once,
+    find_started_at_most_once_members,
+    started_at_most_once_jobs,
+)
 from backwave_django.monitor.blockers import BlockerFinder, BlockerKind, describe_pause
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.failures import (

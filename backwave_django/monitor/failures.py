@@ -10,6 +10,8 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from django.db.models import Case, OuterRef, Q, Subquery, When
+
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES, REQUEUE_REST_JOB_TYPE
@@ -26,6 +28,7 @@ from backwave_django.monitor.messages import (
 )
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, ZERO, CappedCount
 from backwave_django.store import default_store
+from backwave_django.store.reads.job_order import MAY_HAVE_FAILURE
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import select_for_each_item
@@ -71,6 +74,8 @@ class FailureGroupSummary(NamedTuple):
     quarantined: CappedCount = ZERO
     #: When the last of the ``dead`` jobs failed.
     last_dead_at: datetime | None = None
+    #: Whether its dead letters have started with ``at_most_once``, and so may have done their work.
+    has_at_most_once: bool = False
 
     @property
     def has_unacknowledged_dead_jobs(self) -> bool:
@@ -295,8 +300,32 @@ def read_failure_groups(
     for hourly_counts in default_store().executor.fetch(SELECT_HOURLY_FAILURE_COUNTS, parameters):
         counts_by_group[hourly_counts.failure].append(hourly_counts)
     groups = FailureGroup.objects.using(get_config().database).filter(pk__in=counts_by_group)
-    rows = [_build_failure_row(group, counts_by_group[group.pk]) for group in groups]
+    rows = [
+        _build_failure_row(group, counts_by_group[group.pk], has_at_most_once=group.at_most_once)
+        for group in groups.annotate(at_most_once=_at_most_once_expression(counts_by_group))
+    ]
     return sorted(rows, key=lambda row: (-row.total.number, row.wire_name, row.key))
+
+
+def _at_most_once_expression(counts_by_group: Mapping[int, Sequence[_HourlyFailureCounts]]) -> Case:
+    """Return an expression for whether a failure's first or last dead letter has ``at_most_once``.
+
+    The option belongs to the job type, so these two also show if a deploy has added or removed it.
+    The index lacks the column, and the health check must not read the rows of all dead letters.
+    """
+    groups_with_dead_letters = [
+        group
+        for group, hours in counts_by_group.items()
+        if any(counts.dead > counts.quarantined for counts in hours)
+    ]
+    dead_letters = Job.objects.filter(
+        MAY_HAVE_FAILURE,
+        wire_name=OuterRef("wire_name"),
+        fingerprint=OuterRef("fingerprint"),
+        state=JobState.DEAD_LETTERED.value,
+    ).values("at_most_once")
+    first, last = (Q(Subquery(dead_letters.order_by(by)[:1])) for by in ("failed_at", "-failed_at"))
+    return Case(When(Q(pk__in=groups_with_dead_letters) & (first | last), then=True), default=False)
 
 
 def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:
@@ -468,7 +497,7 @@ def _summarize_trial(
 
 
 def _build_failure_row(
-    group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts]
+    group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts], *, has_at_most_once: bool
 ) -> FailureGroupSummary:
     total = sum(counts.number for counts in hourly_counts)
     dead = sum(counts.dead for counts in hourly_counts)
@@ -494,6 +523,7 @@ def _build_failure_row(
         acknowledged_at=group.acknowledged_at,
         acknowledged_by=group.acknowledged_by,
         note=group.note,
+        has_at_most_once=has_at_most_once,
         quarantined=_subtotal_as_capped_count(
             sum(counts.quarantined for counts in hourly_counts), total=total
         ),

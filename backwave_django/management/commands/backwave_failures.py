@@ -60,6 +60,8 @@ def _format_message_lines(
 
 def _format_failure_notes(row: monitor.FailureGroupSummary, clock: datetime) -> Iterator[str]:
     yield f"{row.error}, first seen {monitor.format_duration(clock - row.first_at)} ago"
+    if row.has_at_most_once:
+        yield "has at_most_once: the work may already be done, so check before you requeue"
     if row.has_recurred and row.back_at is not None:
         yield f"came back {monitor.format_duration(clock - row.back_at)} ago"
     if row.is_acknowledged:

@@ -400,8 +400,14 @@ def _failure_alerts(
                 about, command = _link_and_requeue(
                     {"stopped_by": f"{failure.wire_name}:{failure.fingerprint}"}
                 )
-            remedy = _("Fix the cause, then requeue the jobs: %(command)s") % {"command": command}
-            yield new_alert("failing", text, remedy, about)
+            remedy = _("Fix the cause, then requeue the jobs: %(command)s")
+            if failure.has_at_most_once:
+                remedy = _(
+                    "Fix the cause, check what each job has done, and requeue only the unfinished "
+                    "ones by their IDs. To list the jobs: %(command)s"
+                )
+                command += " --dry-run"
+            yield new_alert("failing", text, remedy % {"command": command}, about)
         elif failure.retrying:
             remedy = _("Fix the cause. The jobs are retried automatically.")
             yield new_alert(
@@ -418,6 +424,8 @@ def _failure_sentences(row: FailureGroupSummary, *, dead: int, clock: datetime) 
         yield _("%(type)s failed with %(error)s.")
     if dead:
         yield ngettext("%(dead)s job was dead-lettered.", "%(dead)s jobs were dead-lettered.", dead)
+    if row.has_at_most_once:
+        yield _("The job type has at_most_once, and the work may already be done.")
     if row.retrying:
         yield ngettext(
             "%(retrying)s job is waiting for its next attempt.",

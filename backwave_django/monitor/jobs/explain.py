@@ -35,6 +35,7 @@ from backwave_django.jobs.validators import is_autodiscovered_module
 from backwave_django.models import Dependency, Job, Lease, Outcome, Pump
 from backwave_django.models.queue import ParkedJob
 from backwave_django.monitor import remedies
+from backwave_django.monitor.at_most_once import started_at_most_once_jobs
 from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
@@ -215,6 +216,8 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
     else:
         may_have_error = job.state != JobState.SUCCEEDED
         text = describe_how_job_ended(job, _read_last_outcome(job) if may_have_error else None)
+    if job.state == JobState.DEAD_LETTERED and job.at_most_once:
+        text += " " + _("It has at_most_once, and its work may already be done.")
     yield Reason("ended", text, blocks=False)
     if job.cause == Cause.PARENT:
         yield from _explain_cancelled_by_parent(job)
@@ -280,6 +283,11 @@ def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     can_requeue = len(parents_by_id) == len(parent_ids) < MAX_PARENTS and Cause.PARENT not in causes
     if parent_ids and can_requeue and job.wire_name != REQUEUE_REST_JOB_TYPE:
         text = _("To run this job again, requeue its parents: %(command)s")
+        if started_at_most_once_jobs().filter(pk__in=parent_ids).exists():
+            text = _(
+                "A parent has at_most_once, and its work may already be done. If you are sure that "
+                "it is not, requeue the parents: %(command)s"
+            )
         command = remedies.format_manage_command("backwave_requeue", *parent_ids)
         yield Reason("requeue_parents", text % {"command": command}, blocks=False)
 

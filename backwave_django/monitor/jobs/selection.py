@@ -312,6 +312,7 @@ class JobCountKey(NamedTuple):
     message: str = ""
     has_saved: bool = False
     has_schedule: bool = False
+    has_at_most_once: bool = False
 
 
 #: The order in which jobs pass through the states, so that no job slips past an action.
@@ -405,6 +406,7 @@ class MatchingJobs:
             saved_progress_queryset().filter(job_id=OuterRef("pk"))
         )
         annotations["has_schedule"] = Q(schedule__isnull=False)
+        annotations["has_at_most_once"] = F("at_most_once")
         deadline = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         for rows, segment in self._querysets_with_segments:
             remaining = count - kinds.total()
