@@ -18,8 +18,20 @@ OUTDATED = "another failed job with its unique key has newer arguments"
 OVERLAPS = "it may run at the same time as another job of its schedule, which has no_overlap"
 #: The ``detail`` of a requeue that repeats a gather whose jobs have not all ended.
 OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
+#: The ``detail`` of a requeue that starts an ``at_most_once`` job a second time.
+MAY_BE_DONE = "it has at_most_once, and its work may already be done"
 #: The details that warn of a requeue even though it was done.
-REQUEUE_WARNINGS = frozenset({KEY_SUCCEEDED, OUTDATED, OVERLAPS, OLD_PARTS})
+REQUEUE_WARNINGS = (KEY_SUCCEEDED, OUTDATED, OVERLAPS, OLD_PARTS, MAY_BE_DONE)
+
+
+def join_details(*details: str) -> str:
+    """Return one ``detail`` that has all of these, so that no warning hides another."""
+    return "; ".join(filter(None, details))
+
+
+def list_warnings(detail: str) -> list[str]:
+    """Return the ``REQUEUE_WARNINGS`` that a ``detail`` has."""
+    return [warning for warning in REQUEUE_WARNINGS if warning in detail]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from django.db.models import QuerySet
 
+from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
@@ -129,6 +130,16 @@ def iter_batches(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
     remaining = iter(job_ids)
     while batch := tuple(islice(remaining, bounds.MAX_BATCH)):
         yield batch
+
+
+def find_started_at_most_once(job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return the ``at_most_once`` jobs that a requeue would start a second time."""
+    jobs = monitor.started_at_most_once_jobs().exclude(state=JobState.SUCCEEDED.value)
+    return {
+        job_id
+        for batch in iter_batches(job_ids)
+        for job_id in jobs.filter(pk__in=batch).values_list("pk", flat=True)
+    }
 
 
 def put_lines_in_order(job_ids: Iterable[UUID]) -> Iterator[UUID]:

@@ -18,12 +18,14 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
     KEY_SUCCEEDED,
+    MAY_BE_DONE,
     OUTDATED,
     OVERLAPS,
-    REQUEUE_WARNINGS,
     ActionAnswer,
     ActionResult,
     Actor,
+    join_details,
+    list_warnings,
 )
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, SKIPPED_STEPS_CHECKPOINT
@@ -47,6 +49,7 @@ from backwave_django.operations.arguments import (
     STATES,
     create_audit_log_entry,
     filter_current_tenant_jobs,
+    find_started_at_most_once,
     iter_batches,
     put_lines_in_order,
     run_in_write_transaction,
@@ -130,7 +133,8 @@ def requeue(
 
     With ``debounce``, ``"replace"`` or ``"supersede"``, only a key's newest failed job is requeued.
     An older one runs, with a warning, if you requeue it alone, unless ``repeat_succeeded=False``.
-    ``detail`` also warns if jobs of a schedule with ``no_overlap`` may now run at the same time.
+    ``detail`` also warns if jobs of a schedule with ``no_overlap`` may now run at the same time,
+    and if a job has ``at_most_once``, because its work may already be done.
 
     >>> failed = divide.enqueue(1, 0).wait(5)
     >>> backwave.operations.requeue([failed.id], actor="maria")[0].state
@@ -538,16 +542,20 @@ def _requeue_and_warn(
     **options: Any,
 ) -> tuple[ActionAnswer, ...]:
     """Requeue a batch of jobs, and put a warning in the ``detail`` of those that need one."""
-    outdated = find_outdated(batch)
+    outdated, started = find_outdated(batch), find_started_at_most_once(batch)
     answers = apply_action(batch, outdated=() if allows_outdated else outdated, **options)
-    requeued_ids = {
-        answer.job_id for answer in answers if answer.result.changed and not answer.detail
+    requeued_ids = {answer.job_id for answer in answers if answer.result.changed}
+    ids_by_warning = {
+        OUTDATED: requeued_ids & outdated,
+        OVERLAPS: find_overlaps(requeued_ids),
+        MAY_BE_DONE: requeued_ids & started,
     }
-    warnings = dict.fromkeys(find_overlaps(requeued_ids), OVERLAPS)
-    warnings |= dict.fromkeys(requeued_ids & outdated, OUTDATED)
-    return tuple(
-        replace(answer, detail=warnings.get(answer.job_id, answer.detail)) for answer in answers
-    )
+
+    def add_warnings(answer: ActionAnswer) -> ActionAnswer:
+        warnings = (warning for warning, ids in ids_by_warning.items() if answer.job_id in ids)
+        return replace(answer, detail=join_details(answer.detail, *warnings))
+
+    return tuple(map(add_warnings, answers))
 
 
 def _requeue_without_duplicates(
@@ -569,7 +577,7 @@ def _requeue_without_duplicates(
         if job_answer.result.changed
     }
     for job_answer in (*answers, *dependents_of(answers)):
-        if job_answer.detail in REQUEUE_WARNINGS and options["actor"].source in {"code", "trial"}:
+        if list_warnings(job_answer.detail) and options["actor"].source in {"code", "trial"}:
             verb_phrase = (
                 "was requeued, although"
                 if job_answer.result.changed

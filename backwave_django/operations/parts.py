@@ -13,7 +13,13 @@ from msgspec import Struct, field
 
 from backwave_django import monitor
 from backwave_django.conf import get_config
-from backwave_django.core.actions import OLD_PARTS, ActionAnswer, ActionResult, WorkflowAnswer
+from backwave_django.core.actions import (
+    OLD_PARTS,
+    ActionAnswer,
+    ActionResult,
+    WorkflowAnswer,
+    join_details,
+)
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.models import Dependency, Job
 from backwave_django.operations.arguments import (
@@ -68,7 +74,9 @@ def warn_of_old_parts(answers: Sequence[ActionAnswer]) -> tuple[ActionAnswer, ..
     discarded = set(parts) - set(_select_current_parts(parts))
     jobs = {part.root for part in discarded if part.state not in TERMINAL_JOB_STATES}
     return tuple(
-        replace(answer, detail=answer.detail or OLD_PARTS) if answer.job_id in jobs else answer
+        replace(answer, detail=join_details(answer.detail, OLD_PARTS))
+        if answer.job_id in jobs
+        else answer
         for answer in answers
     )
 

@@ -9,8 +9,9 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
+from backwave_django import monitor
 from backwave_django.conf import get_config
-from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer
+from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer, join_details
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.jobs.ids import new_id
@@ -71,9 +72,11 @@ def retry_workflow(
     options: dict[str, Any] = {"repeat_succeeded": repeat_succeeded, "actor": actor, "now": now}
 
     def retry() -> WorkflowAnswer:
+        started = monitor.find_started_at_most_once_members(workflow_id)
         answer = _apply_to_current_tenant_workflow(
             default_store().retry_workflow, workflow_id, scope=scope, **options
         )
+        answer = _warn_of_second_starts(answer, len(started & {*answer.jobs}), actor=actor)
         if repeats_steps:
             kept = keep_or_drop_events(answer.jobs, drop=drop_events, actor=actor, now=now)
             answer = replace(answer, kept_events=tuple(sorted(set().union(*kept.values()))))
@@ -108,9 +111,21 @@ def restart_workflow(
     """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs."""
     actor, now = to_actor(actor, reason), to_time(now)
     restart = partial(default_store().restart_workflow, new_id=new_id)
-    return _apply_to_current_tenant_workflow(
+    answer = _apply_to_current_tenant_workflow(
         restart, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now
     )
+    started = monitor.find_started_at_most_once_members(workflow_id)
+    return _warn_of_second_starts(answer, len(started), actor=actor)
+
+
+def _warn_of_second_starts(answer: WorkflowAnswer, count: int, *, actor: Actor) -> WorkflowAnswer:
+    """Add a warning about ``count`` jobs with ``at_most_once``, and log it if code has asked."""
+    if not (count and answer.jobs):
+        return answer
+    warning = f"jobs with at_most_once whose work may already be done: {count:,}"
+    if actor.source == "code":
+        logger.warning("workflow %s runs again, and has %s", answer.workflow_id, warning)
+    return replace(answer, detail=join_details(answer.detail, warning))
 
 
 def _apply_to_current_tenant_workflow(
