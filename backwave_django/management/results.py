@@ -10,12 +10,13 @@ from django.core.management.base import BaseCommand, CommandError
 from backwave_django import operations
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
+    MAY_BE_DONE,
     OLD_PARTS,
     OUTDATED,
     OVERLAPS,
-    REQUEUE_WARNINGS,
     ActionAnswer,
     ActionResult,
+    list_warnings,
 )
 from backwave_django.management.progress import InterruptibleProgress
 from backwave_django.monitor.remedies import hanging_job_advice
@@ -41,6 +42,7 @@ KEY_SUCCEEDED_MESSAGE: Final = (
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose unique key has a failed job with newer arguments.",
     OLD_PARTS: "Warning: {} will gather new parts, while the earlier parts are unfinished.",
+    MAY_BE_DONE: "Warning: this includes {} with at_most_once, whose work may already be done.",
     OVERLAPS: (
         "Warning: {} may run at the same time as other jobs of a schedule with no_overlap. To "
         "avoid this, requeue such jobs one by one, while their schedule is idle."
@@ -94,8 +96,7 @@ def run_action_and_print_results(
                             action, answer.result, f"job {answer.job_id}", answer
                         )
                     )
-                elif answer.detail in REQUEUE_MESSAGE_BY_DETAIL:
-                    details[answer.detail] += 1
+                details.update(_iter_unlisted_warnings(answer, is_listed="chosen" not in options))
                 if not counts.total() % bounds.MAX_BATCH:
                     work.show_progress(f"{format_job_count(counts.total())} so far")
         finally:
@@ -109,8 +110,9 @@ def run_action_and_print_results(
                 [KEY_SUCCEEDED_MESSAGE.format(format_job_count(len(repeats)))] if repeats else []
             )
             lines += [
-                REQUEUE_MESSAGE_BY_DETAIL[item].format(format_job_count(count))
-                for item, count in details.items()
+                message.format(format_job_count(details[detail]))
+                for detail, message in REQUEUE_MESSAGE_BY_DETAIL.items()
+                if details[detail]
             ]
             lines += _iter_part_lines(action, parts) if reports_parts else ()
             for line in lines:
@@ -118,6 +120,12 @@ def run_action_and_print_results(
             for line in advice:
                 command.stderr.write(line)
     return counts + parts.counts
+
+
+def _iter_unlisted_warnings(answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
+    """Yield the warnings about a job's parts, and about the job unless it has its own line."""
+    for each in answer.parts if is_listed else (answer, *answer.parts):
+        yield from list_warnings(each.detail)
 
 
 def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
@@ -168,6 +176,6 @@ def _format_result_message(
         return f"{message.removesuffix('.')}, as job {answer.rerun_as}."
     if answer is None or not answer.detail:
         return message
-    if result.changed and answer.detail not in REQUEUE_WARNINGS:
+    if result.changed and not list_warnings(answer.detail):
         return message
     return f"{message.removesuffix('.')}: {answer.detail}."

@@ -12,7 +12,7 @@ from uuid import UUID
 from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import monitor, operations
-from backwave_django.core.actions import OUTDATED, OVERLAPS
+from backwave_django.core.actions import MAY_BE_DONE, OUTDATED, OVERLAPS
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
 from backwave_django.core.strings import readable_job_name
@@ -24,7 +24,7 @@ from backwave_django.management.results import (
     raise_unless_all_changed,
     run_action_and_print_results,
 )
-from backwave_django.operations.arguments import put_lines_in_order
+from backwave_django.operations.arguments import find_started_at_most_once, put_lines_in_order
 from backwave_django.operations.reruns import plan_rerun
 
 #: The maximum number of jobs that a dry run lists.
@@ -208,7 +208,9 @@ def _build_requeue_warnings(
 ) -> list[str]:
     """Return the lines about the jobs that a requeue would skip or warn about."""
     ids = list(selection.ids())
+    parts = operations.find_parts(ids, action="requeue") if action_options["with_parts"] else []
     jobs_by_template = {
+        results.REQUEUE_MESSAGE_BY_DETAIL[MAY_BE_DONE]: find_started_at_most_once(ids + parts),
         results.KEY_SUCCEEDED_MESSAGE: set()
         if action_options["repeat_succeeded"]
         else operations.find_repeats(ids),

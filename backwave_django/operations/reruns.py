@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.models import Dependency, Job, OperatorAction
+from backwave_django.models import Dependency, Job, OperatorAction, Schedule
 from backwave_django.monitor.jobs.filters import has_rows_condition
 from backwave_django.operations.arguments import filter_current_tenant_jobs, iter_batches
 from backwave_django.operations.parts import group_parts
@@ -32,8 +32,11 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
     selected, alias = set(job_ids), get_config().database
     succeeded = Job.objects.using(alias).filter(cause=JobState.SUCCEEDED.value)
     gathered = Dependency.objects.filter(child_id=OuterRef("pk"), kind="gather")
-    columns = succeeded.annotate(has_parts=has_rows_condition(gathered)).values_list(
-        "pk", "at_most_once", "unique_key", "if_duplicate", "has_parts", named=True
+    schedules = Schedule.objects.filter(name=OuterRef("schedule"), no_overlap=True)
+    columns = succeeded.annotate(
+        has_parts=has_rows_condition(gathered), no_overlap=has_rows_condition(schedules)
+    ).values_list(
+        "pk", "at_most_once", "unique_key", "if_duplicate", "has_parts", "no_overlap", named=True
     )
     jobs = [
         job
@@ -58,6 +61,11 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
         _("Jobs that run a second time despite their unique key: %(count)s."): sum(
             job.unique_key is not None for job in jobs
         ),
+        # A rerun belongs to no schedule, so even an idle one can start a job beside it.
+        _(
+            "Jobs that may run at the same time as others of their schedule, despite no_overlap: "
+            "%(count)s. To avoid this, rerun them one by one while the schedule is paused and idle."
+        ): sum(job.no_overlap for job in jobs),
         _("Parts that are enqueued again if their gather is repeated: %(count)s."): len(
             parts - kept_parts
         ),

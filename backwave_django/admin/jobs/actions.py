@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from itertools import chain
 from typing import Any, Final
+from uuid import UUID
 
 from django.db.models import Q
 from django.utils.translation import gettext as _
@@ -27,13 +28,16 @@ from backwave_django.admin.jobs.selection import (
     JobSelection,
 )
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
+from backwave_django.conf import get_config
 from backwave_django.core.actions import OLD_PARTS, ActionAnswer, ActionResult, WorkflowAnswer
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import quote_for_shell
+from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_number
 from backwave_django.operations import trial_requeues
+from backwave_django.operations.arguments import find_started_at_most_once
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The form fields that are passed to the operation.
@@ -136,7 +140,7 @@ def describe_parts_and_events(results: Sequence[ActionAnswer | WorkflowAnswer]) 
     if left := len(parts.left) + parts.counts.total() - changed:
         text = ngettext("%(count)s part was left out.", "%(count)s parts were left out.", left)
         yield _format_count(text, left)
-    if any(result.detail == OLD_PARTS for result in results):
+    if any(OLD_PARTS in result.detail for result in results):
         yield _("New parts will be gathered, while the earlier parts are unfinished.")
     if events := sorted({name for result in results for name in result.kept_events}):
         yield _("Events that were kept: %(names)s.") % {"names": ", ".join(events[:MAX_LISTED])}
@@ -177,6 +181,30 @@ def _warn_jobs_cannot_start(target: JobSelection) -> Iterator[str]:
             yield pauses[-1].describe()  # its own pause, or else that of all queues
         elif not any(pump.serves(queue) for pump in pumps):
             yield _("No running pump serves queue %(queue)s.") % {"queue": queue}
+
+
+def _warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
+    # Only the jobs that conditions select have been counted by these properties.
+    is_listed = target.selection is None
+    may_have_any = is_listed or any(kind.has_at_most_once for kind in target.kinds)
+    if may_have_any and (started := find_started_at_most_once(target.ids())):
+        yield monitor.describe_started_at_most_once(len(started))
+    if is_listed or any(kind.has_saved for kind in target.kinds):
+        yield from _warn_of_at_most_once_parts(target.ids())
+
+
+def warn_of_at_most_once_members(workflow: monitor.WorkflowDetail) -> Iterator[str]:
+    """Yield warnings about the jobs that a retry or a restart may start a second time."""
+    if started := monitor.find_started_at_most_once_members(workflow.record.id):
+        yield monitor.describe_started_at_most_once(len(started))
+    members = Job.objects.using(get_config().database).filter(workflow=workflow.record.id)
+    yield from _warn_of_at_most_once_parts(members.values_list("pk", flat=True))
+
+
+def _warn_of_at_most_once_parts(job_ids: Iterable[UUID]) -> Iterator[str]:
+    if parts := find_started_at_most_once(operations.find_parts(job_ids, action="requeue")):
+        text = _("Parts with at_most_once whose work may already be done: %(count)s.")
+        yield _format_count(text, len(parts))
 
 
 def _warn_mixed_error_messages(target: JobSelection) -> Iterator[str]:
@@ -397,6 +425,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     _make_job_action(
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
+        _warn_of_at_most_once_jobs,
         _warn_mixed_error_messages,
         _warn_unique_key_already_succeeded,
         _warn_superseded_debounced_jobs,
