@@ -29,7 +29,10 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
-from backwave_django.admin.jobs.actions import describe_parts_and_events
+from backwave_django.admin.jobs.actions import (
+    describe_parts_and_events,
+    warn_of_at_most_once_members,
+)
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import (
@@ -127,6 +130,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         ),
         applies_to=lambda found: found.status in _FAILURE_STATUSES or found.stranded,
         form=RetryWorkflowForm,
+        warnings=warn_of_at_most_once_members,
         reason_required=True,
         run=_make_action_handler(
             operations.retry_workflow,
@@ -142,6 +146,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         ),
         applies_to=lambda found: found.status not in UNFINISHED_STATUSES,
         form=RestartWorkflowForm,
+        warnings=warn_of_at_most_once_members,
         reason_required=True,
         run=_make_action_handler(
             operations.restart_workflow,
