@@ -179,10 +179,10 @@ class JobHistory:
     def arguments(self) -> dict[str, object] | None:
         """The arguments by name. Any that have no name are in a list under ``"*"``.
 
-        If they include a dataclass, an enum or a model, upcasts apply as they do for the function.
+        Upcasts apply as they do for the function, so you can enqueue these arguments again.
         This is ``None`` if they cannot be decoded. ``payload`` has the stored text.
         """
-        payload = self._upcast_payload() if OBJECT_TAG in self.payload else self.payload
+        payload = self._upcast_payload()
         try:
             args, kwargs, _count = decode_call_with_positional_count(
                 payload, tagged_decoder=OBJECT_DECODER
