@@ -10,7 +10,8 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import Case, OuterRef, Q, Subquery, When
+from django.db.models import BooleanField, Case, OuterRef, Q, Subquery, When
+from django.db.models.expressions import RawSQL
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
@@ -28,7 +29,6 @@ from backwave_django.monitor.messages import (
 )
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, ZERO, CappedCount
 from backwave_django.store import default_store
-from backwave_django.store.reads.job_order import MAY_HAVE_FAILURE
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import select_for_each_item
@@ -319,7 +319,8 @@ def _at_most_once_expression(counts_by_group: Mapping[int, Sequence[_HourlyFailu
         if any(counts.dead > counts.quarantined for counts in hours)
     ]
     dead_letters = Job.objects.filter(
-        MAY_HAVE_FAILURE,
+        # SQLite needs the partial index's condition word for word.
+        RawSQL(f"state IN {tuple(FAILING_STATES)}", (), BooleanField()),  # noqa: S611 - constants
         wire_name=OuterRef("wire_name"),
         fingerprint=OuterRef("fingerprint"),
         state=JobState.DEAD_LETTERED.value,
