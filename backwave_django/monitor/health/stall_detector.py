@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from functools import cache, cached_property
+from itertools import islice
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -18,7 +19,7 @@ from django.db.models import F, Max, OuterRef, Q, Subquery
 
 from backwave_django.conf import get_config
 from backwave_django.conf.queues import ANY_QUEUE
-from backwave_django.core.bounds import ALL_QUEUES
+from backwave_django.core.bounds import ALL_QUEUES, MAX_BATCH
 from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
@@ -45,6 +46,7 @@ DEFAULT_STALL_THRESHOLD: Final = timedelta(hours=1)
 #: A job may take this many times as long as the longest successes of its type.
 _HUNG_RUN_TIME_FACTOR: Final = 2
 #: The maximum number of limit keys that are read in each queue, the longest waiting first.
+#: Stopped keys do not count.
 _MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
 #: The maximum number of running jobs that are read.
 _MAX_RUNNING_JOBS_READ: Final = 20_000
@@ -124,32 +126,56 @@ class _DueJobs(NamedTuple):
     limits: Sequence[LimitView]
     blockers: Sequence[Blocker]
 
+    @property
+    def has_zero_limit(self) -> bool:
+        """Whether one of the jobs' keys has a concurrency limit of 0."""
+        return any(limit.cap.number == 0 for limit in self.limits)
 
-@cache
-def _build_due_job_groups_query(queue_count: int) -> Statement[_DueJobGroup]:
-    """Build the statement that summarizes due jobs by queue and limit key.
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a limit of 0 or a hold keeps these jobs from starting at all."""
+        return self.has_zero_limit or any(
+            blocker.kind is BlockerKind.HOLD for blocker in self.blockers
+        )
 
-    The statement has parameters for ``queue_count`` queues.
-    """
+
+def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> str:
+    """Return SQL that groups up to ``COUNT_LIMIT`` due jobs of queue ``number`` by limit key."""
     # Each order is that of an index, which keeps the planner from scanning the table.
-    parts = (
-        "SELECT * FROM (SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
+    index, null, order = (
+        ("backwave_job_claim_keyed", "NOT NULL", "limit_key, ")
+        if is_keyed
+        else ("backwave_job_claim", "NULL", "")
+    )
+    return (
+        "SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
         f" min(CASE WHEN run = 0 THEN due_at ELSE {WAITING_SINCE} END) AS due_at,"
         " min(created_at) AS created_at, count(*) AS jobs FROM"
         " (SELECT id, run, queue, limit_key, wire_name, due_at, created_at"
         f" FROM {{job}}{{index:{index}}}"
         f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
-        f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {COUNT_LIMIT}) AS due"
-        f" WHERE (wire_name {{any:paused{number}}}) IS NOT TRUE"
-        f" GROUP BY queue, limit_key ORDER BY min(due_at)"
-        f" LIMIT {_MAX_LIMIT_KEYS_PER_QUEUE}) AS lanes"
+        f" AND due_at <= %(now)s AND (wire_name {{any:paused{number}}}) IS NOT TRUE {condition}"
+        f" ORDER BY {order}priority, due_at LIMIT {COUNT_LIMIT}) AS due GROUP BY queue, limit_key"
+    )
+
+
+@cache
+def _build_due_job_groups_query(queue_count: int) -> Statement[_DueJobGroup]:
+    """Build the statement that reads the longest waiting groups of ``queue_count`` queues."""
+    parts = (
+        f"SELECT * FROM ({_due_job_groups_sql(number, is_keyed=is_keyed)}"  # noqa: S608 - constants
+        f" ORDER BY min(due_at) LIMIT {_MAX_LIMIT_KEYS_PER_QUEUE}) AS lanes"
         for number in range(queue_count)
-        for index, null, order in (
-            ("backwave_job_claim", "NULL", ""),
-            ("backwave_job_claim_keyed", "NOT NULL", "limit_key, "),
-        )
+        for is_keyed in (False, True)
     )
     return Statement(" UNION ALL ".join(parts), _DueJobGroup)
+
+
+_SELECT_GROUPS_AFTER_KEY: Final = Statement(
+    _due_job_groups_sql(0, is_keyed=True, condition="AND limit_key > %(after)s")
+    + " ORDER BY limit_key",
+    _DueJobGroup,
+)
 
 
 def get_queue_max_wait(queue: str) -> timedelta | None:
@@ -235,15 +261,54 @@ class StallDetector:
     def _read_batch_of_due_job_groups(
         self, views: Sequence[QueueView], *, include_resumed: bool
     ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
+        parameters = self._build_parameters(views, include_resumed=include_resumed)
+        groups = default_store().executor.fetch(_build_due_job_groups_query(len(views)), parameters)
+        all_due_jobs = self._add_limits_and_blockers(groups)
+        for view in views:
+            due_jobs = [each for each in all_due_jobs if each.group.queue == view.name]
+            may_have_more = view.counts.due.more or len(due_jobs) >= _MAX_LIMIT_KEYS_PER_QUEUE
+            if may_have_more and any(each.is_stopped for each in due_jobs):
+                due_jobs = [each for each in due_jobs if each.group.limit_key is None]
+                due_jobs += self._read_past_stopped_keys(view, include_resumed=include_resumed)
+            yield view, due_jobs
+
+    def _read_past_stopped_keys(
+        self, view: QueueView, *, include_resumed: bool
+    ) -> Iterator[_DueJobs]:
+        """Yield a queue's due jobs with limit keys. Stopped keys don't count towards the maximum.
+
+        Nor do the jobs under a limit of 0 count towards ``COUNT_LIMIT``, because they can pile up
+        for weeks. So this takes longer the more such keys there are.
+        """
+        parameters = self._build_parameters([view], include_resumed=include_resumed)
+        jobs_left, parameters["after"] = COUNT_LIMIT, ""
+        while jobs_left > 0 and (
+            page := default_store().executor.fetch(_SELECT_GROUPS_AFTER_KEY, parameters)
+        ):
+            parameters["after"] = page[-1].limit_key
+            jobs_left -= sum(group.jobs for group in page)
+            keys_left = _MAX_LIMIT_KEYS_PER_QUEUE
+            unread = iter(sorted(page, key=lambda group: group.due_at))
+            while keys_left > 0 and (batch := list(islice(unread, MAX_BATCH))):
+                for due_jobs in self._add_limits_and_blockers(batch):
+                    if due_jobs.has_zero_limit:
+                        jobs_left += due_jobs.group.jobs
+                    if not due_jobs.is_stopped:
+                        keys_left -= 1
+                    yield due_jobs
+
+    def _build_parameters(
+        self, views: Sequence[QueueView], *, include_resumed: bool
+    ) -> dict[str, object]:
         parameters: dict[str, object] = {"now": self._clock}
         for number, view in enumerate(views):
             parameters[f"queue{number}"] = view.name
             max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
             since = self._clock if include_resumed else self._clock - max_wait
             parameters[f"paused{number}"] = self._find_types_paused_after(since)
-        job_groups = default_store().executor.fetch(
-            _build_due_job_groups_query(len(views)), parameters
-        )
+        return parameters
+
+    def _add_limits_and_blockers(self, job_groups: Sequence[_DueJobGroup]) -> list[_DueJobs]:
         job_type_by_key = {
             key: group.wire_name for group in job_groups for key in job_limit_keys(group.limit_key)
         }
@@ -259,13 +324,12 @@ class StallDetector:
             limits = {key: view._replace(running=running[key]) for key, view in stored.items()}
         # The query has left out the jobs of paused types.
         finder = BlockerFinder(clock=self._clock, limits=limits, paused={})
-        for view in views:
-            due_jobs = []
-            for group in (each for each in job_groups if each.queue == view.name):
-                keys = job_limit_keys(group.limit_key)
-                blockers = list(finder.find(wire_name=group.wire_name, keys=keys))
-                due_jobs.append(_DueJobs(group, [limits[key] for key in keys], blockers))
-            yield view, due_jobs
+        due_jobs = []
+        for group in job_groups:
+            keys = job_limit_keys(group.limit_key)
+            blockers = list(finder.find(wire_name=group.wire_name, keys=keys))
+            due_jobs.append(_DueJobs(group, [limits[key] for key in keys], blockers))
+        return due_jobs
 
     def _may_be_stalled(self, view: QueueView) -> bool:
         oldest = view.counts.oldest_due
@@ -274,7 +338,8 @@ class StallDetector:
         threshold = min(
             get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD
         )
-        return self._clock - oldest > threshold
+        # The jobs that were not counted may be older.
+        return self._clock - oldest > threshold or view.counts.due.more
 
     def _find_stall_from_hung_jobs(
         self, view: QueueView, job_groups: Sequence[_DueJobs]
