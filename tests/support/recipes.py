@@ -28,13 +28,6 @@ BACKWAVE = {}
 """
 #: What the guides leave to the reader.
 OWN_CODE = {
-    "webhooks/models.py": """
-from django.db import models
-class Endpoint(models.Model):
-    customer_id = models.IntegerField()
-    url = models.URLField()
-    secret = models.TextField()
-""",
     "stats/models.py": "from django.db import models\nclass Event(models.Model): ...",
     "stats/warehouse.py": """
 import os, requests
@@ -54,10 +47,16 @@ class Request(NamedTuple):
     at: float
     path: str
     body: Any
+    content: bytes
+    headers: dict[str, str]
+    port: int
 
 
 class Server(ThreadingHTTPServer):
-    """Records requests on loopback. ``answer`` returns the status for each, and may block."""
+    """Records requests on loopback. ``answer`` returns the status for each, and may block.
+
+    Each response has ``headers`` and ``content``.
+    """
 
     request_queue_size = 1024
 
@@ -66,8 +65,10 @@ class Server(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.requests: list[Request] = []
         self.answer: Callable[[Request], int] = lambda _request: 204
+        self.headers: dict[str, str] = {}
+        self.content = b""
         self.closing = threading.Event()
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
 
     def server_close(self) -> None:
         self.closing.set()
@@ -77,14 +78,24 @@ class Server(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     server: Server
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def handle(self) -> None:
+        with suppress(OSError, json.JSONDecodeError):  # The worker was killed.
+            super().handle()
 
     def do_POST(self) -> None:
-        with suppress(OSError, json.JSONDecodeError):  # The worker was killed.
-            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            request = Request(time.perf_counter(), self.path, body)
-            self.server.requests.append(request)
-            self.send_response_only(self.server.answer(request))
-            self.end_headers()
+        content = self.rfile.read(int(self.headers["Content-Length"]))
+        body, headers, port = json.loads(content), dict(self.headers), self.client_address[1]
+        request = Request(time.perf_counter(), self.path, body, content, headers, port)
+        self.server.requests.append(request)
+        self.send_response_only(self.server.answer(request))
+        self.send_header("Content-Length", str(len(self.server.content)))
+        for name, value in self.server.headers.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(self.server.content)
 
 
 class RecipeProject:
@@ -94,6 +105,8 @@ class RecipeProject:
         webhooks = Guide("write/webhooks.md")
         files = OWN_CODE | {
             "settings.py": SETTINGS + webhooks.block("POOL_SIZE"),
+            "webhooks/models.py": webhooks.block("class Endpoint"),
+            "webhooks/sending.py": webhooks.block("def send"),
             "webhooks/jobs.py": webhooks.block("def publish") + webhooks.block("def switch_"),
             "webhooks/log.py": webhooks.block("def resend"),
             "stats/jobs.py": Guide("write/avoid-duplicates.md").block("def send_events"),

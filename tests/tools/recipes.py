@@ -35,7 +35,8 @@ with transaction.atomic():
         if {with_broken} or kind == "healthy":
             Endpoint.objects.create(customer_id=n // 10, url=f"{url}/{{kind}}/{{n}}")
     endpoints = list(Endpoint.objects.order_by("pk").values_list("customer_id", "pk"))
-deliver.enqueue_many([(*each, dict(n=n)) for n in range({events}) for each in endpoints])
+events = [dict(id=str(n), n=n) for n in range({events})]
+deliver.enqueue_many([(*each, event) for event in events for each in endpoints])
 connection.cursor().execute("ANALYZE")
 """
 

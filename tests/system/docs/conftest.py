@@ -1,3 +1,6 @@
+import logging.config
+from contextlib import contextmanager
+
 import pytest
 
 import backwave_django.mail.backend  # noqa: F401 - Imported in a project, its job type would be lost.
@@ -24,3 +27,24 @@ def project(monkeypatch, tmp_path_factory):
 def harness(db, project):
     with Harness() as harness:
         yield harness
+
+
+@pytest.fixture
+def configure_logging(monkeypatch):
+    """Return a context manager that applies a ``LOGGING`` setting, and undoes it afterwards."""
+
+    @contextmanager
+    def configure(config):
+        loggers = [logging.root, *map(logging.getLogger, ["backwave", *config.get("loggers", ())])]
+        with monkeypatch.context() as patch:
+            for logger in loggers:
+                patch.setattr(logger, "handlers", [])
+                patch.setattr(logger, "level", logger.level)
+                patch.setattr(logger, "propagate", logger.propagate)
+            # It would close the handlers of the test run.
+            patch.setattr(logging.config, "_clearExistingHandlers", lambda: None)
+            logging.config.dictConfig(config)
+            yield
+        logging.root.setLevel(logging.root.level)  # This clears the loggers' cached levels.
+
+    return configure

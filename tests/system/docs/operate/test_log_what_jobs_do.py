@@ -1,6 +1,4 @@
 import json
-import logging
-import logging.config
 
 import pytest
 import structlog
@@ -13,23 +11,16 @@ GUIDE = Guide("operate/log-what-jobs-do.md")
 
 
 @pytest.fixture
-def lines(project, transactional_db, monkeypatch, capsys):
+def lines(project, transactional_db, configure_logging, capsys):
     """Return a function that runs the guide's job with these settings, and returns its lines."""
-    level = logging.root.level
 
     def run(settings):
         handle = project.run(GUIDE.block("def charge")).charge.enqueue(42)
-        with monkeypatch.context() as patch:
-            patch.setattr(logging.root, "handlers", [])
-            patch.setattr(logging.getLogger("backwave"), "handlers", [])
-            # It would close the handlers of the test run.
-            patch.setattr(logging.config, "_clearExistingHandlers", lambda: None)
-            logging.config.dictConfig(settings.LOGGING)
+        with configure_logging(settings.LOGGING):
             call_command("runpumps", "--drain")
         return [line for line in capsys.readouterr().err.splitlines() if str(handle.id) in line]
 
     yield run
-    logging.root.setLevel(level)
     structlog.reset_defaults()
 
 
