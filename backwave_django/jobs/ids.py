@@ -1,8 +1,4 @@
-"""Ids of jobs, leases and pumps: UUID version 7, so that rows arrive in index order.
-
-Apart from the pumps' clock, only this module reads the wall clock. It is also the only one that
-uses entropy.
-"""
+"""Ids of jobs, leases and pumps: UUID version 7, so that rows arrive in index order."""
 
 import os
 import threading

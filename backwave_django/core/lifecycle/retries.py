@@ -56,7 +56,8 @@ class Retry(SettingsSection):
       that failed together do not all retry together.
     * ``max_age`` keeps retrying for this long after the first failed attempt began. The last
       backoff is shortened to fit, but a ``RetryAfter`` that ends later dead-letters the job.
-      Requeuing the job or saving a step resets its age along with its attempts.
+      Requeuing the job or saving a step resets its age along with its attempts. The age includes
+      pauses and snoozes, and is checked only after a failure, so it does not replace a deadline.
 
     Durations are a ``timedelta``, a number of seconds or a string such as ``"3 days"``. The delays
     also apply after a timeout, and if the job's ``retry_delay`` function raises.
