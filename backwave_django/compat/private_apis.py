@@ -193,6 +193,20 @@ PRIVATE_NAMES: Final = (
         "Anymail checks a message only when it is sent",
         "anymail.backends.base:AnymailBaseBackend._send",
     ),
+    # Web servers. gunicorn's worker is found on the stack, and uvicorn's server by its handler.
+    *_apis_from_paths(
+        "with_pumps cannot tell when gunicorn is stopping",
+        "gunicorn.workers.base:Worker.alive",
+        "gunicorn.workers.base:Worker.cfg",
+        "gunicorn.workers.base:Worker.max_requests",
+        "gunicorn.workers.base:Worker.nr",
+    ),
+    *_apis_from_paths(
+        "with_pumps does not warn of --lifespan off",
+        "uvicorn.config:Config.lifespan",
+        "uvicorn.server:Server.config",
+        "uvicorn.server:Server.handle_exit",
+    ),
 )
 
 #: What Backwave replaces for the whole process. Objects that it creates itself are not listed.

@@ -1,7 +1,7 @@
 """Read-only queries for operators: counts, timelines, and why a job is not running.
 
-No query reads more rows than it shows: counts stop at ``COUNT_LIMIT``, lists have a limit, and no
-statement walks the history. Ages of heartbeats and leases are measured by the database's clock,
+Counts stop at ``COUNT_LIMIT`` and lists are paged, but a search or a filter without an index reads
+every job that it tests. Ages of heartbeats and leases are measured by the database's clock,
 ``database_clock``, because the nodes' clocks differ.
 
 Most processes need none of this, so the queries are imported at the first ``monitor.NAME``.

@@ -29,7 +29,8 @@ def test_page_says_what_each_package_does():
 
 
 def test_files_that_contributors_are_sent_to_exist():
-    named = re.findall(r"`([\w./]+(?:/|\.py))`", (ROOT / "CONTRIBUTING.md").read_text())
+    text = (ROOT / "CONTRIBUTING.md").read_text() + (PAGES / "extending.md").read_text()
+    named = re.findall(r"`([\w./]+(?:/|\.py))`", text)
     missing = {
         path
         for path in named

@@ -125,3 +125,22 @@ def test_waiting_job_gives_up_its_limit_but_not_its_place_in_line(harness, optio
     sync.enqueue_many([()] * 3)
     harness.advance(seconds=20)
     assert "".join(marks) == expected
+
+
+@pytest.mark.parametrize(
+    ("rate", "vendors_period", "most_calls"),
+    [("4/second", 1, 8), ("4/2 seconds", 1, 4), ("100/61 seconds", 60, 100)],
+)
+def test_longer_period_absorbs_delayed_requests(project, rate, vendors_period, most_calls):
+    number, arrivals = int(rate.partition("/")[0]), []
+
+    @backwave.job("docs.call", limit=backwave.Limit("vendor", rate=rate, strict=True))
+    def call():
+        delay = 0.99 if len(arrivals) < number else 0
+        arrivals.append(harness.now.timestamp() + delay)
+
+    with Harness() as harness:
+        call.enqueue_many([()] * 2 * number)
+        assert harness.advance(seconds=3 * vendors_period) == 2 * number
+    seen = (sum(0 <= at - start < vendors_period for at in arrivals) for start in arrivals)
+    assert max(seen) == most_calls
