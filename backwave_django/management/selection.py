@@ -169,7 +169,7 @@ def _describe_parts(action: str, ids: Iterable[UUID], options: dict[str, Any]) -
         return []
     count = format_job_count(len(parts), "part")
     if options["with_parts"]:
-        return [f"This would also {action.removesuffix('_now')} {count}."]
+        return [f"This would also {action.partition('_')[0]} {count}."]
     return [f"This would leave out {count}. To include parts, pass --with-parts."]
 
 

@@ -108,8 +108,9 @@ class Command(DatabaseCommand):
             label = monitor.outcome_label(outcome)
             self.stdout.write(f"  attempt {outcome.attempt}: {label}{error}, {when}")
         if shows_values:
-            job = details.job
-            self._print_section("Arguments:", render_masked_arguments(job.payload, job.wire_name))
+            arguments = render_masked_arguments(details.job.payload, details.job.wire_name)
+            if arguments != "{}":
+                self._print_section("Arguments:", arguments)
             self._print_last_error(details)
 
     def _print_last_error(self, details: monitor.JobDetail) -> None:
