@@ -66,9 +66,10 @@ def test_why_warns_on_the_job_and_on_its_dependent(world):
         assert WARNING in manage("backwave_why", job_id)
 
 
-def confirm_all_matches(world, _job):
+def confirm_all_matches(world, job):
     values = {"action": "requeue", "everything": "1"}
-    return world.client.post("/admin/backwave/job/?state=dead_lettered", values, follow=True).text
+    url = f"/admin/backwave/job/?state=dead_lettered&type={job.record.wire_name}"
+    return world.client.post(url, values, follow=True).text
 
 
 def workflow_page(world, action):
