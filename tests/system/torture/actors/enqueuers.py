@@ -84,7 +84,7 @@ class Enqueuer:
             self.enqueue_in_line: 6,
             self.enqueue_debounced: 8,
             self.send_event: 6,
-            self.enqueue_overrunning: 3,
+            self.enqueue_overrunning: 8,
             **({self.enqueue_fatal: 0.5} if with_fatal_jobs else {}),
         }
 
@@ -176,7 +176,8 @@ class Enqueuer:
         """Enqueue an exclusive job whose function outlasts its timeout and its retry's delay."""
         label = self._journal_request(act="sleep")
         options = {"timeout": 0.1, "retry": jobs.TWICE, "priority": 100, "tags": {"label": label}}
-        self._journal_commit(label, jobs.limited.options(**options).enqueue("sleep", 0.7))
+        bound = jobs.work.options(unique=f"reject-{label}", if_duplicate="reject", **options)
+        self._journal_commit(label, bound.enqueue("sleep", 1.2))
 
     def enqueue_bulk(self) -> None:
         """Enqueue many jobs in one statement."""
