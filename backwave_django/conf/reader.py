@@ -19,6 +19,7 @@ from backwave_django.core.settings.fields import (
     Setting,
     SettingsSection,
     get_declared_settings,
+    get_inheritable_values,
 )
 
 S = TypeVar("S", bound=SettingsSection)
@@ -146,11 +147,7 @@ class SettingsParser:
             default = sibling_values.get(setting.attribute) or setting.default
             assert isinstance(default, SettingsSection)
             # A default that follows from other values must follow from the new ones.
-            inherited = {
-                each.attribute: value
-                for each in get_declared_settings(type(default))
-                if (value := getattr(default, each.attribute)) != each.resolve_default(default)
-            }
+            inherited = get_inheritable_values(default)
             return self.parse_section(setting.read.section, raw_value, location, defaults=inherited)
         if raw_value is None and setting.is_derived:
             return None

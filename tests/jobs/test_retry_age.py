@@ -48,6 +48,15 @@ def test_age_in_the_settings_lifts_the_number_of_attempts(settings):
     assert get_config().groups["default"].retry == backwave.Retry(32_000, max_age="3 days")
 
 
+@pytest.mark.parametrize(
+    ("retry", "attempts"),
+    [({"MAX_ATTEMPTS": 8}, 8), (backwave.Retry(8), 8), ({}, 32_000), (backwave.Retry(), 32_000)],
+)
+def test_age_of_a_group_keeps_the_attempts_that_the_project_states(settings, retry, attempts):
+    settings.BACKWAVE = {"RETRY": retry, "GROUPS": {"default": {"RETRY": {"MAX_AGE": 60}}}}
+    assert get_config().groups["default"].retry == backwave.Retry(attempts, max_age=60)
+
+
 def test_retry_after_beyond_the_age_dead_letters_the_job(harness):
     handle = declare(backwave.RetryAfter("30"), retry=backwave.Retry(max_age=290)).enqueue()
     assert handle.wait(280).state == "dead_lettered"

@@ -101,9 +101,15 @@ class SettingsSection:
     def __post_init__(self) -> None:
         """Validate and convert each value, so that code may pass the same forms as settings."""
         declarations = get_declared_settings(type(self))
+        derived = {
+            each.attribute
+            for each in declarations
+            if each.is_derived and getattr(self, each.attribute) is None
+        }
+        object.__setattr__(self, "_derived", derived)
         for declaration in declarations:
             value = getattr(self, declaration.attribute)
-            if value is None and declaration.is_derived:
+            if declaration.attribute in derived:
                 value = declaration.resolve_default(self)
             object.__setattr__(
                 self, declaration.attribute, declaration.read(value, declaration.attribute)
@@ -209,3 +215,9 @@ def format_value(value: object) -> str:
 
 def _format_dict(values: Mapping[str, str]) -> str:
     return "{" + ", ".join(f'"{key}": {value}' for key, value in values.items()) + "}"
+
+
+def get_inheritable_values(section: SettingsSection) -> dict[str, Any]:
+    """Return the values by attribute name, without the defaults that were derived."""
+    derived = vars(section)["_derived"]
+    return {name: value for name, value in section.values().items() if name not in derived}
