@@ -288,7 +288,8 @@ class Store(Protocol):
 
         A scheduled job whose last run waits for this event becomes due now. The result is
         ``conflict`` if the event or its timeout is saved already, or if the wait has ended by
-        ``now``. It is ``refused`` if the job has succeeded. Audited if ``actor`` is given.
+        ``now``. It is ``refused`` if the job has succeeded, expired or been cancelled.
+        Audited if ``actor`` is given.
         """
 
     def end_wait(

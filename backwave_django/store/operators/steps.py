@@ -101,7 +101,7 @@ def send_event(
 def _save_event_and_wake_job(
     session: Session, job: LockedJob, name: str, value: str, *, now: datetime
 ) -> tuple[ActionResult, str]:
-    if job.state is JobState.SUCCEEDED:
+    if job.state in {JobState.SUCCEEDED, JobState.CANCELLED, JobState.EXPIRED}:
         return refusal_for_state(job.state, "sent an event")
     conflict = ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
     key = event_key(name)

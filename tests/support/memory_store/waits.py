@@ -55,8 +55,8 @@ def state_after_snooze(tables, job, *, due_at, now):
 
 def send_event(tables, job, name, value, *, now):
     """Save an event, and return the result with its detail."""
-    if job.state is JobState.SUCCEEDED:
-        return ActionResult.REFUSED, "a job that is succeeded cannot be sent an event"
+    if job.state in {JobState.SUCCEEDED, JobState.CANCELLED, JobState.EXPIRED}:
+        return ActionResult.REFUSED, f"a job that is {job.state} cannot be sent an event"
     saved, key = tables.checkpoints.setdefault(job.id, {}), event_key(name)
     wait_row = saved.get(WaitKind.EVENT.key(name))
     if key in saved or (wait_row and decode_wait_deadline(wait_row.checkpoint.value) <= now):
