@@ -2,6 +2,7 @@
 
 import logging
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property, lru_cache
@@ -11,6 +12,11 @@ from backwave_django.core.strings import escape_control_chars
 
 #: The ``JobContext`` of the running job function, for code that must not import that class.
 current_job_context: Final[ContextVar[Any]] = ContextVar("backwave_current_context", default=None)
+#: The ``JobLog`` of the running attempt, likewise.
+current_job_log: Final[ContextVar[Any]] = ContextVar("backwave_job_log", default=None)
+#: Each of these gets the message of every ``warn_of_mistake``. A test ``Harness`` adds one.
+mistake_listeners: Final[list[Callable[[str], object]]] = []
+_logged_mistakes: Final[set[tuple[str, str]]] = set()
 #: The attribute of a log record about a failed attempt. It is true if the job is not retried.
 IS_FINAL_FAILURE: Final = "_backwave_is_final_failure"
 #: The name of the handler that ``runpumps`` adds if the project has none for Backwave's log.
@@ -59,6 +65,24 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
 def warn_once(text: str, *values: object, logger: str = "backwave.job") -> None:
     """Log a warning, unless this process has already logged it with the same values."""
     SafeLogger(logger).warning(text, *values)
+
+
+def warn_of_mistake(text: str, subject: str, *values: object) -> None:
+    """Warn that the project's code probably does not do what its author means.
+
+    ``text % (subject, *values)`` says what happened, and what to write instead. ``subject`` names
+    the job type, or else the function that was called. Each pair of a text and a subject is logged
+    once per process, and once in the log of each attempt that causes it. It also fails a strict
+    ``Harness``, so there must be a way to write the code that avoids the warning.
+    """
+    message = escape_control_chars(text % (subject, *values))
+    for listener in mistake_listeners:
+        listener(message)
+    if (job_log := current_job_log.get()) is not None:
+        job_log.add_mistake((text, subject), message)
+    if (text, subject) not in _logged_mistakes:
+        _logged_mistakes.add((text, subject))
+        SafeLogger("backwave.job").warning(text, subject, *values)
 
 
 def warn_in_job(text: str, *values: object) -> None:

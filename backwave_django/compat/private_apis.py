@@ -103,6 +103,7 @@ PRIVATE_NAMES: Final = (
         "Pydantic models may not be stored or restored correctly",
         "pydantic.root_model:RootModel.__private_attributes__",
         "pydantic.root_model:RootModel.__pydantic_complete__",
+        "pydantic.root_model:RootModel.__pydantic_decorators__",
         "pydantic.root_model:RootModel.__pydantic_extra__",
         "pydantic.root_model:RootModel.__pydantic_fields__",
         "pydantic.root_model:RootModel.__pydantic_fields_complete__",
@@ -210,6 +211,10 @@ PATCHES: Final = (
     *_apis_from_paths("jobs under limits do not start", "sys.setswitchinterval"),
     # While the test harness is open
     *_apis_from_paths("the test harness cannot set the time", "django.utils.timezone.datetime"),
+    *_apis_from_paths(
+        "the test harness cannot run jobs",
+        "django.core.mail.backends.locmem:EmailBackend.send_messages",
+    ),
     # While ``migrate`` runs
     *_apis_from_paths(
         "Backwave's migrations are not applied first",

@@ -70,6 +70,7 @@ class ActionAnswer:
     """The result for one job, with its current state and a sentence for the operator.
 
     After a requeue, ``dependents`` has the results for the jobs that were requeued with this one.
+    After a deletion, it has the jobs that were waiting for this one's success, and are cancelled.
     ``kept_events`` names the events that the job has already received for waits that lie ahead.
     After a rerun, ``rerun_as`` is the ID of the new job.
 

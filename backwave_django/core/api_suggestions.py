@@ -77,6 +77,7 @@ FIND_JOBS_SUGGESTIONS: Final[SuggestionTable] = {
     "page_size per_page": "pass limit=",
     "history": "pass with_history=True",
     "unique key": "pass unique_key=",
+    "tags": 'pass one tag as a string: tag="customer=1"',
 }
 _ENQUEUE_METHOD_SUGGESTIONS: Final[SuggestionTable] = {
     "delay defer send delay_on_commit": "use enqueue(), which is part of your transaction",
@@ -88,7 +89,7 @@ GRAPH_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     **_ENQUEUE_METHOD_SUGGESTIONS,
     _ENQUEUE_LATER_NAMES: "use enqueue(); to start later, begin with job.options(delay=...).s()",
     "options set": "set options on each call: job.options(...).s(...)",
-    "get join wait": "use enqueue().wait(timeout)",
+    "get join wait": "use enqueue().wait(timeout, raises=True)",
 }
 JOB_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     **_ENQUEUE_METHOD_SUGGESTIONS,
@@ -120,7 +121,7 @@ TASK_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
 }
 HANDLE_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     "result return_value latest_result": "use refresh().output",
-    "get join": "use wait(timeout).output",
+    "get join": "use wait(timeout, raises=True).output",
     "ready is_ready done finished": "use refresh().is_finished",
     "status get_status is_failed is_queued is_started successful success failed": (
         "use refresh().state, which is a backwave.JobState"

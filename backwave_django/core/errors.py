@@ -20,6 +20,7 @@
     │   └── JobGone                (LookupError) purged, rolled back or never saved
     ├── ConfigurationError         fix the settings
     ├── WaitTimeout                (TimeoutError) a job or an event took too long
+    ├── JobFailed                  a job that you waited for did not succeed
     ├── JobExpired                 a job's deadline passed before it started
     ├── JobLost                    an attempt ended because its process died
     ├── JobCrashed                 an attempt killed its own process
@@ -278,6 +279,19 @@ class WaitTimeout(BackwaveError, TimeoutError):
     Traceback (most recent call last):
     WaitTimeout: job ... has not finished after 5 s: it is scheduled
     """
+
+
+class JobFailed(BackwaveError):
+    """A job that you waited for with ``raises=True`` has finished without success.
+
+    ``job_id`` is that job's ID. The message has its state and its last error.
+
+    >>> divide.enqueue(1, 0).wait(5, raises=True)
+    Traceback (most recent call last):
+    JobFailed: job ... (divide) is dead_lettered: ...ZeroDivisionError: division by zero
+    """
+
+    job_id: UUID
 
 
 class JobExpired(BackwaveError):

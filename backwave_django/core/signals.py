@@ -13,7 +13,7 @@ from backwave_django.core.durations import (
     as_delay_or_zero,
     as_duration,
 )
-from backwave_django.core.errors import BackwaveError, InvalidOption, UsageError
+from backwave_django.core.errors import BackwaveError, InvalidOption, JobFailed, UsageError
 from backwave_django.core.strings import strip_invisible
 
 #: A duration, an instant, or the value of a ``Retry-After`` header, which may be missing.
@@ -218,6 +218,10 @@ class CannotReplay(GiveUp, UsageError):
 
     A retry would skip or repeat work, and might then succeed.
     """
+
+
+class PartFailed(GiveUp, JobFailed):
+    """Dead-letters a job whose gathered part has failed, because a retry would not run the part."""
 
 
 class Cancelled(BaseException):
