@@ -139,7 +139,6 @@ class RunJobForm(ActionForm):
         for name, field in self.fields.items():
             key, value = name.removeprefix(_ARGUMENT_FIELD_PREFIX), self.cleaned_data.get(name)
             if isinstance(value, Enum) and key in self._plain:
-                self.cleaned_data[name] = value.value
                 self.notes.append(self._plain[key])
             elif isinstance(field, JsonField) and value is not None and value is not _JSON_NULL:
                 try:

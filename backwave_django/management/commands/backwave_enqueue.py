@@ -15,7 +15,11 @@ from backwave_django.management.base import (
     parse_duration_argument,
 )
 from backwave_django.operations.jobs import enqueue_as_operator
-from backwave_django.operations.json_arguments import convert_json_arguments, find_plain_parameters
+from backwave_django.operations.json_arguments import (
+    convert_json_arguments,
+    convert_json_scalars,
+    find_plain_parameters,
+)
 
 _ARGUMENTS_FORMAT_HINT = "use '[42]' or '{\"order_id\": 42}'"
 
@@ -75,15 +79,16 @@ class Command(DatabaseCommand):
         overrides = {name: options[name] for name in option_names if options[name] is not None}
         try:
             job_type = registry.get(registry.stored_name(strip_invisible(options["wire_name"])))
-            (job_args, job_kwargs), notes = convert_json_arguments(
+            arguments, notes = convert_json_arguments(
                 job_type, options["arguments"], plain=find_plain_parameters(job_type)
             )
+            (job_args, job_kwargs), scalar_notes = convert_json_scalars(job_type, arguments)
             job_id = enqueue_as_operator(
                 job_type.options(**overrides).s(*job_args, **job_kwargs),
                 actor=actor_from_options({"actor": "", "reason": ""}),
             )
         except (UsageError, ValueDoesNotFit) as error:
             raise CommandError(str(error)) from error
-        for note in notes:
+        for note in (*notes, *scalar_notes):
             self.stderr.write(note)
         self.stdout.write(str(job_id))

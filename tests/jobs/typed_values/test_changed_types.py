@@ -1,5 +1,7 @@
 """After a field's type has changed, a waiting job gets an equal value or a clear refusal."""
 
+from contextlib import suppress
+
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -14,6 +16,14 @@ from pydantic import AfterValidator, Base64Str, BeforeValidator, Json
 Cents = Annotated[int, AfterValidator(lambda euros: euros * 100)]
 Salted = Annotated[str, BeforeValidator(lambda text: f"salt{text}")]
 class Slug(str): ...
+def to_cents(value):
+    return round(value * 100) if isinstance(value, float) else value
+FromEuros = Annotated[int, BeforeValidator(to_cents)]
+Scaled = Annotated[int, BeforeValidator(lambda x: x * 100 if isinstance(x, float) else x)]
+class Mail(BaseModel):
+    to: str = ""
+class Hook(BaseModel):
+    url: str
 class Price(BaseModel):
     amount: int
     @pydantic.model_validator(mode="after")
@@ -37,6 +47,7 @@ HEADS = [
     "class Line(msgspec.Struct): ",
 ]
 SPLIT = "Annotated[list[Cents], BeforeValidator(lambda one: [one])]"
+DECORATED = "int; cents = pydantic.field_validator('value', mode='before')(to_cents)"
 SLUG = "Annotated[str, AfterValidator(Slug)]"
 
 
@@ -52,6 +63,12 @@ SLUG = "Annotated[str, AfterValidator(Slug)]"
         ("Cents", "5", "Annotated[float, *Cents.__metadata__]", "500.0"),
         ("Cents", "5", SPLIT, "[500]"),
         ("Json[list[int]]", "'[1]'", "Json[list[int | None]]", "[1]"),
+        ("float", "5.0", "FromEuros", "500"),
+        ("float", "5.5", "FromEuros | None", "550"),
+        ("float", "5.0", "Scaled", "500"),
+        ("float", "5.0", DECORATED, "500"),
+        ("int | float", "500", "FromEuros", "500"),
+        ("list[dict]", "[{'url': 'x'}]", "list[Mail] | list[Hook]", "[Hook(url='x')]"),
         ("float", "0.1", "Decimal", "Decimal('0.1')"),
         ("Fraction; n: int = 1", "'1/3'", "Fraction | None; n: float", "Fraction(1, 3)"),
         ("Cents; n: Fraction = Fraction(1)", "5", "Cents = Field(gt=0); n: Fraction", "500"),
@@ -141,3 +158,36 @@ def test_generated_change_gives_an_equal_value_or_a_refusal(deploy, data):
         assert (repr(restored), refusal) == (repr(old.line.value), "")
     else:
         assert restored == old.line.value or "argument 'line' -> .value" in refusal
+
+
+def test_value_that_a_validator_might_scale_twice_is_refused(deploy):
+    field = MODEL + "value: Annotated[%s, BeforeValidator(lambda euros: euros * 100)]"
+    old = deploy(TYPES, field % "int", JOB)
+    payload = old.charge.encode((old.Line(value=5),), {})
+    with pytest.raises(WrongArguments, match="might change it twice"):
+        deploy(TYPES, field % "float", JOB).charge.decode(payload, 1)
+
+
+#: Former types with their values, and new types that don't allow those values as they are.
+CONVERSIONS = [
+    ("float", ["5.0", "5.5"], ["FromEuros", "Scaled", "int", "Decimal"]),
+    ("str", ["'5'", "'5.5'"], ["FromEuros", "float", "Decimal", "bool"]),
+    ("dict", ["{'url': 'x'}", "{'to': 'x'}", "{}"], ["Mail", "Hook"]),
+]
+
+
+@pytest.mark.cost("slow")
+@settings(max_examples=60 * SCALE, deadline=None, suppress_health_check=list(HealthCheck))
+@given(st.data())
+def test_generated_value_of_another_type_becomes_what_pydantic_makes_of_it(deploy, data):
+    before, values, types = data.draw(st.sampled_from(CONVERSIONS))
+    value = data.draw(st.sampled_from(values))
+    members = data.draw(st.lists(st.sampled_from(types), min_size=1, max_size=2, unique=True))
+    for outer, literal in data.draw(st.lists(st.sampled_from(CONTAINERS), max_size=2)):
+        before, value, members = outer % before, literal % value, [outer % m for m in members]
+    old = deploy(TYPES, f"{MODEL}value: {before}", JOB, f"line = Line(value={value})")
+    payload = old.charge.encode((old.line,), {})
+    new = deploy(TYPES, f"{MODEL}value: Union[{', '.join(members)}]", JOB)
+    with suppress(WrongArguments):
+        restored = new.charge.decode(payload, 1).kwargs["line"]
+        assert repr(restored) == repr(new.Line(value=old.line.value))

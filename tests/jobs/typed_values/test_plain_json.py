@@ -1,19 +1,23 @@
 """Forms and commands leave JSON as it is for a job that expects plain data."""
 
 import json
+import tracemalloc
 from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
 from enum import Enum
 from io import StringIO
 from typing import TypedDict
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db.models import TextChoices
 from django.urls import reverse
 from pydantic import BaseModel
 
 import backwave_django as backwave
-from backwave_django.models import Job, Schedule
+from backwave_django.jobs.ids import new_id
+from backwave_django.models import Job, OperatorAction, Schedule
 from tests.admin.conftest import checked_html, confirm_action, flash_messages
 
 
@@ -80,6 +84,7 @@ class Mode(Enum):
 
 
 PLAIN, TYPED = ({"count": 1}, "fast"), (Options(1), Mode.FAST)
+MIXED = PLAIN[0], Mode.FAST
 
 
 @pytest.fixture
@@ -91,10 +96,10 @@ def report(harness):
     return report
 
 
-def enqueue_json(job_type, *options):
+def enqueue_json(job_type, *options, given=PLAIN):
     """Return what the job gets from the command, and the command's notes."""
     out, notes = StringIO(), StringIO()
-    arguments = (job_type.wire_name, "--args", json.dumps(PLAIN), *options)
+    arguments = (job_type.wire_name, "--args", json.dumps(given), *options)
     call_command("backwave_enqueue", *arguments, stdout=out, stderr=notes)
     return backwave.JobHandle(out.getvalue().strip()).wait(1).output, notes.getvalue()
 
@@ -103,10 +108,10 @@ def enqueue_json(job_type, *options):
     ("calls", "expected"),
     [
         ([], TYPED),
-        ([PLAIN], PLAIN),
+        ([PLAIN], MIXED),
         ([PLAIN, TYPED], TYPED),
-        ([TYPED, PLAIN], PLAIN),
-        ([PLAIN, (), (None, None)], PLAIN),
+        ([TYPED, PLAIN], MIXED),
+        ([PLAIN, (), (None, None)], MIXED),
         ([(PLAIN[0], Mode.FAST)], (PLAIN[0], Mode.FAST)),
     ],
 )
@@ -118,13 +123,77 @@ def test_command_passes_the_form_that_the_code_last_passed(report, calls, expect
     assert ("Options | dict" in notes) is (expected != TYPED)
 
 
+def test_enum_gets_a_member_although_stored_jobs_have_strings(report):
+    report.enqueue(mode="fast").wait(1)
+    output, notes = enqueue_json(report)
+    assert output == TYPED
+    assert "stored jobs have plain values" in notes
+    with pytest.raises(CommandError, match="not a valid Mode"):
+        enqueue_json(report, given={"mode": "fsat"})
+
+
+@pytest.mark.parametrize("error", [AttributeError, backwave.GiveUp])
+def test_failed_job_is_no_evidence(report, harness, error):
+    harness.fail_next(report, error)
+    report.enqueue(*PLAIN)
+    harness.run_until_idle()
+    assert enqueue_json(report) == (TYPED, "")
+
+
+def test_plain_data_that_does_not_fit_gets_a_note(report):
+    report.enqueue(*PLAIN)
+    assert "does not fit" not in enqueue_json(report)[1]
+    assert "has no field 'cuont'" in enqueue_json(report, given=[{"cuont": 1}])[1]
+
+
+@pytest.mark.cost("long")
+def test_memory_does_not_grow_with_the_audit_log(report, harness):
+    report.enqueue(*PLAIN)
+    fields = {"target_kind": "job_type", "target": report.wire_name, "action": "run"}
+    jobs = [each.id for each in report.options(delay=60).enqueue_many([TYPED] * 300)]
+    enqueue_json(report)
+    OperatorAction.objects.bulk_create(
+        OperatorAction(at=harness.now, after={"job": str(job)}, **fields)
+        for job in (*jobs, *(new_id() for _ in range(50_000)))
+    )
+    tracemalloc.start()
+    try:
+        assert enqueue_json(report)[0] == MIXED
+        assert tracemalloc.get_traced_memory()[1] < 10_000_000
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    ("annotation", "given", "value"),
+    [
+        (date, "2026-12-01", date(2026, 12, 1)),
+        (list[date] | None, ["2026-12-01"], [date(2026, 12, 1)]),
+        (Decimal, "9.50", Decimal("9.50")),
+    ],
+)
+def test_command_passes_a_date_once_the_code_has(harness, annotation, given, value):
+    @backwave.job("tests.typed.close")
+    def close(month: annotation):
+        return month
+
+    output, notes = enqueue_json(close, given={"month": given})
+    assert (output, "To pass one" in notes) == (given, True)
+    close.enqueue(value)
+    assert enqueue_json(close, given=[given]) == (value, "")
+    with pytest.raises(CommandError, match="argument 'month'"):
+        enqueue_json(close, given=["soon"])
+    close.enqueue(given)
+    assert enqueue_json(close, given=[given])[0] == given
+
+
 def test_only_readable_jobs_of_the_code_and_the_current_version_count(report):
     first = report.enqueue(*TYPED).wait(1)
     plain = report.options(unique="one").enqueue(*PLAIN)
     first.rerun(actor="ada")
     Job.objects.filter(pk=report.enqueue(*TYPED).id).update(payload="{")
     enqueue_json(report, "--unique=one")
-    assert enqueue_json(report)[0] == PLAIN
+    assert enqueue_json(report)[0] == MIXED
     Job.objects.filter(pk=plain.id).update(payload_version=2)
     assert enqueue_json(report)[0] == TYPED
 
@@ -135,8 +204,10 @@ def test_forms_pass_plain_data_and_say_so(report, admin_client, harness):
     plain = report.enqueue(*PLAIN)
     assert "Options | dict" in checked_html(admin_client.get(url))
     values = {"argument-options": '{"count": 2}', "argument-mode": "Mode.FAST"}
-    assert "mode stays plain" in str(flash_messages(confirm_action(admin_client, url, **values)))
-    harness.assert_enqueued(report, {"count": 2}, "fast")
+    assert "mode becomes a member" in str(
+        flash_messages(confirm_action(admin_client, url, **values))
+    )
+    harness.assert_enqueued(report, {"count": 2}, Mode.FAST)
 
     harness.schedules = True
     values = {"name": "nightly", "wire_name": report.wire_name, "arguments": '[{"count": 3}]'}

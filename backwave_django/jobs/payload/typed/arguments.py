@@ -1,12 +1,18 @@
 """Applies ``dump`` and ``load`` to the arguments of a call."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from enum import Enum
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, describe_argument
-from backwave_django.jobs.payload.typed.annotations import describe, resolve_annotations
+from backwave_django.jobs.payload.typed.annotations import (
+    describe,
+    iter_classes,
+    resolve_annotations,
+)
+from backwave_django.jobs.payload.typed.classes import is_typed_class
 from backwave_django.jobs.payload.typed.conversion import (
     Converter,
     lacks_annotated_class,
@@ -49,7 +55,7 @@ class TypedArguments:
         def dump_one(value: object, _name: str, where: str) -> Any:
             return dump(value, wire_name=self._wire_name, where=where, limit=MAX_PAYLOAD_BYTES)
 
-        return self._map(dump_one, args, kwargs)
+        return self.map(dump_one, args, kwargs)
 
     def load(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
         """Restore the typed values in decoded arguments. Raises ``ValueDoesNotFit``."""
@@ -58,7 +64,7 @@ class TypedArguments:
             annotation = self._annotations.get(name, Any)
             return load(value, wire_name=self._wire_name, where=where, annotation=annotation)
 
-        return self._map(load_one, args, kwargs)
+        return self.map(load_one, args, kwargs)
 
     def load_upcast(self, stored: Arguments, upcast: Callable[..., Arguments]) -> Arguments:
         """Restore decoded arguments, after ``upcast`` has edited them as plain data."""
@@ -74,7 +80,7 @@ class TypedArguments:
                 )
             return loaded
 
-        return self._map(load_one, *_apply_edits(stored, upcast(*to_plain(stored))))
+        return self.map(load_one, *_apply_edits(stored, upcast(*to_plain(stored))))
 
     def load_edited(
         self, stored: Arguments, edited: Arguments, *, plain_names: Collection[str] = ()
@@ -82,9 +88,11 @@ class TypedArguments:
         """Convert JSON arguments to the classes in ``stored``, or else to their annotations.
 
         Returns them with notes for the operator. The parameters in ``plain_names`` stay plain, and
-        so do those for which ``stored`` has plain data in place of an annotated class.
+        so do those for which ``stored`` has plain data in place of an annotated class, unless that
+        is an enum.
         """
-        converted = self.list_converted() - {*plain_names, *self.find_plain(*stored)}
+        were_plain = (name for name in self.find_plain(*stored) if not self.names_only_enums(name))
+        converted = self.list_converted() - {*plain_names, *were_plain}
         notes: list[str] = []
 
         def load_one(value: object, name: str, where: str) -> Any:
@@ -94,12 +102,21 @@ class TypedArguments:
             notes.extend(f"In {where}, {note}." for note in sorted(found)[:_MAX_NOTES])
             return loaded
 
-        return self._map(load_one, *_apply_edits(stored, edited)), notes
+        return self.map(load_one, *_apply_edits(stored, edited)), notes
 
     def list_converted(self) -> set[str]:
         """Return the parameters whose annotations ask for JSON to be converted."""
         names = self._annotations.keys() - {"return"}
         return {name for name in names if needs_conversion(self._annotations[name])}
+
+    def get_annotation(self, name: str) -> Any:
+        """Return a parameter's annotation, or ``Any`` if it has none."""
+        return self._annotations.get(name, Any)
+
+    def names_only_enums(self, name: str) -> bool:
+        """Return whether all typed classes in a parameter's annotation are enums."""
+        classes = filter(is_typed_class, iter_classes(self.get_annotation(name)))
+        return all(issubclass(cls, Enum) for cls in classes)
 
     def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return those arguments of a call that have a name."""
@@ -132,9 +149,10 @@ class TypedArguments:
         )
         return loaded, converter.notes
 
-    def _map(
+    def map(
         self, change: Callable[[Any, str, str], Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Arguments:
+        """Replace each argument by ``change`` of its value, its name and its description."""
         names = dict(enumerate(self._names))
         return (
             tuple(

@@ -6,6 +6,7 @@ only check its constraints, and convert those parts of the value whose type is n
 """
 
 from collections import abc
+from copy import deepcopy
 from datetime import date, datetime
 from decimal import Decimal
 from types import NoneType, UnionType
@@ -79,18 +80,22 @@ class Fitter:
         return converted
 
     def _fit_annotated(self, value: Any, inner: Any, metadata: tuple[Any, ...]) -> Any:
-        try:
+        validators = [item for item in metadata if type(item).__name__ in _INPUT_VALIDATORS]
+        may_validate = validators and self._convert is not None and self._config is not None
+        if may_validate and not fits(value, inner, pydantic_config=self._config):
+            fitted = self._fit_through_validators(value, inner, Annotated[Any, *validators])
+        else:
             fitted = self.fit(value, inner)
-        except ValueRefused:
-            # The deploy may have added a validator that turns the former type into the new one.
-            validators = [item for item in metadata if type(item).__name__ in _INPUT_VALIDATORS]
-            if self._convert is None or self._config is None or not validators:
-                raise
-            prepared = convert_with_pydantic(value, Annotated[Any, *validators])
-            if type(prepared) is type(value):
-                raise
-            fitted = self.fit(prepared, inner)
         check_constraints(fitted, metadata, pydantic_config=self._config)
+        return fitted
+
+    def _fit_through_validators(self, value: Any, inner: Any, validators: Any) -> Any:
+        """Fit a value of a former type, which a new validator may be there to convert."""
+        prepared = convert_with_pydantic(deepcopy(value), validators)
+        fitted = self.fit(prepared, inner)
+        is_only_changed = type(prepared) is type(value) and prepared != value
+        if is_only_changed and convert_with_pydantic(deepcopy(fitted), validators) != fitted:
+            raise ValueRefused("it has another type, and its validator might change it twice")
         return fitted
 
     def _fit_union(self, value: Any, union: Any) -> Any:
@@ -100,13 +105,22 @@ class Fitter:
         has_only_classes = all(isinstance(member, type) for member in members)
         if self._convert is None or has_only_classes:
             return self._convert_without_loss(value, union)
-        errors = []
+        candidates, errors = [], []
         for member in sorted(members, key=lambda each: each is NoneType):
             try:
-                return self.fit(value, member)
+                candidates.append((member, self.fit(deepcopy(value), member)))
             except ValueRefused as error:
                 errors.append(error)
-        raise errors[0]
+        if len(candidates) > 1:
+            # The library only chooses the member, because it has run all validators again.
+            chosen = self._convert(deepcopy(value), union)
+            candidates = [
+                each for each in candidates if fits(chosen, each[0], pydantic_config=self._config)
+            ]
+            candidates.sort(key=lambda each: each[1] != chosen)
+        if not candidates:
+            raise errors[0] if errors else ValueRefused("it fits several members of its union")
+        return candidates[0][1]
 
     def _fit_collection(self, value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
         cls = self._choose_container(value, origin, _COLLECTION_CLASSES[origin])

@@ -30,13 +30,13 @@ class Field:
         self.make_default = make_default
         self.classes = tuple(iter_classes(annotation))
         self.checksum = _compute_checksum(name, annotation)
-        self._name = name
+        self.name = name
 
     @cached_property
     def narrower_checksums(self) -> set[str]:
         """The checksums of former annotations whose values all fit this one."""
         narrower = iter_narrower_types(self.annotation)
-        return {_compute_checksum(self._name, annotation) for annotation in narrower}
+        return {_compute_checksum(self.name, annotation) for annotation in narrower}
 
 
 def _compute_checksum(name: str, annotation: Any) -> str:

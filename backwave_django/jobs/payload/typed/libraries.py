@@ -61,6 +61,19 @@ def convert_with_pydantic(value: Any, annotation: Any, *, config: Any = None) ->
         raise refusal from None
 
 
+def add_field_validators(annotation: Any, *, owner: Any, name: str) -> Any:
+    """Return a field's annotation with each ``@field_validator`` that gets the field's input."""
+    from pydantic import BeforeValidator, PlainValidator, WrapValidator  # noqa: PLC0415
+
+    classes = {"before": BeforeValidator, "plain": PlainValidator, "wrap": WrapValidator}
+    validators = [
+        classes[decorator.info.mode](decorator.func)
+        for decorator in owner.__pydantic_decorators__.field_validators.values()
+        if decorator.info.mode in classes and {name, "*"}.intersection(decorator.info.fields)
+    ]
+    return Annotated[annotation, *validators] if validators else annotation
+
+
 def _get_list_validator(annotation: Any, config: Any) -> Callable[..., Any]:
     key = id(annotation), id(config)
     if (entry := _validators.get(key)) is None:

@@ -21,7 +21,11 @@ from backwave_django.jobs.payload.typed.conversion import (
 from backwave_django.jobs.payload.typed.edits import Edited, Rebuilt, Replaceable, apply_edit
 from backwave_django.jobs.payload.typed.fitting import Fitter, fits
 from backwave_django.jobs.payload.typed.layouts import Field, Layout, State, find_layout
-from backwave_django.jobs.payload.typed.libraries import convert_with_msgspec, convert_with_pydantic
+from backwave_django.jobs.payload.typed.libraries import (
+    add_field_validators,
+    convert_with_msgspec,
+    convert_with_pydantic,
+)
 from backwave_django.jobs.payload.typed.validation import complete_added_fields, validate_edit
 
 
@@ -185,7 +189,8 @@ def _load_pydantic_field(value: Any, field: Field, layout: Layout, stored: Store
             converted = convert(deepcopy(value), field.annotation)
             if any(map(_is_custom_type, classes.iter_item_classes(converted))):
                 return converted
-    return Fitter(convert, pydantic_config=layout.pydantic_config).fit(value, field.annotation)
+    annotation = add_field_validators(field.annotation, owner=layout.cls, name=field.name)
+    return Fitter(convert, pydantic_config=layout.pydantic_config).fit(value, annotation)
 
 
 def _is_custom_type(cls: Any) -> bool:
