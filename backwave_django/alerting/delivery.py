@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextvars import copy_context
 from datetime import datetime, timedelta
-from inspect import iscoroutinefunction, signature
+from inspect import isawaitable, signature
 from typing import Final
 
 from asgiref.sync import async_to_sync
@@ -88,13 +88,20 @@ def _send(reports: Sequence[Report[Alert]], now: datetime) -> None:
         mail_admins(reports, now=now)
         return
     function = import_string(recipient)
-    call = async_to_sync(function) if iscoroutinefunction(function) else function
     alerts = [report.alert for report in reports if not report.is_resolved]
     # A function may page somebody whenever it is called, so it must ask for the good news.
     if _has_resolved_parameter(function):
-        call(alerts, resolved=[report.alert for report in reports if report.is_resolved])
-    elif alerts:
-        call(alerts)
+        resolved = [report.alert for report in reports if report.is_resolved]
+        result = function(alerts, resolved=resolved)
+    else:
+        result = function(alerts) if alerts else None
+    if isawaitable(result):
+        async_to_sync(_await_fully)(result)
+
+
+async def _await_fully(result: object) -> None:
+    while isawaitable(result):
+        result = await result
 
 
 def _has_resolved_parameter(function: Callable[..., object]) -> bool:

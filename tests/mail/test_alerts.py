@@ -321,7 +321,11 @@ async def mail_somebody_later(alerts):
     await sync_to_async(mail_somebody)(alerts)
 
 
-@pytest.mark.parametrize("function", ["mail_somebody", "mail_somebody_later"])
+def return_awaitable(alerts):
+    return mail_somebody_later(alerts)
+
+
+@pytest.mark.parametrize("function", ["mail_somebody", "mail_somebody_later", "return_awaitable"])
 def test_mail_of_a_function_does_not_wait_in_the_queue(checks, set_alerts, smtp, function):
     set_alerts(f"{__name__}.{function}")
     idle.enqueue()

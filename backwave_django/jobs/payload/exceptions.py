@@ -106,12 +106,16 @@ def decode_exception(text: str) -> tuple[Exception, list[str]]:
     """
     lost: list[str] = []
     try:
-        serialized: Any = decode(text, tagged_decoder=OBJECT_DECODER)
-        if token := serialized.get("encrypted"):
-            serialized = decrypt(Secret(token), tagged_decoder=OBJECT_DECODER)
-        return _rebuild_exception(serialized, lost), lost
+        return _rebuild_exception(decrypt_exception(text), lost), lost
     except Exception as error:  # Its class may be any code.
         raise UndecodablePayload(f"not an exception: {error!r}") from error
+
+
+def decrypt_exception(text: str) -> Any:
+    """Return a saved exception's data, without needing its class. Raises ``NoDecryptionKey``."""
+    serialized: Any = decode(text, tagged_decoder=OBJECT_DECODER)
+    token = serialized.get("encrypted")
+    return decrypt(Secret(token), tagged_decoder=OBJECT_DECODER) if token else serialized
 
 
 def _get_exception_attributes(error: BaseException) -> dict[str, object]:

@@ -9,18 +9,22 @@ from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.errors import ValueDoesNotFit
+from backwave_django.core.errors import UndecodablePayload, ValueDoesNotFit
 from backwave_django.core.lifecycle.checkpoints import (
+    CLEARED_EXCEPTION,
     EVENT_TIMED_OUT,
     LOOP_PREFIX,
     POSITION_CHECKPOINT,
     REPLAY_MARKER_PREFIXES,
+    ReplayMarker,
 )
 from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
 from backwave_django.jobs.declare.job_type import get_typed_arguments
 from backwave_django.jobs.declare.registry import UnrunnableJob, declared_limits, resolve_stored_job
+from backwave_django.jobs.payload.encryption import NoDecryptionKey
+from backwave_django.jobs.payload.exceptions import decode_exception, decrypt_exception
 from backwave_django.jobs.runtime.checkpoints import raise_if_saved_by_newer_version
 from backwave_django.jobs.runtime.saved_codec import decode_checkpoint_value
 from backwave_django.logs import warn_once
@@ -36,6 +40,10 @@ from backwave_django.store.reads.pagination import iter_row_batches
 _CALL_COLUMNS: Final = ("wire_name", "payload", "payload_version")
 #: The maximum number of distinct problems. Each damaged payload may have one of its own.
 MAX_PROBLEMS: Final = 100
+_SAVED_EXCEPTION_WARNING: Final = (
+    "a step of %s has saved a %s.%s, which this process cannot rebuild: restore that class if you "
+    "have removed it, or the job will be dead-lettered"
+)
 _PLAIN_ARGUMENT_WARNING: Final = (
     "stored jobs or schedules of %s will get plain data for argument %r, not the class in its "
     "annotation: add an upcast that creates the instance"
@@ -165,7 +173,9 @@ def _explain_why_unrunnable(
                 decode_checkpoint_value(
                     checkpoint.value, wire_name=call.wire_name, where=where, upcast=upcast
                 )
-        except (SavedByNewerVersion, ValueDoesNotFit) as error:
+            elif checkpoint.name.startswith(ReplayMarker.RAISED):
+                _check_saved_exception(checkpoint.value, wire_name=call.wire_name)
+        except (SavedByNewerVersion, ValueDoesNotFit, NoDecryptionKey) as error:
             return str(error)
         except Exception as error:  # an upcaster is the project's code
             value_kind = "position" if is_position else "result"
@@ -173,6 +183,16 @@ def _explain_why_unrunnable(
                 f"reading a saved {value_kind} of version {version} raised {type(error).__name__}"
             )
     return None
+
+
+def _check_saved_exception(text: str, *, wire_name: str) -> None:
+    if text == CLEARED_EXCEPTION:
+        return
+    saved = decrypt_exception(text)
+    try:
+        decode_exception(text)
+    except UndecodablePayload:  # Some classes, such as botocore's, exist only once a job has run.
+        warn_once(_SAVED_EXCEPTION_WARNING, wire_name, saved["module"], saved["class"])
 
 
 def _read_only_transaction() -> AbstractContextManager[None]:

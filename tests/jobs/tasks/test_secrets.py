@@ -1,5 +1,6 @@
 """Secret arguments of jobs and tasks."""
 
+from contextlib import suppress
 from decimal import Decimal
 
 import pytest
@@ -12,6 +13,7 @@ from backwave_django import conf, monitor
 from backwave_django.checks.settings import check_secret_encryption_setup
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.models import Job, Outcome
+from backwave_django.testing import Harness
 from tests.support.tasks.framework import task
 
 OLD, NEW = (Fernet.generate_key().decode() for _ in range(2))
@@ -139,3 +141,20 @@ def test_schedules_and_observers_are_refused(sync):
         backwave.on_outcome("succeeded")(
             backwave.job("secrets.x", secret=["event"])(lambda event: event)
         )
+
+
+def test_preflight_finds_the_key_that_only_a_saved_exception_needs(db, set_keys):
+    @backwave.job("secrets.parse", secret=["pin"])
+    def parse(pin, ctx=backwave.context()):
+        with suppress(ValueError):
+            ctx.remember("parse", int, pin)
+        ctx.snooze("rest", 60)
+
+    with Harness() as harness:
+        parse.enqueue(VALUE)
+        set_keys([NEW, OLD])
+        harness.run_until_idle()
+    assert not monitor.find_unrunnable_work()[0]
+    set_keys([OLD])
+    (stranded,) = monitor.find_unrunnable_work()[0]
+    assert "no key in" in stranded.problem
