@@ -3,9 +3,11 @@
 import threading
 
 import pytest
+from django.db import connection
 
 import backwave_django as backwave
 from backwave_django import operations
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease
 from backwave_django.testing import Harness
 from tests.support.pumps.running import RunningNode
@@ -53,3 +55,23 @@ def test_no_job_in_line_starts_and_the_running_one_keeps_its_lease():
     assert "call delete again" in first.detail
     assert (started, leased) == (["busy"], [running.id])
     assert operations.delete(running, unfinished=True, actor="a")[0].result == "done"
+
+
+@pytest.mark.cost("slow")
+@pytest.mark.database("postgresql", "mysql")
+@pytest.mark.django_db(transaction=True)
+def test_no_job_of_a_later_batch_starts_while_the_first_is_cancelled():
+    started, has_drained = [], []
+    jobs = backwave.job("deletion.due")(lambda: started.append(1)).enqueue_many([()] * 510)
+
+    def drain_at_first_write(execute, sql, *arguments):
+        if sql.startswith("INSERT") and not has_drained:
+            has_drained.append(True)
+            with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
+                node.join()
+        return execute(sql, *arguments)
+
+    with connection.execute_wrapper(drain_at_first_write):
+        answers = operations.delete(jobs, unfinished=True, actor="a")
+    assert (has_drained, started) == ([True], [])
+    assert {(each.result, each.detail) for each in answers} == {("done", "")}

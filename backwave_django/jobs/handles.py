@@ -20,6 +20,7 @@ from backwave_django.core.durations import as_timeout, format_exact_duration
 from backwave_django.core.errors import (
     InsideTransaction,
     InvalidOption,
+    JobFailed,
     JobGone,
     WaitTimeout,
     WorkflowGone,
@@ -31,7 +32,7 @@ from backwave_django.jobs.ids import parse_id
 from backwave_django.jobs.payload.values import decode_value
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.validators import build_actor
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_of_mistake
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator, Mapping
@@ -65,6 +66,17 @@ logger = SafeLogger("backwave.job")
 _REQUEUE_LOOP_WARNING_ATTEMPTS: Final = 25
 _FIRST_POLL_SECONDS: Final = 0.02
 _MAX_POLL_SECONDS: Final = 0.5
+#: Cancelled jobs come last, because in a workflow they are mostly the result of another failure.
+_UNSUCCESSFUL_STATES: Final = (
+    JobState.DEAD_LETTERED,
+    JobState.QUARANTINED,
+    JobState.EXPIRED,
+    JobState.CANCELLED,
+)
+_UNCHECKED_OUTPUT_WARNING: Final = (
+    "the output of %s was read as None, because job %s is %s: pass raises=True to wait() or "
+    "ctx.gather(), or check the handle's state first"
+)
 
 
 class _UntypedOutputMarker:
@@ -95,10 +107,7 @@ class OutputDescriptor:
         """
         if handle is None:
             return self
-        record = handle.record
-        if record.output is None:
-            return None
-        return decode_value(record.output, wire_name=record.wire_name, where="output")
+        return handle._read_output()  # noqa: SLF001 - not for users
 
 
 @api_suggestions.suggest_on_attribute_error(
@@ -116,7 +125,7 @@ class JobHandle(Generic[R_co]):
     3
     """
 
-    __slots__ = ("_created_at", "_record", "_state", "created", "id")
+    __slots__ = ("_created_at", "_record", "_seen_state", "_state", "created", "id")
 
     def __init__(
         self, job_id: UUID | str, *, state: JobState | None = None, created: bool = False
@@ -128,6 +137,8 @@ class JobHandle(Generic[R_co]):
         self._state = state
         self._created_at: datetime | None = None
         self._record: JobRecord | None = None
+        #: The last state that the caller has looked at.
+        self._seen_state: JobState | None = None
 
     def __repr__(self) -> str:
         return f"<JobHandle {self.id}>"
@@ -158,6 +169,7 @@ class JobHandle(Generic[R_co]):
         if history is None:
             raise JobGone(self.id)
         self._set_record(history.record)
+        self._seen_state = self._state
         return history
 
     async def ahistory(self) -> JobHistory:
@@ -170,7 +182,8 @@ class JobHandle(Generic[R_co]):
 
         Call ``refresh`` to update it. Raises ``JobGone``.
         """
-        return self._state if self._state is not None else self.record.state
+        self._seen_state = self._state or self._load_record().state
+        return self._seen_state
 
     @property
     def is_finished(self) -> bool:
@@ -178,20 +191,32 @@ class JobHandle(Generic[R_co]):
 
         Call ``refresh`` to update it. Raises ``JobGone``.
         """
-        return self.state in TERMINAL_JOB_STATES
+        return (self._state or self._load_record().state) in TERMINAL_JOB_STATES
 
     @property
     def created_at(self) -> datetime:
         """When the job was enqueued. Raises ``JobGone``."""
-        return self._created_at if self._created_at is not None else self.record.created_at
+        return self._created_at or self._load_record().created_at
 
     @property
     def record(self) -> JobRecord:
         """The job's ``JobRecord``, as last read. Raises ``JobGone``."""
+        record = self._load_record()
+        self._seen_state = record.state
+        return record
+
+    def _load_record(self) -> JobRecord:
         if self._record is None:
             self.refresh()
         assert self._record is not None
         return self._record
+
+    def _read_output(self) -> Any:
+        record = self._load_record()
+        is_unchecked = record.state in _UNSUCCESSFUL_STATES and record.state != self._seen_state
+        if is_unchecked and record.output is None:
+            warn_of_mistake(_UNCHECKED_OUTPUT_WARNING, record.wire_name, self.id, record.state)
+        return decode_output(record)
 
     #: The value that the job function returned or set as ``ctx.output``, as last read.
     output = OutputDescriptor()
@@ -204,7 +229,7 @@ class JobHandle(Generic[R_co]):
     @property
     def progress(self) -> JobProgress | None:
         """The job's latest progress, as last read, or ``None`` if it reported none."""
-        return self.record.progress
+        return self._load_record().progress
 
     @property
     def waiting_for(self) -> tuple[str, ...]:
@@ -212,7 +237,7 @@ class JobHandle(Generic[R_co]):
 
         An event is no longer listed once it has been sent, or its wait has timed out.
         """
-        return self.record.waiting_for
+        return self._load_record().waiting_for
 
     def count_parts(self) -> Mapping[JobState, int]:
         """Return how many jobs of this job's ``ctx.gather`` calls are in each state now.
@@ -247,7 +272,9 @@ class JobHandle(Generic[R_co]):
 
         The event is kept until the job asks for it. ``value`` can be anything that a job can
         return. The ``result`` of the response is ``done``, ``conflict`` if the event was sent
-        before or its wait has timed out, ``refused`` if the job has succeeded, or ``gone``.
+        before or its wait has timed out, ``refused`` if the job has succeeded, expired or been
+        cancelled, or ``gone``. A dead-lettered or quarantined job gets the event only if you
+        requeue it, which the response's ``detail`` says.
         """
         app_ports = ports.get_ports()
         return app_ports.operations.send_event(
@@ -364,8 +391,10 @@ class JobHandle(Generic[R_co]):
         """``explain`` for async code."""
         return await sync_to_async(self.explain)()
 
-    def wait(self, timeout: Duration) -> Self:
+    def wait(self, timeout: Duration, *, raises: bool = False) -> Self:
         """Wait until the job has finished, and return this handle.
+
+        With ``raises``, this raises ``JobFailed`` if the job has not succeeded.
 
         ``timeout`` is a ``timedelta`` or a number of seconds. Raises ``WaitTimeout`` if the job has
         not finished by then, and ``JobGone`` if it was deleted. Raises ``InsideTransaction`` inside
@@ -374,12 +403,19 @@ class JobHandle(Generic[R_co]):
         In a test with a ``Harness``, this runs jobs over virtual time, also inside a transaction.
         """
         _wait_until_finished(self, timeout)
+        if raises:
+            self._raise_unless_succeeded()
         return self
 
-    async def await_(self, timeout: Duration) -> Self:
+    async def await_(self, timeout: Duration, *, raises: bool = False) -> Self:
         """``wait`` for async code."""
         await _await_until_finished(self, timeout)
+        if raises:
+            await sync_to_async(self._raise_unless_succeeded)()
         return self
+
+    def _raise_unless_succeeded(self) -> None:
+        raise_unless_succeeded(self.record)
 
     def _set_record(self, record: JobRecord) -> Self:
         self._record, self._state = record, record.state
@@ -464,18 +500,29 @@ class WorkflowHandle:
         """Whether all jobs are over, successfully or not, as last read. Raises ``WorkflowGone``."""
         return self.counts.keys() <= TERMINAL_JOB_STATES
 
-    def wait(self, timeout: Duration) -> Self:
-        """Wait until all jobs have finished, and return this handle. Then check its ``status``.
+    def wait(self, timeout: Duration, *, raises: bool = False) -> Self:
+        """Wait until all jobs have finished, and return this handle.
 
         This works like ``JobHandle.wait``, but raises ``WorkflowGone`` instead of ``JobGone``.
         """
         _wait_until_finished(self, timeout)
+        if raises:
+            self._raise_unless_succeeded()
         return self
 
-    async def await_(self, timeout: Duration) -> Self:
+    async def await_(self, timeout: Duration, *, raises: bool = False) -> Self:
         """``wait`` for async code."""
         await _await_until_finished(self, timeout)
+        if raises:
+            await sync_to_async(self._raise_unless_succeeded)()
         return self
+
+    def _raise_unless_succeeded(self) -> None:
+        app_ports, first = ports.get_ports(), ports.PageRequest(1, newest_first=False, after=None)
+        for state in filter(self.counts.get, _UNSUCCESSFUL_STATES):
+            conditions = {"workflow": str(self.id), "state": state.value}
+            for job_id in app_ports.monitor.find_jobs(conditions, now=app_ports.now(), page=first):
+                raise_unless_succeeded(JobHandle(job_id).record)
 
     @property
     def steps(self) -> Mapping[str, JobHandle]:
@@ -532,6 +579,25 @@ class WorkflowHandle:
         return app_ports.operations.restart_workflow(
             self.id, repeat_succeeded=repeat_succeeded, actor=audit_actor, now=app_ports.now()
         )
+
+
+def decode_output(record: JobRecord) -> Any:
+    """Return a job's output, or ``None`` if it has none."""
+    if record.output is None:
+        return None
+    return decode_value(record.output, wire_name=record.wire_name, where="output")
+
+
+def raise_unless_succeeded(record: JobRecord, error_class: type[JobFailed] = JobFailed) -> None:
+    """Raise ``error_class`` with the last error of a finished job, unless it has succeeded."""
+    if record.state is JobState.SUCCEEDED:
+        return
+    history = ports.get_ports().monitor.read_history(record.id)
+    failure = history.attempts[-1].failure if history and history.attempts else None
+    reason = f"{failure.error_class}: {failure.message}" if failure else record.cause
+    error = error_class(f"job {record.id} ({record.wire_name}) is {record.state}: {reason}")
+    error.job_id = record.id
+    raise error
 
 
 def _wait_until_finished(handle: JobHandle | WorkflowHandle, timeout: Duration) -> None:

@@ -21,7 +21,7 @@ from backwave_django.core.settings.validators import allow_none, integer_validat
 from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
-from backwave_django.jobs.enqueue.about import format_about_subject
+from backwave_django.jobs.enqueue.about import format_about_subject, unwrap_enum_member
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import parse_id
 from backwave_django.jobs.records import JobHistory
@@ -121,8 +121,9 @@ def _condition_to_string(name: str, value: object) -> str:
     if name in {"since", "until"} and isinstance(value, datetime):
         return validate_instant(name, value).isoformat()
     if isinstance(value, str | UUID):
-        return str(value)
-    raise InvalidOption(name, value, "must be a string: pass one, or leave the condition out")
+        return str(unwrap_enum_member(value) if name == "about" else value)
+    advice = 'pass "name=value"' if name == "tag" else "pass one, or leave the condition out"
+    raise InvalidOption(name, value, f"must be a string: {advice}")
 
 
 def status() -> dict[str, Any]:

@@ -37,6 +37,7 @@ from backwave_django.jobs.enqueue.options import parse_parent_job_ids
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.runtime.context import note_enqueue
 from backwave_django.jobs.tags import TagValue, carry_hooks, encode_tags
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_enum_member, check_key
@@ -236,6 +237,7 @@ class Workflow:
         steps = {name: handle.id for name, handle in self._named_steps.items()}
         new_workflow = NewWorkflow(id=self.id, name=self.name, steps=steps)
         warn_if_in_other_database_transaction("a workflow")
+        note_enqueue(self._jobs)
         try:
             insert = carry_hooks.with_tenant_key_check(partial(intake.start_workflow, new_workflow))
             results = telemetry.insert_in_producer_span(self._jobs, insert)

@@ -40,7 +40,7 @@ from backwave_django.jobs.ids import new_id, parse_id
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.validators import check_key, check_wait_name
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_of_mistake
 from backwave_django.models import Checkpoint, Job, Schedule
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
@@ -61,9 +61,11 @@ from backwave_django.store.pooled import releases_pooled_connection
 if TYPE_CHECKING:
     from backwave_django.operations.batches import BatchAction, SideEffects
 
-_CALL_AGAIN: Final = "it is running, and was asked to stop: call delete again once it has stopped"
-#: Jobs that could start are locked first, and leases last, because heartbeats need those.
-_CANCEL_ORDER: Final = (JobState.SCHEDULED, JobState.AWAITING, JobState.LEASED)
+_KEPT_FOR_REQUEUE: Final = "it is not waiting, and gets the event only if it is requeued"
+_UNFINISHED_WARNING: Final = (
+    "%s kept %d of its jobs, because they are unfinished: pass unfinished=True to cancel and "
+    "delete them, or unfinished=False if you want this"
+)
 
 #: One job or several, each as a handle, a history or an ID.
 Jobs: TypeAlias = (
@@ -190,9 +192,13 @@ def send_event(
     encoded_value = encode_value(value, wire_name=None, where="value")
     if default_store().other_tenants_job_ids(pk=job_id):
         return _reject_other_tenant_job(job_id)
-    return default_store().send_event(
+    answer = default_store().send_event(
         job_id, check_wait_name(name), encoded_value, actor=actor, now=now
     )
+    if answer.result.changed and answer.state in TERMINAL_JOB_STATES:
+        answer = replace(answer, detail=_KEPT_FOR_REQUEUE)
+        logger.warning("job %s is %s: %s", job_id, answer.state, answer.detail)
+    return answer
 
 
 @releases_pooled_connection
@@ -302,7 +308,7 @@ def run_now(
 def delete(
     jobs: Jobs,
     *,
-    unfinished: bool = False,
+    unfinished: bool | None = None,
     with_parts: bool = False,
     actor: Actor | str,
     reason: str = "",
@@ -310,9 +316,13 @@ def delete(
 ) -> tuple[ActionAnswer, ...]:
     """Delete finished jobs with their arguments, outputs, attempts and log lines.
 
-    With ``unfinished``, waiting jobs are cancelled and deleted too. A running job is only asked to
-    stop: its result is ``requested``, and you must call this again later. The result is ``refused``
-    while unfinished jobs depend on the job, or belong to its workflow.
+    Unfinished jobs are kept, with a warning unless you pass ``unfinished=False``. With ``True``,
+    waiting jobs are cancelled and deleted too. So a job that needs their success is cancelled, and
+    is listed in ``dependents``. The result is ``refused`` while unfinished jobs depend on the job,
+    or belong to its workflow.
+
+    A job can start until this call has locked it, which it does first. A running job is only asked
+    to stop: its result is ``requested``, and you must call this again later.
 
     All cancellations share one transaction, so that the end of one job starts no other. On SQLite,
     workers wait for it, so pass no more than a few thousand jobs at a time, the newest first.
@@ -320,27 +330,20 @@ def delete(
     >>> backwave.operations.delete(add.enqueue(1, 2), unfinished=True, actor="maria")[0].result
     <ActionResult.DONE: 'done'>
     """
-    ids, actor, now = _to_job_ids(jobs), to_actor(actor, reason), to_time(now)
-    stopping: set[UUID] = set()
-    if validate_bool(unfinished, "unfinished"):
+    from backwave_django.operations import deletions  # noqa: PLC0415
+
+    ids = _to_job_ids(jobs)
+    options: dict[str, Any] = {"actor": to_actor(actor, reason), "now": to_time(now)}
+    options["with_parts"] = with_parts
+    cancelled: dict[UUID, ActionAnswer] = {}
+    if unfinished is not None and validate_bool(unfinished, "unfinished"):
         cancelled = run_in_write_transaction(
-            cancel, _list_unfinished(ids), with_parts=with_parts, actor=actor, now=now
+            deletions.cancel_unfinished, ids, partial(cancel, **options)
         )
-        stopping = {each.job_id for each in cancelled if each.result is ActionResult.REQUESTED}
-    return tuple(
-        replace(answer, result=ActionResult.REQUESTED, detail=_CALL_AGAIN)
-        if answer.job_id in stopping and answer.state is JobState.LEASED
-        else answer
-        for answer in _act_on_listed_jobs(
-            "delete", ids, with_parts=with_parts, actor=actor, now=now
-        )
-    )
-
-
-def _list_unfinished(job_ids: Iterable[UUID]) -> list[UUID]:
-    rows = Job.objects.using(get_config().database).values_list("pk", "state")
-    states = dict(row for batch in iter_batches(job_ids) for row in rows.filter(pk__in=batch))
-    return [job for state in _CANCEL_ORDER for job in sorted(states) if states[job] == state]
+    answers = _act_on_listed_jobs("delete", ids, **options)
+    if unfinished is None and (kept := sum(each.state in STATES["cancel"] for each in answers)):
+        warn_of_mistake(_UNFINISHED_WARNING, "operations.delete()", kept)
+    return tuple(deletions.merge_answers(each, cancelled.get(each.job_id)) for each in answers)
 
 
 def _act_on_listed_jobs(

@@ -12,11 +12,14 @@ its ``INFO`` lines are made for the attempt alone, and no handler sees them.
 from __future__ import annotations
 
 import logging
+import re
 import sys
-from collections.abc import Mapping
+import threading
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import lru_cache
+from io import TextIOBase
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -27,6 +30,7 @@ from backwave_django.core.strings import make_storable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.masking.quotes import JobSecrets, get_attempt_secrets
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
+from backwave_django.logs import current_job_log
 from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_fields
 from backwave_django.pumps.reporting.tracebacks import truncate_middle
 
@@ -40,6 +44,38 @@ _MAX_LINE_CHARS: Final = 1_000
 _MAX_LINES: Final = 500
 #: Lines that people see while the attempt is running.
 _LIVE_TAIL_LINES: Final = 10
+#: Output that does not end with a line break is held back only up to this length.
+_MAX_PENDING_CHARS: Final = 100_000
+#: Django's commands colour their output if the worker has a terminal, whatever stream they get.
+_COLOUR_CODE_PATTERN: Final = re.compile(r"\x1b\[[\d;]*m")
+_stream_creation_lock: Final = threading.Lock()
+
+
+class _LineStream(TextIOBase):
+    """A text stream that passes on only whole lines, so that no secret is cut in two."""
+
+    encoding = "utf-8"
+
+    def __init__(self, add_lines: Callable[[str], None]) -> None:
+        self._add_lines = add_lines
+        self._pending = ""
+        self._lock = threading.RLock()
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, text: str) -> int:
+        with self._lock:
+            self._pending += text
+            if text.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
+                self.end_line()
+        return len(text)
+
+    def end_line(self) -> None:
+        """Pass on what has been written, even if its last line is incomplete."""
+        with self._lock:
+            text, self._pending = self._pending, ""
+            self._add_lines(text)
 
 
 class JobLog:
@@ -49,9 +85,11 @@ class JobLog:
         "_dropped_count",
         "_job",
         "_lines",
+        "_mistakes",
         "_progress_buffer",
         "_pump",
         "_secrets",
+        "_stream",
         "_tail",
     )
 
@@ -65,6 +103,8 @@ class JobLog:
         self._progress_buffer = progress_buffer
         self._tail: tuple[str, ...] = ()
         self._secrets: JobSecrets | None = None
+        self._mistakes: tuple[tuple[str, str], ...] = ()
+        self._stream: _LineStream | None = None
 
     @property
     def lease_id(self) -> UUID:
@@ -78,12 +118,33 @@ class JobLog:
             self._secrets = get_attempt_secrets(self._job)
         return self._secrets
 
+    @property
+    def stream(self) -> TextIOBase:
+        """The stream behind ``ctx.stdout``."""
+        with _stream_creation_lock:
+            self._stream = self._stream or _LineStream(self._add_output)
+        return self._stream
+
+    def _add_output(self, text: str) -> None:
+        text = _COLOUR_CODE_PATTERN.sub("", text)
+        if len(text.splitlines()) > 1:  # Splitting cuts a secret that has several lines.
+            text = self.secrets.mask_for_storage(text, max_chars=0)
+        for line in filter(None, text.splitlines()):
+            self.add(logging.LogRecord("stdout", logging.INFO, "", 0, line, None, None))
+
+    def add_mistake(self, key: tuple[str, str], message: str) -> None:
+        """Add a warning of ``warn_of_mistake``, once for each text and subject in ``key``."""
+        if key not in self._mistakes:
+            self.add(logging.LogRecord("backwave.job", logging.WARNING, "", 0, message, None, None))
+            self._mistakes += (key,)
+
     def add(self, record: logging.LogRecord) -> None:
         """Add ``record`` to the attempt's log, if ``HISTORY`` keeps details.
 
         This never raises.
         """
-        if get_config().history != "detail":
+        is_known_mistake = any(record.msg is text for text, _subject in self._mistakes)
+        if is_known_mistake or get_config().history != "detail":
             return
         timestamp = datetime.fromtimestamp(record.created, UTC).time().isoformat("milliseconds")
         prefix = f"{timestamp} {record.levelname} {record.name}: "
@@ -124,6 +185,8 @@ class JobLog:
 
     def text(self) -> str | None:
         """Return the attempt's log as one string, or ``None`` if nothing was logged."""
+        if self._stream is not None:
+            self._stream.end_line()
         if not self._lines:
             return None
         dropped_note = (
@@ -153,7 +216,7 @@ def _is_library_package(package: str) -> bool:
     return is_installed or package in sys.stdlib_module_names or package == "backwave"
 
 
-current_log: Final[ContextVar[JobLog | None]] = ContextVar("backwave_job_log", default=None)
+current_log: Final[ContextVar[JobLog | None]] = current_job_log
 
 
 class JobFilter(logging.Filter):

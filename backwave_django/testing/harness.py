@@ -47,6 +47,7 @@ from backwave_django.testing.clock import VirtualClock
 from backwave_django.testing.commit_hooks import OnCommitEmulator
 from backwave_django.testing.inline import InlineAttemptRunner
 from backwave_django.testing.inline_pump import AttemptFunction, InlinePump, groups_by_retry_policy
+from backwave_django.testing.mistakes import MistakeCollector, warn_if_jobs_are_real
 from backwave_django.testing.schedules import HarnessStore
 
 logger = SafeLogger("backwave")
@@ -86,6 +87,13 @@ class Harness:
     If a job function raises an exception, the harness records the failure, and then raises the
     exception in your test. To test retries and dead letters, set ``raises`` to ``False``.
 
+    With ``run_twice``, each job runs as if its worker had died just before recording its first
+    success. Saved steps and chunks are not repeated, an atomic job's writes are rolled back, and
+    ``at_most_once`` jobs run once. Both runs count as attempts here, and against rate limits.
+
+    With ``strict``, a warning of a likely mistake raises ``AssertionError``, once the jobs have run
+    or when the harness closes.
+
     All stored schedules run, unless ``schedules`` lists some by name or job type, or is ``False``.
     They count from the start of the test's first harness, whenever they were stored.
     With ``virtual_now=True``, Django's ``timezone.now()`` returns the virtual time.
@@ -109,6 +117,8 @@ class Harness:
         raises: bool = True,
         schedules: Iterable[Any] | bool = True,
         virtual_now: bool = False,
+        run_twice: bool = False,
+        strict: bool = False,
     ) -> None:
         if now is not None and now.tzinfo is None:
             raise ValueError(f"now={now!r}: pass an aware datetime, timezone.make_aware(...)")
@@ -132,6 +142,8 @@ class Harness:
         self._attempts = InlineAttemptRunner(
             clock=self._clock, store=self._store, hooks=self._hooks
         )
+        self.run_twice = run_twice
+        self._mistakes = MistakeCollector(is_enabled=strict)
         self._exit_stack: ExitStack | None = None
         self._is_running = False
         self._has_run = False
@@ -145,6 +157,7 @@ class Harness:
                 ports.swap_ports,
                 ports.swap_ports(replace(ports.get_ports(), advance=self._advance_until)),
             )
+            exits.enter_context(self._mistakes.listen())
             self._hooks.open()
             exits.callback(self._hooks.close)
             if not is_event_loop_running():  # There, the first run does it, on another thread.
@@ -152,10 +165,30 @@ class Harness:
             self._exit_stack = exits.pop_all()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error_class: object = None, *_: object) -> None:
         exits, self._exit_stack = self._exit_stack, None
         if exits is not None:
             exits.close()
+        if error_class is None:
+            self._mistakes.raise_if_any()
+
+    @property
+    def run_twice(self) -> bool:
+        """Whether each job runs again after its first success."""
+        return self._attempts.deaths.is_enabled
+
+    @run_twice.setter
+    def run_twice(self, value: bool) -> None:
+        self._attempts.deaths.is_enabled = value
+
+    @property
+    def strict(self) -> bool:
+        """Whether warnings of likely mistakes fail the test."""
+        return self._mistakes.is_enabled
+
+    @strict.setter
+    def strict(self, value: bool) -> None:
+        self._mistakes.is_enabled = value
 
     @property
     def now(self) -> datetime:
@@ -195,6 +228,7 @@ class Harness:
             raise errors[0]
         if lost_writes is not None:
             raise lost_writes
+        self._mistakes.raise_if_any()
         return attempt_count
 
     def advance(self, delta: Duration | None = None, **spans: float) -> int:
@@ -335,7 +369,7 @@ class Harness:
         """Simulate a pump that claims all due jobs and dies. Return the number of these jobs.
 
         To run them again, ``advance`` by more than ``LEASE_DURATION``. The crash does not use up an
-        attempt.
+        attempt. It comes before the job functions start: for one after them, use ``run_twice``.
         """
         self._run_commit_callbacks()
         return self._run_due_jobs(_simulate_pump_crash)
@@ -385,6 +419,8 @@ class Harness:
         """Make what was stored before the harness count from its start, once."""
         if self._has_aligned_rows:
             return
+        warn_if_jobs_are_real(self._store)
+        self._mistakes.raise_if_any()
         self._has_aligned_rows = True
         # A further harness continues where the first has stopped, as a pump does after downtime.
         is_first = mark_harness_opened(using=self._using)

@@ -26,7 +26,7 @@ from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retries import RetryDecision
-from backwave_django.core.signals import CannotReplay, GiveUp, RetryAfter
+from backwave_django.core.signals import CannotReplay, GiveUp, PartFailed, RetryAfter
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
@@ -38,7 +38,6 @@ from backwave_django.jobs.tags import (
     get_causing_observer_names,
 )
 from backwave_django.pumps.attempts.assignment import Assignment
-from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.execution import make_failure_event
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.attempts.scope import AttemptScopes
@@ -48,8 +47,10 @@ from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogge
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.retries import decide_retry
 from backwave_django.testing.commit_hooks import OnCommitEmulator, forbid_locks_outside_atomic
+from backwave_django.testing.deaths import DyingAtomicRunner, WorkerDeaths
 from backwave_django.testing.event_loop import InlineSyncCallRunner
 from backwave_django.testing.inline_pump import get_harness_worker_group
+from backwave_django.testing.mistakes import warn_if_timeout_has_passed, watch_mail
 from backwave_django.testing.spending import DeferredSpender
 
 if TYPE_CHECKING:
@@ -77,8 +78,9 @@ class _ErrorCollectingLogger(AttemptLogger):
         decision: RetryDecision | None = None,
     ) -> None:
         super().failed(end, error, failure, decision=decision)
-        # GiveUp and RetryAfter are decisions, not mistakes, unless a step was refused with one.
-        if isinstance(error, CannotReplay) or not isinstance(error, GiveUp | RetryAfter):
+        # GiveUp and RetryAfter are decisions, not mistakes, unless a step has raised one.
+        is_from_step = isinstance(error, CannotReplay | PartFailed)
+        if is_from_step or not isinstance(error, GiveUp | RetryAfter):
             self.raised.append(error)
 
     def clear_exception_frames(self, error: BaseException, *, on_loop: bool) -> None:
@@ -91,8 +93,9 @@ class _VirtualTimeSignals(AttemptSignals):
     ``ctx.wait`` advances virtual time instead of sleeping.
     """
 
-    def __init__(self, pass_time: Callable[[timedelta], None]) -> None:
+    def __init__(self, job: LeasedJob, pass_time: Callable[[timedelta], None]) -> None:
         super().__init__()
+        self._job = job
         self._advance_time = pass_time
         self._wait_count = 0
         self._waited_seconds = 0.0
@@ -109,6 +112,7 @@ class _VirtualTimeSignals(AttemptSignals):
             )
         self._waited_seconds += seconds
         self._advance_time(timedelta(seconds=seconds))
+        warn_if_timeout_has_passed(self._job, waited_for=timedelta(seconds=self._waited_seconds))
         return ""
 
     async def asleep(self, seconds: float) -> str:
@@ -147,13 +151,18 @@ class InlineAttemptRunner:
         self._errors = _ErrorCollectingLogger()
         self.progress = ProgressBuffer()
         self._spender = DeferredSpender()
+        self.deaths = WorkerDeaths()
         self._attempts = AttemptRunner(
             clock=clock,
             scopes=AttemptScopes(new_container=services.new_container, connections=None),
             progress=self.progress,
             # No other connection holds a lock here, and a lock timeout would outlive the attempt.
-            transactions=AtomicRunner(
-                open_store=lambda: store, clock=clock, max_wait=None, progress=self.progress
+            transactions=DyingAtomicRunner(
+                open_store=lambda: store,
+                clock=clock,
+                max_wait=None,
+                progress=self.progress,
+                deaths=self.deaths,
             ),
             middleware=load_middleware(get_config().middleware),
             attempt_logger=self._errors,
@@ -202,7 +211,7 @@ class InlineAttemptRunner:
             send_to_pump=events.append,
             saves_left=planned_stops.pop(0) if planned_stops else None,
         )
-        assignment.signals = _VirtualTimeSignals(partial(self._advance_time, assignment))
+        assignment.signals = _VirtualTimeSignals(job, partial(self._advance_time, assignment))
         self._advance_time(assignment, timedelta(0))  # jobs of the same claim may have waited
         in_transaction = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
         savepoints = [_AttemptSavepoint(wrapper) for wrapper in in_transaction]
@@ -210,6 +219,7 @@ class InlineAttemptRunner:
             for savepoint in savepoints:
                 stack.enter_context(savepoint.wrapper.execute_wrapper(savepoint))
                 stack.enter_context(forbid_locks_outside_atomic(savepoint.wrapper))
+            stack.enter_context(watch_mail())
             ended = copy_context().run(self._run_attempt, assignment)
         for savepoint in savepoints:
             if not savepoint.try_commit() and savepoint.has_writes:
@@ -226,7 +236,7 @@ class InlineAttemptRunner:
         self._spender.flush()
         if raised and isinstance(raised[-1], KeyboardInterrupt):
             raise raised.pop()
-        return (*events, ended)
+        return (*events, self.deaths.lose_first_success(job, ended))
 
     def _run_commit_callbacks(self, job: LeasedJob) -> list[Exception]:
         """Run an attempt's ``on_commit`` callbacks, and return the exceptions that they raised.

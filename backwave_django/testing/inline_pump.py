@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
@@ -15,6 +15,7 @@ from backwave_django.conf import GroupSettings, get_config
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -48,18 +49,29 @@ def get_harness_worker_group() -> GroupSettings:
     return groups.get("default") or next(iter(groups.values()))
 
 
+def find_worker_group(queue: str) -> GroupSettings:
+    """Return a worker group that serves a queue, or else that of the ``Harness``."""
+    groups = (get_harness_worker_group(), *get_config().groups.values())
+    return next((group for group in groups if queue in group.queues), groups[0])
+
+
 def groups_by_retry_policy(queues: tuple[str, ...]) -> list[GroupSettings]:
     """Return one worker group for each different ``RETRY`` that these queues have."""
     default_group = get_harness_worker_group()
-    groups = (default_group, *get_config().groups.values())
     by_retry: dict[Retry, list[str]] = {}
     for queue in queues:
-        group = next((group for group in groups if queue in group.queues), default_group)
-        by_retry.setdefault(group.retry, []).append(queue)
+        by_retry.setdefault(find_worker_group(queue).retry, []).append(queue)
     return [
         replace(default_group, retry=retry, queues=tuple(queue_names))
         for retry, queue_names in by_retry.items()
     ]
+
+
+class _ConfigWithoutTimeouts(DriverConfig):
+    """The driver does not run beside a job function here, so it cannot interrupt one."""
+
+    def resolve_timeout(self, job: LeasedJob) -> None:
+        """Return ``None``, even for a job that was enqueued with a timeout."""
 
 
 class InlinePump:
@@ -82,13 +94,11 @@ class InlinePump:
         info = pump_info(group, get_process_identity(), now=clock.now())
         info = structs.replace(info, node="harness", boot_id="", pid_namespace="", settings={})
         config = build_driver_config(group, pump_id=info.id, stop=PumpStopConditions())
-        # The driver does not run beside a job function here, so it cannot interrupt one.
-        self._driver = Driver(
-            replace(
-                config, timeout=None, timeouts={}, progress_interval=None, runs_in_real_time=False
-            ),
-            now=clock.now(),
+        config = replace(
+            config, timeout=None, timeouts={}, progress_interval=None, runs_in_real_time=False
         )
+        values = {field.name: getattr(config, field.name) for field in fields(config)}
+        self._driver = Driver(_ConfigWithoutTimeouts(**values), now=clock.now())
         self._client = StoreClient(
             store=store,
             clock=clock,

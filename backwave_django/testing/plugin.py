@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def backwave_harness(db: None) -> Iterator[Harness]:  # noqa: ARG001 - a fixture by its name
-    """Return an open ``Harness`` inside the test's transaction (pytest-django's ``db``)."""
+    """Return an open ``Harness`` inside the test's transaction (pytest-django's ``db``).
+
+    Set its ``run_twice``, ``strict``, ``raises`` or ``schedules`` in a test, or for all tests in a
+    fixture that overrides this one.
+    """
     # Here, because this module is loaded before Django is set up.
     from backwave_django.testing.harness import Harness  # noqa: PLC0415
 

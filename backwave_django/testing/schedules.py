@@ -25,6 +25,9 @@ _BACKDATE_JOBS: Final = Statement(
     "UPDATE {job} SET due_at = %(now)s, created_at = %(now)s"
     " WHERE state IN ('scheduled', 'awaiting') AND due_at > %(now)s AND due_at = created_at"
 )
+_SELECT_UNFINISHED_JOB: Final = Statement(
+    "SELECT 1 FROM {job} j WHERE j.state IN ('scheduled', 'awaiting', 'leased') LIMIT 1"
+)
 _SELECT_DELAYED_JOB: Final = Statement(
     "SELECT 1 FROM {job} j WHERE j.state IN ('scheduled', 'awaiting')"
     " AND (j.due_at <> j.created_at OR j.deadline IS NOT NULL) LIMIT 1"
@@ -83,3 +86,7 @@ class HarnessStore(DatabaseStore):
     def has_delayed_jobs(self) -> bool:
         """Return whether a waiting job has a delay, a due time or a deadline."""
         return bool(self.executor.fetch(_SELECT_DELAYED_JOB, {}))
+
+    def has_unfinished_jobs(self) -> bool:
+        """Return whether any job is waiting or running."""
+        return bool(self.executor.fetch(_SELECT_UNFINISHED_JOB, {}))

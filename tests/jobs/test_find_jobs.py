@@ -1,5 +1,7 @@
 """Pages, histories and unique keys in ``find_jobs``."""
 
+from enum import Enum
+
 import pytest
 from django.core.management import call_command
 from django.db import connection
@@ -114,3 +116,20 @@ def test_actions_take_the_histories_of_a_page(send):
     job = send.enqueue("")
     backwave.operations.cancel(backwave.find_jobs(limit=1, with_history=True), actor="maria")
     assert job.refresh().state == "cancelled"
+
+
+Plan = Enum("Plan", {"FREE": "free"}, type=str)
+
+
+@pytest.mark.parametrize("about", ["plan", lambda plan: plan])
+def test_job_about_an_enum_member_is_found_by_its_value(db, about):
+    @backwave.job("find.upgrade", about=about)
+    def upgrade(plan: Plan): ...
+
+    handle = upgrade.enqueue(Plan.FREE)
+    assert backwave.find_jobs(about="free") == backwave.find_jobs(about=Plan.FREE) == [handle]
+
+
+def test_dictionary_of_tags_is_refused_with_the_right_spelling():
+    with pytest.raises(backwave.InvalidOption, match='tag="customer=1"'):
+        backwave.find_jobs(tags={"customer": 1})

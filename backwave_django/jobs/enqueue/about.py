@@ -4,6 +4,7 @@ People can search for the job by that subject.
 """
 
 from collections.abc import Callable
+from enum import Enum
 from typing import TypeAlias
 
 from django.apps import apps
@@ -38,7 +39,14 @@ def format_about_subject(subject: object) -> str:
     elif not isinstance(subject, str):
         hint = "must be a model instance, such as Order(pk=42), or a string"
         raise InvalidOption("about", subject, hint)
-    return check_key("about", subject, cap=MAX_ABOUT_CHARS)
+    return check_key("about", unwrap_enum_member(subject), cap=MAX_ABOUT_CHARS)
+
+
+def unwrap_enum_member(subject: object) -> object:
+    """Return the value of a member that is a string or an integer, whose ``str()`` may differ."""
+    return (
+        subject.value if isinstance(subject, Enum) and isinstance(subject, str | int) else subject
+    )
 
 
 def normalize_about_query(text: str) -> str:

@@ -23,7 +23,11 @@ from backwave_django.core import api_suggestions
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
 from backwave_django.core.lifecycle.job import EnqueueResult, NewJob, to_stored_version
 from backwave_django.jobs import ports
-from backwave_django.jobs.enqueue.about import AboutFunction, format_about_subject
+from backwave_django.jobs.enqueue.about import (
+    AboutFunction,
+    format_about_subject,
+    unwrap_enum_member,
+)
 from backwave_django.jobs.enqueue.limits import Limit, compute_limit_key
 from backwave_django.jobs.enqueue.options import (
     NO_OPTIONS,
@@ -36,6 +40,7 @@ from backwave_django.jobs.enqueue.shares import Share, compute_share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.runtime.context import note_enqueue
 from backwave_django.jobs.runtime.parameters import JobParameters
 from backwave_django.jobs.tags import (
     CAUSING_OBSERVERS_TAG,
@@ -230,6 +235,7 @@ class BoundOptions(Generic[P, R]):
             (enqueued,) = _insert_jobs([replace(job, parents=self._options.parents())])
             set_enqueued(handle, enqueued)
 
+        note_enqueue([job])  # In a TestCase, the callback runs only after the attempt.
         call_on_commit(insert_now)
         return handle
 
@@ -303,6 +309,7 @@ class BoundOptions(Generic[P, R]):
             own_timeout_seconds=options.timeout.total_seconds() if options.timeout else None,
             unique_key=options.unique or _compute_unique_key(job_type, args, kwargs),
             if_duplicate=options.resolve_if_duplicate(rule),
+            is_policy_implied=options.is_policy_implied(rule),
             debounce=None if rule is None else rule.debounce,
             parents=options.parents() if options.after else (),
         )
@@ -334,6 +341,7 @@ def _warn_if_queue_is_unserved(wire_name: str, queue: str | None) -> None:
 
 
 def _insert_jobs(jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
+    note_enqueue(jobs)
     try:
         insert: InsertJobs = ports.get_ports().enqueue_store.enqueue
         warn_if_in_other_database_transaction(jobs[0].wire_name)
@@ -410,7 +418,7 @@ def _compute_about_subject(
     subject = job_type.parameters.evaluate_key_source(job_type.about, args, kwargs)
     if isinstance(job_type.about, str):
         hint = "the argument must be a string, an integer, a UUID or None"
-        subject = key_value_to_string("about", subject, hint=hint) or None
+        subject = key_value_to_string("about", unwrap_enum_member(subject), hint=hint) or None
     return None if subject is None else format_about_subject(subject)
 
 

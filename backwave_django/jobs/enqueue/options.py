@@ -67,6 +67,7 @@ class UniquenessOptions(Struct, frozen=True):
     key: str | Callable[..., str | None]
     if_duplicate: IfDuplicate
     debounce: Debounce | None = None
+    is_policy_implied: bool = False
 
 
 class Options(Struct, frozen=True, kw_only=True):
@@ -130,6 +131,10 @@ class Options(Struct, frozen=True, kw_only=True):
         """
         default = IfDuplicate.ALLOW_AFTER_FAILURE if rule is None else rule.if_duplicate
         return self.if_duplicate or default
+
+    def is_policy_implied(self, rule: UniquenessOptions | None) -> bool:
+        """Return whether a unique key has the default policy only because none was stated."""
+        return not self.if_duplicate and (rule.is_policy_implied if rule else bool(self.unique))
 
     def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
         """Return the ID and the edge mode of each parent.
@@ -235,7 +240,8 @@ def build_unique_rule(
     key = unique if callable(unique) else validate_unique_key(unique)
     if debounce is None:
         on_duplicate = IfDuplicate.ALLOW_AFTER_FAILURE if if_duplicate is None else if_duplicate
-        return UniquenessOptions(key, check_enum_member(IfDuplicate, on_duplicate, "if_duplicate"))
+        policy = check_enum_member(IfDuplicate, on_duplicate, "if_duplicate")
+        return UniquenessOptions(key, policy, is_policy_implied=if_duplicate is None)
     if if_duplicate is not None:
         raise InvalidOption("if_duplicate", if_duplicate, _DEBOUNCE_CONFLICT_HINT)
     quiet_period = as_duration(debounce, option="debounce", minimum=MIN_POSITIVE_DURATION)

@@ -272,6 +272,11 @@ class RememberedCalls:
         self._errors_before_last_wait = len(self._errors_by_key)
 
     @property
+    def is_inside_call(self) -> bool:
+        """Whether the calling code is part of a remembered call."""
+        return current_remembered_call.get() is not None
+
+    @property
     def has_any_call_raised(self) -> bool:
         """Whether a remembered call has raised or replayed an exception in this attempt."""
         return bool(self._errors_by_key)

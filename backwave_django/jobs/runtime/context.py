@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
@@ -11,7 +12,7 @@ from datetime import datetime, timedelta
 from functools import cached_property
 from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TextIO, TypeVar, cast, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
@@ -21,16 +22,16 @@ from backwave_django.compat.deprecation import accept_deprecated_keyword, warn
 from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration, as_timeout
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.job import LeasedJob, NewJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import Cancelled, HasLimitKey
 from backwave_django.core.strings import dict_or_empty
-from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.handles import JobHandle, decode_output
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.tags import RERUN_OF_TAG, TagValue, encode_tags, validate_tags
-from backwave_django.logs import current_job_context
+from backwave_django.logs import current_job_context, current_job_log
 
 if TYPE_CHECKING:
     import svcs
@@ -87,6 +88,7 @@ class JobContext:
         self._lease_left = lease_left
         self._open_checkpoints = checkpoints
         self._spend = spend
+        self._log = current_job_log.get()
         self._added_tags: dict[str, TagValue] = {}
         self._output: object = None
         #: ``output`` as it is stored.
@@ -161,6 +163,15 @@ class JobContext:
     def tags(self) -> Mapping[str, TagValue]:
         """The tags of the job, including those that this attempt has added."""
         return {**dict_or_empty(json.loads(self._job.tags)), **self._added_tags}
+
+    @property
+    def stdout(self) -> TextIO:
+        """A text stream whose lines go into the attempt's log, with its masking and limits.
+
+        Use it as in ``call_command("clearsessions", stdout=ctx.stdout)``. It has no file
+        descriptor, so a subprocess cannot write to it. Outside any job, it is ``sys.stdout``.
+        """
+        return sys.stdout if self._log is None else cast("TextIO", self._log.stream)
 
     @property
     def services(self) -> svcs.Container:
@@ -254,6 +265,8 @@ class JobContext:
         if self._spend is not None:
             with _suggest_async_method("aspend"):
                 self._spend(limit, int(amount))
+            if amount:
+                self._note_effect("spent tokens")
 
     async def aspend(self, limit: HasLimitKey | str, amount: int) -> None:
         """``spend`` for async job functions."""
@@ -271,7 +284,7 @@ class JobContext:
 
         Handles and the admin show it within a second, and keep showing it. A ``message`` is cut to
         200 characters, with a warning. Without ``done``, what you leave out stays as it was.
-        Fractions of a ``total`` below 100 become percentages: ``progress(0.75, 1)`` is 75 of 100.
+        Fractions are rounded down, except that ``progress(0.75, 1)`` becomes 75 of 100.
 
         ``data``, such as partial output, can be anything that a job can return, up to 64 KiB. It is
         kept until you pass other data, also across waits. Raises ``UnserializableValue`` and
@@ -301,6 +314,7 @@ class JobContext:
 
         ``None`` means that the job starts from the beginning.
         """
+        self._progress.note_skippable_code()
         with _suggest_async_method("aposition"):
             return self._steps.checkpoints.position()
 
@@ -342,6 +356,7 @@ class JobContext:
         The loop reports its rows as progress, unless the job calls ``progress`` itself.
         """
         track_arguments = _get_track_arguments(rows)
+        self._progress.note_skippable_code()
 
         def report(done: int, total: Callable[[], int | None]) -> None:
             if not self._has_reported_progress:
@@ -361,6 +376,7 @@ class JobContext:
         retry makes it again, but a job that continues after a wait gets the same exception.
         """
         calls = self._steps.calls
+        self._progress.note_skippable_code()
         with (
             self._steps.checkpoints.end_attempt_on_usage_error(),
             _suggest_async_method("aremember"),
@@ -393,6 +409,7 @@ class JobContext:
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
+        self._progress.note_skippable_code()
         scheduler, site = self._steps.step_scheduler, _get_call_site(id(asyncio.current_task()))
         return cast("T", await scheduler.remember(name, lambda: call(*args, **kwargs), site))
 
@@ -415,15 +432,22 @@ class JobContext:
             "await_for", lambda waits: waits.begin_wait_for(name, timeout)
         )
 
-    def gather(self, name: str, calls: Iterable[GatherableSignature[T]]) -> list[JobHandle[T]]:
+    def gather(
+        self, name: str, calls: Iterable[GatherableSignature[T]], *, raises: bool = False
+    ) -> list[JobHandle[T]]:
         """Enqueue up to 10,000 ``calls`` once, and return their handles when all have finished.
 
         Until then, the job waits as in ``snooze``. The handles are in the order of the calls, and
         include jobs that failed. Once a later step is saved, later attempts get the same results,
         even if the jobs change. Until then, this raises ``JobGone`` if one of the jobs was deleted.
+
+        With ``raises``, this raises ``JobFailed`` for the first job that has not succeeded. Unless
+        you catch it, your job is dead-lettered at once. Requeue it ``with_parts`` to continue.
         """
         return list(
-            self._run_durable_wait("agather", lambda waits: waits.begin_gather(name, calls))
+            self._run_durable_wait(
+                "agather", lambda waits: waits.begin_gather(name, calls, raises=raises)
+            )
         )
 
     async def asnooze(self, name: str, until: Duration | datetime) -> None:
@@ -435,10 +459,22 @@ class JobContext:
         return await self._arun_durable_wait(lambda waits: waits.begin_wait_for(name, timeout))
 
     async def agather(
-        self, name: str, calls: Iterable[GatherableSignature[T]]
+        self, name: str, calls: Iterable[GatherableSignature[T]], *, raises: bool = False
     ) -> list[JobHandle[T]]:
         """``gather`` for async job functions."""
-        return list(await self._arun_durable_wait(lambda waits: waits.begin_gather(name, calls)))
+        return list(
+            await self._arun_durable_wait(
+                lambda waits: waits.begin_gather(name, calls, raises=raises)
+            )
+        )
+
+    @cached_property
+    def _effects_outside_steps(self) -> set[str]:
+        return set()
+
+    def _note_effect(self, effect: str) -> None:
+        if self.started_steps is None or not self.started_steps.calls.is_inside_call:
+            self._effects_outside_steps.add(effect)
 
     @cached_property
     def _progress(self) -> AttemptProgress:
@@ -457,7 +493,11 @@ class JobContext:
 
             checkpoints = self._open_checkpoints()
             self.started_steps = DurableSteps(
-                checkpoints, self._signals, progress=self._progress, wire_name=self.wire_name
+                checkpoints,
+                self._signals,
+                progress=self._progress,
+                effects=self._effects_outside_steps,
+                wire_name=self.wire_name,
             )
         return self.started_steps
 
@@ -523,7 +563,7 @@ class JobContext:
         ``NotAnAncestor`` for other jobs, because they may not have finished.
         """
         with _suggest_async_method("aoutput_of"):
-            return self._ancestors.find(job).output
+            return decode_output(self._ancestors.find(job).record)
 
     def state_of(self, job: Ancestor) -> JobState:
         """Return the state of a job that this one waited for.
@@ -534,7 +574,7 @@ class JobContext:
 
     async def aoutput_of(self, job: Ancestor) -> Any:
         """``output_of`` for async job functions."""
-        return (await sync_to_async(self._ancestors.find)(job)).output
+        return decode_output((await sync_to_async(self._ancestors.find)(job)).record)
 
 
 current_context: Final[ContextVar[JobContext | None]] = current_job_context
@@ -552,6 +592,19 @@ def current() -> JobContext | Any:
     ('default', None)
     """
     return current_context.get()
+
+
+def note_effect(effect: str) -> None:
+    """Note what the running job has done, such as "sent mail", in case a replay has repeated it."""
+    if (ctx := current_context.get()) is not None:
+        ctx._note_effect(effect)  # noqa: SLF001 - not for users
+
+
+def note_enqueue(jobs: Iterable[NewJob]) -> None:
+    """Call ``note_effect`` for the new jobs that no unique key protects."""
+    if current_context.get() is not None:
+        for wire_name in {job.wire_name for job in jobs if job.unique_key is None}:
+            note_effect(f"enqueued {wire_name} without a unique key")
 
 
 @contextmanager

@@ -30,10 +30,15 @@ class AttemptProgress:
         self.stored: Progress | None = None
         #: The last data, as it is stored.
         self.stored_data: str | None = None
+        #: Whether the job has reported these since the last code that a replay may have skipped.
+        self._is_count_current = self._is_message_current = self._is_data_current = False
 
     def report(self, done: float | None, total: float | None, message: str, data: object) -> None:
         """Report progress as ``JobContext.progress`` describes."""
+        self._is_count_current |= done is not None
+        self._is_message_current |= bool(message)
         if data is not None:
+            self._is_data_current = True
             self.stored_data = encode_value(
                 data,
                 wire_name=self._wire_name,
@@ -48,18 +53,31 @@ class AttemptProgress:
         self.stored = self._send(*self._to_integers(done, total), message, self.stored_data)
         self._last = done, total, message
 
+    def note_skippable_code(self) -> None:
+        """Note that the job has reached code, such as a step, whose reports a replay skips."""
+        self._is_count_current = self._is_message_current = self._is_data_current = False
+
+    def restore_count(self, done: int, total: int | None, message: str) -> None:
+        """Report the numbers of an earlier attempt again, unless this one has newer ones."""
+        is_further = self.stored and self.stored.total == total and self.stored.done > done
+        if not (self._is_count_current or is_further):
+            self.report(done, total, self._last[2] if self._is_message_current else message, None)
+
     def restore_data(self, stored_data: str) -> None:
-        """Report the data of an earlier attempt again."""
-        self.stored_data = stored_data
-        self.report(None, None, "", None)
+        """Report the data of an earlier attempt again, unless this one has newer data."""
+        if not self._is_data_current:
+            self.stored_data = stored_data
+            self.report(None, None, "", None)
 
     def _to_integers(self, done: float, total: float | None) -> tuple[int, int | None]:
-        """Round both down, or return a percentage if that is more exact."""
+        """Round both down, or return a percentage if the total is not a number of items."""
         if total is None:
             if _has_fraction(done) and not int(done):
                 warn_once(_FRACTION_WARNING, self._wire_name)
             return int(done), None
-        if (_has_fraction(done) or _has_fraction(total)) and 0 < float(total) < _PERCENT:
+        was_percentage = self._last[1] == total and self.stored and self.stored.total == _PERCENT
+        is_share = total == 1 and (was_percentage or _has_fraction(done))
+        if is_share or (_has_fraction(total) and 0 < float(total) < _PERCENT):
             # Without round(), 0.29 would be 28 %.
             return int(round(_PERCENT * float(done) / float(total), 6)), _PERCENT
         return int(done), int(total)

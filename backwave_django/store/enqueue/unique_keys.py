@@ -17,7 +17,6 @@ order. A second try must therefore release all locks of the first. Two deadlocks
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
-from functools import lru_cache
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -27,7 +26,7 @@ from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.core.protocol import PumpProtocol
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, current_job_context, warn_of_mistake, warn_once
 from backwave_django.store.insert import insert_with_keys_and_parents
 from backwave_django.store.line_gaps import SELECT_LINE_POSITIONS
 from backwave_django.store.pumps import PUMP_PROTOCOL_SQL
@@ -37,6 +36,15 @@ from backwave_django.store.sql.statements import IdRow
 from backwave_django.store.sql.steps import chunked_statement
 
 logger = SafeLogger("backwave.store")
+
+_OTHER_TYPE_WARNING: Final = (
+    "%s was not enqueued, because a job of %s has its unique key; all job types share their "
+    "keys, so begin each key with the name of its job type, or state if_duplicate if you want this"
+)
+_SUCCEEDED_WARNING: Final = (
+    "%s was not enqueued, because job %s has succeeded with the same unique key: pass "
+    'if_duplicate="allow" to run it again, or if_duplicate="allow_after_failure" if you want this'
+)
 
 
 class _UnfinishedHolderRow(NamedTuple):
@@ -221,8 +229,8 @@ def _deduplicate_and_insert(
 
     holders = {job: late.get(holder.id, holder) for job, holder in plan.duplicates.items()} | late
     for job in jobs:
-        if job.id in holders and job.wire_name != holders[job.id].wire_name:
-            _log_key_collision_once(job.wire_name, holders[job.id].wire_name)
+        if job.id in holders:
+            _warn_of_surprising_duplicate(job, holders[job.id])
     return UniqueKeyResolution(
         holders={job: holder.id for job, holder in holders.items()},
         replaced=replaced,
@@ -259,14 +267,15 @@ def _plan_batch(
     return plan
 
 
-@lru_cache(maxsize=1_000)  # so that each is logged once
-def _log_key_collision_once(dropped: str, holder: str) -> None:
-    logger.warning(
-        "%s was not enqueued, because a job of %s has its unique key; all job types share their "
-        "keys, so begin each key with the name of its job type unless you want this",
-        dropped,
-        holder,
-    )
+def _warn_of_surprising_duplicate(job: NewJob, holder: _Holder) -> None:
+    if job.wire_name != holder.wire_name:
+        warn = warn_of_mistake if job.is_policy_implied else warn_once
+        warn(_OTHER_TYPE_WARNING, job.wire_name, holder.wire_name)
+    elif job.is_policy_implied and holder.state is JobState.SUCCEEDED:
+        # A retry or a replay finds the job that it has enqueued itself, which is the key's purpose.
+        ctx = current_job_context.get()
+        if not (ctx and ctx.lease_token > 1 and holder.id > ctx.job_id):
+            warn_of_mistake(_SUCCEEDED_WARNING, job.wire_name, holder.id)
 
 
 def _read_holders_and_lock_replaceable(

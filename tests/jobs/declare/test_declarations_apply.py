@@ -4,7 +4,6 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.jobs.schedules import schedules
-from backwave_django.store.enqueue.unique_keys import _log_key_collision_once
 from backwave_django.testing import Harness
 
 
@@ -56,7 +55,6 @@ def test_mistyped_option_names_the_right_one():
 
 @pytest.mark.django_db
 def test_key_of_another_job_type_is_logged_once(caplog):
-    _log_key_collision_once.cache_clear()
     charge, ship = make("keys.charge", unique="order:1"), make("keys.ship", unique="order:1")
     assert [job.enqueue().created for job in (charge, charge, ship, ship)] == [True] + [False] * 3
     (line,) = caplog.messages

@@ -10,6 +10,7 @@ import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.models import Checkpoint
 from backwave_django.testing import Harness
+from tests.support.factories import JobFactory
 
 
 @pytest.fixture
@@ -88,6 +89,7 @@ def test_progress_of_a_remembered_call_outlasts_waits_without_its_secrets(secret
         ((0.999, 1), (99, 100)),
         ((Decimal(1), 2.5), (40, 100)),
         ((3.0, 4.0), (3, 4)),
+        ((2.5, 40), (2, 40)),
         ((1234.5, 5000), (1234, 5000)),
         ((0.75, None), (0, None)),
     ],
@@ -100,6 +102,47 @@ def test_fractions_keep_their_ratio(harness, caplog, reported, shown):
 
     assert fraction.enqueue().wait(5).progress == (*shown, "busy")
     assert ("pass a total" in caplog.text) == (shown[1] is None)
+
+
+def test_percentage_keeps_its_total_at_the_end(harness):
+    @backwave.job("tests.following.share")
+    def share(ctx=backwave.context()):
+        ctx.progress(0.5, 1)
+        ctx.progress(1, 1)
+
+    assert share.enqueue().wait(5).progress == (100, 100, "")
+
+
+@pytest.mark.parametrize("has_step", [False, True])
+def test_replay_keeps_its_newer_progress(harness, has_step):
+    done = []
+    part = backwave.job("tests.following.count")(lambda: done.append(1))
+
+    @backwave.job("tests.following.counter")
+    def counter(ctx=backwave.context()):
+        ctx.progress(len(done), 3)
+        if has_step:
+            ctx.remember("step", int)
+        ctx.progress(message=f"{len(done)} done", data=len(done))
+        ctx.gather("parts", [part.s()] * 3)
+
+    progress = counter.enqueue().wait(5).progress
+    assert (progress, progress.data) == ((3, 3, "3 done"), 3)
+
+
+@pytest.mark.parametrize(
+    ("state", "result", "detail"),
+    [
+        ("cancelled", "refused", "is cancelled"),
+        ("expired", "refused", "is expired"),
+        ("dead_lettered", "done", "only if it is requeued"),
+    ],
+)
+def test_sender_learns_that_nobody_is_waiting(harness, state, result, detail):
+    job = JobFactory.create(state=state, terminal_at=harness.now)
+    answer = backwave.JobHandle(job.pk).send("approval")
+    assert (answer.result, Checkpoint.objects.exists()) == (result, result == "done")
+    assert detail in answer.detail
 
 
 def test_requeue_does_not_bring_back_a_discarded_draft(harness):

@@ -133,7 +133,7 @@ class StepScheduler:
             elif pending.ended_at(waits.now()) is None:
                 self._reject_enclosing_timeouts([pending], {_get_current_task()})
                 raise await self._run_database_call(waits.suspend, [pending])
-            return await self._run_database_call(waits.get_result_or_raise_timeout, pending)
+            return await self._run_database_call(waits.get_result_or_raise, pending)
 
     async def checkpoint(self, save: Callable[[], None]) -> None:
         """Call ``save`` on a thread, to save a position."""

@@ -35,6 +35,7 @@ class DurableSteps:
         signals: AttemptSignals,
         *,
         progress: AttemptProgress,
+        effects: set[str],
         wire_name: str,
     ) -> None:
         self.checkpoints: Final = checkpoints
@@ -42,6 +43,7 @@ class DurableSteps:
         self.loops: Final = ResumableChunkLoops(checkpoints)
         self._signals = signals
         self._progress = progress
+        self._effects = effects
         self._wire_name = wire_name
         self._step_scheduler: StepScheduler | None = None
 
@@ -52,7 +54,11 @@ class DurableSteps:
         Raises ``UsageError`` in a function that is called directly.
         """
         return DurableWaits(
-            self.checkpoints, self.calls, progress=self._progress, wire_name=self._wire_name
+            self.checkpoints,
+            self.calls,
+            progress=self._progress,
+            effects=self._effects,
+            wire_name=self._wire_name,
         )
 
     @property

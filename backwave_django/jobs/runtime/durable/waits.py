@@ -31,9 +31,9 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
-from backwave_django.core.signals import Cancelled, Released, Suspended
+from backwave_django.core.signals import Cancelled, PartFailed, Released, Suspended
 from backwave_django.jobs import ports
-from backwave_django.jobs.handles import JobHandle, set_record
+from backwave_django.jobs.handles import JobHandle, raise_unless_succeeded, set_record
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.records import JobRecord
@@ -44,17 +44,27 @@ from backwave_django.jobs.runtime.durable.parts import (
     build_gather_jobs,
     consume_islices_on_replay,
     find_source_iterators,
+    is_count_different,
     read_gather_snapshot,
 )
 from backwave_django.jobs.runtime.progress import AttemptProgress
 from backwave_django.jobs.tags import carry_hooks
 from backwave_django.jobs.validators import check_wait_name, validate_instant
+from backwave_django.logs import warn_of_mistake
 
 R_co = TypeVar("R_co", covariant=True)
 
 #: A job with several gathers is scheduled, so it needs a due time. An ended part wakes it earlier.
 _MULTI_GATHER_RECHECK_DELAY: Final = timedelta(days=1)
 _MAX_WAITS_LOGGED: Final = 5
+_REPEATED_EFFECT_WARNING: Final = (
+    "%s %s again, because each replay repeats the code before the wait %r: do that inside the call "
+    "of a ctx.remember()"
+)
+_CHANGED_CALLS_WARNING: Final = (
+    "%s gathered %d parts as %r, but its replay has another number of calls, so they no longer "
+    "match: read the rows that the calls come from with ctx.remember()"
+)
 _DESCRIPTIONS_BY_WAIT_KIND: Final = {
     WaitKind.SNOOZE: "sleeping at {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
     WaitKind.EVENT: "waiting for the event {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
@@ -85,13 +95,14 @@ class PendingWait(Struct, eq=False):
     """A durable wait that the job function has reached, with the event or jobs that may end it.
 
     ``parts`` are the jobs of a gather, as last read, or from a saved snapshot if
-    ``is_from_snapshot``.
+    ``is_from_snapshot``. With ``raises``, they must all succeed.
     """
 
     wait: Wait
     event: StoredCheckpoint | None = None
     parts: Sequence[JobRecord] = ()
     is_from_snapshot: bool = False
+    raises: bool = False
 
     def ended_at(self, now: datetime) -> datetime | None:
         """Return when the wait ended, or ``None`` if it is still going on."""
@@ -115,6 +126,7 @@ class DurableWaits:
         calls: RememberedCalls,
         *,
         progress: AttemptProgress,
+        effects: set[str],
         wire_name: str,
     ) -> None:
         if not isinstance(checkpoints.store, _WaitStore):
@@ -126,6 +138,8 @@ class DurableWaits:
         self._calls = calls
         self._store: _WaitStore = checkpoints.store
         self._progress = progress
+        #: What the job function has done outside its steps, since its last wait.
+        self._effects = effects
         self._wire_name = wire_name
         #: The iterators that replayed gathers have not consumed.
         self._unconsumed_iterators: dict[int, object] = {}
@@ -163,7 +177,7 @@ class DurableWaits:
                 self._checkpoints.save(timed_out, differs=False)
         return PendingWait(wait, event)
 
-    def begin_gather(self, name: str, calls: Iterable[Any]) -> PendingWait:
+    def begin_gather(self, name: str, calls: Iterable[Any], *, raises: bool) -> PendingWait:
         """Enqueue the jobs of a ``ctx.gather`` call.
 
         A replay gets the jobs that an earlier attempt enqueued.
@@ -178,17 +192,15 @@ class DurableWaits:
                     f"the gather {name!r} shares an iterator with an earlier one, and would get "
                     "the same items after a replay: pass lists"
                 )
-            return PendingWait(
-                wait,
-                parts=_read_gathered_jobs(
-                    self._enqueue_gathered_jobs(name, build_gather_jobs(calls))
-                ),
-            )
+            ids = self._enqueue_gathered_jobs(name, build_gather_jobs(calls))
+            return PendingWait(wait, parts=_read_gathered_jobs(ids), raises=raises)
+        hex_ids = cast("list[str]", decode(saved.value))
+        if is_count_different(calls, len(hex_ids)):
+            warn_of_mistake(_CHANGED_CALLS_WARNING, self._wire_name, len(hex_ids), name)
         self._unconsumed_iterators |= consume_islices_on_replay(calls)
         if (snapshot := read_gather_snapshot(self._checkpoints, name)) is not None:
-            return PendingWait(wait, parts=snapshot, is_from_snapshot=True)
-        ids = [UUID(hex_id) for hex_id in cast("list[str]", decode(saved.value))]
-        return PendingWait(wait, parts=_read_gathered_jobs(ids))
+            return PendingWait(wait, parts=snapshot, is_from_snapshot=True, raises=raises)
+        return PendingWait(wait, parts=_read_gathered_jobs(list(map(UUID, hex_ids))), raises=raises)
 
     def wait(self, pending: PendingWait) -> Any:
         """Return the result of a wait in a sync job.
@@ -197,7 +209,7 @@ class DurableWaits:
         """
         if pending.ended_at(self.now()) is None:
             raise self.suspend([pending])
-        return self.get_result_or_raise_timeout(pending)
+        return self.get_result_or_raise(pending)
 
     def refresh_pending_waits(self, waits: Sequence[PendingWait]) -> None:
         """Refresh each of ``waits`` with its event or gathered jobs from the database."""
@@ -211,12 +223,14 @@ class DurableWaits:
         for pending in waits:
             pending.parts = _read_gathered_jobs([part.id for part in pending.parts])
 
-    def get_result_or_raise_timeout(self, pending: PendingWait) -> Any:
-        """Return the result of a wait that is over, or raise ``WaitTimeout``."""
+    def get_result_or_raise(self, pending: PendingWait) -> Any:
+        """Return the result of a wait that is over, or raise ``WaitTimeout`` or ``JobFailed``."""
         wait = pending.wait
         if wait.kind is WaitKind.GATHER:
             if pending.parts and not pending.is_from_snapshot:
                 self._checkpoints.queue_markers(GatherSnapshot(wait.name, pending.parts))
+            for part in pending.parts if pending.raises else ():
+                raise_unless_succeeded(part, PartFailed)
             return [set_record(JobHandle(record.id), record) for record in pending.parts]
         if wait.kind is WaitKind.SNOOZE:
             return None
@@ -284,6 +298,9 @@ class DurableWaits:
             checkpoints.raise_if_cancel_requested()
         else:
             self._restore_progress(name, saved)
+            if effects := " and ".join(sorted(self._effects)):
+                self._effects.clear()
+                warn_of_mistake(_REPEATED_EFFECT_WARNING, self._wire_name, effects, name)
         return saved
 
     def _restore_progress(self, name: str, wait: StoredCheckpoint) -> None:
@@ -294,8 +311,7 @@ class DurableWaits:
             if key == PROGRESS_CHECKPOINT:
                 self._progress.restore_data(value_by_wait[name])
             else:
-                done, total, message = value_by_wait[name]
-                self._progress.report(done, total, message, None)
+                self._progress.restore_count(*value_by_wait[name])
 
     @cached_property
     def _saved_progress(self) -> dict[str, tuple[int, dict[str, Any]]]:

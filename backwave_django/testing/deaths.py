@@ -1,0 +1,54 @@
+"""``Harness(run_twice=True)``: a worker dies just before it records each job's first success.
+
+The job is released instead of being left to its lease, so that no virtual time has to pass. As
+after a real death, it is claimed again under its limits, and has not used up an attempt.
+"""
+
+from collections.abc import Callable
+from typing import TypeVar
+from uuid import UUID
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.atomic import AtomicRunner
+
+End = TypeVar("End", bound=e.AttemptEnded)
+
+
+class WorkerDeaths:
+    """Decides which successes are lost."""
+
+    def __init__(self) -> None:
+        self.is_enabled = False
+        self._victims: set[UUID] = set()
+
+    def lose_first_success(self, job: LeasedJob, ended: End) -> End | e.AttemptReleased:
+        """Return a release in place of a job's first success, and any other end as it is."""
+        is_spared = not self.is_enabled or job.at_most_once or job.job_id in self._victims
+        if is_spared or not isinstance(ended, e.AttemptSucceeded):
+            return ended
+        self._victims.add(job.job_id)
+        return e.AttemptReleased(
+            lease_id=job.lease_id, started_at=ended.started_at, ran=True, log=ended.log
+        )
+
+
+class DyingAtomicRunner(AtomicRunner, frozen=True, kw_only=True):
+    """Loses an atomic job's success before the commit, so that its writes are rolled back."""
+
+    deaths: WorkerDeaths
+
+    def run(
+        self,
+        assignment: Assignment,
+        body: Callable[[], e.ReportableAttemptEnd],
+        *,
+        failed: Callable[[BaseException], e.ReportableAttemptEnd],
+    ) -> e.AttemptEnded:
+        """See ``AtomicRunner.run``."""
+
+        def run_and_die() -> e.ReportableAttemptEnd:
+            return self.deaths.lose_first_success(assignment.job, body())
+
+        return AtomicRunner.run(self, assignment, run_and_die, failed=failed)

@@ -1,0 +1,1 @@
+"""An app whose jobs are idempotent, or only look it."""

@@ -1,0 +1,197 @@
+"""Each likely mistake fails a strict harness, and its deliberate spelling does not."""
+
+from contextlib import contextmanager, nullcontext, suppress
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.core import mail
+from django.core.management import call_command
+
+import backwave_django as backwave
+from backwave_django import operations
+from backwave_django.jobs.ids import new_id
+from backwave_django.models import Outcome
+from backwave_django.testing import Harness
+
+CONTEXT = backwave.context()
+TOKENS = backwave.Limit("mistakes", rate="20,000/hour")
+
+pytestmark = pytest.mark.django_db
+
+
+def declare(function, **options):
+    return backwave.job(f"mistakes.{new_id().hex}", **options)(function)
+
+
+@backwave.job("mistakes.bill")
+def bill(number):
+    if number == 2:
+        raise backwave.GiveUp("declined")
+    return number
+
+
+@pytest.fixture(params=[False, True], ids=["mistaken", "meant"])
+def is_meant(request):
+    return request.param
+
+
+@contextmanager
+def failing_with(message, *, unless):
+    expectation = nullcontext() if unless else pytest.raises(AssertionError, match=message)
+    with expectation, Harness(strict=True, run_twice=True) as harness:
+        yield harness
+
+
+@pytest.mark.parametrize(
+    "build_calls",
+    [
+        lambda rows: [bill.s(row) for row in rows],
+        lambda rows: (bill.s(row) for row in rows),
+        lambda rows: (bill.s(row) for _index, row in enumerate(rows) if row),
+        lambda rows: map(bill.s, rows),
+    ],
+)
+def test_replay_gathers_fewer_rows(is_meant, build_calls):
+    read = iter([[1, 2, 3], [2], [2]]).__next__
+
+    def bill_all(ctx=CONTEXT):
+        ctx.gather("bills", build_calls(ctx.remember("rows", read) if is_meant else read()))
+
+    with failing_with("gathered 3 parts as 'bills'", unless=is_meant):
+        declare(bill_all).enqueue().wait(5)
+
+
+def test_generators_with_nested_loops_or_filters_are_no_mistake():
+    def bill_all(ctx=CONTEXT):
+        ctx.gather("nested", (bill.s(row) for rows in [[1, 3]] for row in rows))
+        ctx.gather("filtered", (bill.s(row) for row in [0, 1] if row))
+
+    with Harness(strict=True):
+        declare(bill_all).enqueue().wait(5, raises=True)
+
+
+def test_output_of_a_failed_part(is_meant):
+    def collect(ctx=CONTEXT):
+        parts = ctx.gather("bills", map(bill.s, [1, 2, 3]))
+        return [(is_meant and part.state, part.output)[1] for part in parts]
+
+    with failing_with("pass raises=True", unless=is_meant):
+        assert declare(collect).enqueue().wait(5).output == [1, None, 3]
+
+
+def test_output_after_a_wait(is_meant):
+    with failing_with(r"test_mistakes.py:\d+: the output of mistakes.bill", unless=is_meant):
+        handle = bill.enqueue(2)
+        assert (handle.state, handle.wait(5).is_finished) == ("scheduled", True)
+        assert not is_meant or handle.state == "dead_lettered"
+        assert handle.output is None
+
+
+@pytest.mark.parametrize("place", ["decorator", "options", "chain"])
+def test_key_that_has_succeeded(is_meant, place):
+    options = {"unique": "sync"} | ({"if_duplicate": "allow_after_failure"} if is_meant else {})
+    sync = declare(lambda _pk: None, **options) if place == "decorator" else bill.options(**options)
+    call = backwave.chain(sync.s(1), bill.s(3)) if place == "chain" else sync.s(1)
+    with failing_with("has succeeded with the same unique key", unless=is_meant) as harness:
+        call.enqueue()
+        harness.advance(days=3)
+        call.enqueue()
+
+
+def test_superseding_another_type(is_meant):
+    with failing_with("has superseded a job of mistakes.bill", unless=is_meant):
+        for _ in range(2):
+            older = bill.options(unique="order:1", if_duplicate="supersede").enqueue(1)
+        if is_meant:
+            older.cancel(actor="shop")
+        declare(lambda: None, unique="order:1", if_duplicate="supersede").enqueue()
+
+
+def test_key_of_another_type(is_meant):
+    with failing_with("a job of mistakes.bill has its unique key", unless=is_meant):
+        bill.options(unique="one").enqueue(1)
+        declare(lambda: None, unique="one", if_duplicate="allow" if is_meant else None).enqueue()
+
+
+@pytest.mark.parametrize(
+    ("effect", "message"),
+    [
+        (lambda ctx: ctx.spend(TOKENS, 6000), "spent tokens again"),
+        (lambda _ctx: bill.enqueue(1).id, "enqueued mistakes.bill"),
+        (lambda _ctx: bill.on_commit(1).id, "enqueued mistakes.bill"),
+        (lambda _ctx: backwave.chain(bill.s(1), bill.s(3)).enqueue().id, "enqueued mistakes.bill"),
+        (lambda _ctx: mail.send_mail("Hi", "", None, ["ada@example.com"]), "sent mail again"),
+    ],
+)
+def test_effect_before_a_wait(is_meant, effect, message):
+    def body(ctx=CONTEXT):
+        _ = ctx.remember("effect", effect, ctx) if is_meant else effect(ctx)
+        with suppress(Exception):
+            ctx.snooze("rest", 1)
+        effect(ctx)
+
+    with failing_with(message, unless=is_meant):
+        declare(body, limit=TOKENS).enqueue().wait(5, raises=True)
+
+
+def test_async_enqueue_before_a_wait_needs_a_unique_key(is_meant):
+    async def body(ctx=CONTEXT):
+        await bill.options(unique="child" if is_meant else None).aenqueue(1)
+        await ctx.asnooze("rest", 1)
+
+    with failing_with("without a unique key", unless=is_meant):
+        declare(body).enqueue().wait(5, raises=True)
+
+
+def test_deletion_that_keeps_a_waiting_job(is_meant):
+    with failing_with("kept 1 of its jobs", unless=is_meant):
+        options = {"unfinished": False} if is_meant else {}
+        assert operations.delete(bill.enqueue(1), actor="a", **options)[0].result == "refused"
+
+
+def test_deletion_that_cancels_a_shared_step(is_meant):
+    with failing_with('after_mode="on_any"', unless=is_meant):
+        with backwave.workflow("claims") as flow:
+            parts = [flow.add(bill.s(1)), flow.add(bill.s(3))]
+            mode = "on_any" if is_meant else "on_success"
+            submit = flow.add(bill.s(4), after=parts, after_mode=mode)
+        (answer,) = operations.delete(parts[0], unfinished=True, actor="a")
+    dependents = [(each.job_id, each.state) for each in answer.dependents]
+    assert dependents == ([] if is_meant else [(submit.id, submit.refresh().state)])
+    assert ("cancelled too" in answer.detail) is not is_meant
+
+
+@pytest.mark.parametrize("place", ["decorator", "options", "group"])
+def test_wait_beyond_the_timeout(is_meant, place, settings):
+    timeouts = {place: 601 if is_meant else 599}
+    settings.BACKWAVE = {"GROUPS": {"default": {"TIMEOUT": timeouts.get("group", 1)}}}
+
+    def nap(ctx=CONTEXT):
+        ctx.wait(300)
+        async_to_sync(ctx.asleep)(300)
+
+    with failing_with("longer than its timeout", unless=is_meant):
+        job_type = declare(nap, timeout=timeouts.get("decorator"))
+        job_type.options(timeout=timeouts.get("options")).enqueue().wait(5)
+
+
+def test_harness_outside_a_test(is_meant, monkeypatch):
+    monkeypatch.delattr(mail, "outbox")
+    if not is_meant:
+        bill.options(delay="1 day").enqueue(1)
+    expectation = nullcontext() if is_meant else pytest.raises(AssertionError, match="outside a")
+    with expectation, Harness(strict=True) as harness:
+        harness.advance(days=2)
+    assert not Outcome.objects.exists()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_worker_logs_a_mistake_once_and_each_job_keeps_it(caplog):
+    part = declare(lambda: bill(2))
+    whole = declare(lambda ctx=CONTEXT: [each.output for each in ctx.gather("all", [part.s()] * 3)])
+    handles = whole.enqueue_many([(), ()])
+    call_command("runpumps", "--drain")
+    assert caplog.text.count("was read as None") == 1
+    for handle in handles:
+        log = Outcome.objects.get(job_id=handle.id, kind="succeeded").log
+        assert (handle.refresh().output, log.count("was read as None")) == ([None] * 3, 1)
