@@ -5,6 +5,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.jobs.schedules import schedules
 from backwave_django.testing import Harness
+from tests.support.mistakes import no_likely_mistakes  # noqa: F401 - a fixture
 from tests.system.docs.pages import Project
 
 

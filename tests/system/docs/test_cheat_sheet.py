@@ -5,6 +5,7 @@ from unittest.mock import Mock, call
 
 import pytest
 from cryptography.fernet import Fernet
+from django.contrib import admin
 from django.db import connection
 
 import backwave_django as backwave
@@ -56,7 +57,6 @@ def test_worker_runs_a_job_after_the_setup(project, jobs):
     assert configured.INSTALLED_APPS == ["backwave_django"]
     manage(SHEET.command("migrate"))
     handle = jobs.send_receipt.enqueue(42)
-    manage(SHEET.command("preflight"))
     manage(SHEET.command("runpumps"), "--drain")
     assert handle.refresh().output == "sent"
 
@@ -76,7 +76,6 @@ def test_delayed_jobs_wait(run, harness):
 
 
 def test_queue_opens_on_monday_and_starts_the_urgent_job_first(project, jobs, run, settings, db):
-    project.run(SHEET.block("GROUPS"))
     settings.BACKWAVE = project.run(SHEET.block("WINDOWS")).BACKWAVE
     with Harness(now=SATURDAY_NOON) as harness:
         jobs.send_receipt.options(queue="mail").enqueue(1)
@@ -214,9 +213,11 @@ def test_last_step_reads_the_results_of_its_parents(run, harness, api):
     assert sorted(first_arguments(api.archive)) == [["sent"], ["sent", "sent"]]
 
 
-def test_fan_out_survives_a_failed_part(run, harness, api):
-    api.send_receipt.side_effect = [backwave.GiveUp("no address"), None]
-    assert run(SHEET.block("def send_all")).send_all.enqueue([1, 2]).wait(60).output == ["sent"]
+def test_fan_out_finishes_once_its_failed_part_is_requeued(run, harness, api):
+    api.send_receipt.side_effect = [backwave.GiveUp("no address"), None, None]
+    job = run(SHEET.block("def send_all")).send_all.enqueue([1, 2]).wait(60)
+    assert job.requeue(with_parts=True, actor="ada").result == "done"
+    assert job.wait(60).output == ["sent", "sent"]
 
 
 def test_only_the_approved_order_ships(run, harness, api):
@@ -261,10 +262,13 @@ def test_harness_runs_a_delayed_job(run, db):
     assert states() == ["succeeded"]
 
 
-def test_job_with_the_old_name_runs(run, harness):
-    job = run(SHEET.block("def send_invoice")).send_invoice.enqueue(42)
-    Job.objects.update(wire_name="orders.send_bill")
-    assert job.wait(1).state == "succeeded"
+def test_admin_action_starts_a_batch_and_opens_its_page(run, harness, admin_client):
+    product = Product.objects.create(sku="TEA", unit_price=1)
+    run(SHEET.block("def render_pdf"))
+    page = run(SHEET.block("class ProductAdmin")).ProductAdmin(Product, admin.site)
+    response = page.publish(None, Product.objects.all())
+    assert b"orders.render_pdf" in admin_client.get(response.url).content
+    assert backwave.find_jobs(about=product)[0].wait(1).state == "succeeded"
 
 
 def test_secret_is_not_stored_as_plain_text(run, settings, db):
