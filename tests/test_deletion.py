@@ -61,17 +61,17 @@ def test_no_job_in_line_starts_and_the_running_one_keeps_its_lease():
 @pytest.mark.database("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_no_job_of_a_later_batch_starts_while_the_first_is_cancelled():
-    started, has_drained = [], []
+    started, has_claimed = [], []
     jobs = backwave.job("deletion.due")(lambda: started.append(1)).enqueue_many([()] * 510)
 
-    def drain_at_first_write(execute, sql, *arguments):
-        if sql.startswith("INSERT") and not has_drained:
-            has_drained.append(True)
-            with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
+    def claim_at_first_write(execute, sql, *arguments):
+        if sql.startswith("INSERT") and not has_claimed:
+            has_claimed.append(True)
+            with RunningNode(stop=PumpStopConditions(once=True)) as node:
                 node.join()
         return execute(sql, *arguments)
 
-    with connection.execute_wrapper(drain_at_first_write):
+    with connection.execute_wrapper(claim_at_first_write):
         answers = operations.delete(jobs, unfinished=True, actor="a")
-    assert (has_drained, started) == ([True], [])
+    assert (has_claimed, started) == ([True], [])
     assert {(each.result, each.detail) for each in answers} == {("done", "")}

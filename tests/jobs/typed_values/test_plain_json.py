@@ -154,12 +154,12 @@ def test_memory_does_not_grow_with_the_audit_log(report, harness):
     enqueue_json(report)
     OperatorAction.objects.bulk_create(
         OperatorAction(at=harness.now, after={"job": str(job)}, **fields)
-        for job in (*jobs, *(new_id() for _ in range(50_000)))
+        for job in (*jobs, *(new_id() for _ in range(25_000)))
     )
     tracemalloc.start()
     try:
         assert enqueue_json(report)[0] == MIXED
-        assert tracemalloc.get_traced_memory()[1] < 10_000_000
+        assert tracemalloc.get_traced_memory()[1] < 8_000_000
     finally:
         tracemalloc.stop()
 

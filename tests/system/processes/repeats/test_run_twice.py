@@ -34,6 +34,7 @@ def test_harness_repeats_the_effects_of_only_the_wrong_jobs(commits):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.timeout(600)  # It starts a worker for each of 20 kills.
 def test_real_kills_repeat_the_same_effects(runner, tmp_path):
     enqueue_all()
     environ = {
