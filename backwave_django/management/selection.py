@@ -25,6 +25,7 @@ from backwave_django.management.results import (
     run_action_and_print_results,
 )
 from backwave_django.operations.arguments import find_started_at_most_once, put_lines_in_order
+from backwave_django.operations.deletions import find_dependents
 from backwave_django.operations.reruns import plan_rerun
 
 #: The maximum number of jobs that a dry run lists.
@@ -261,6 +262,10 @@ def _cancel_before_delete(
     """
     states = CANCELLABLE_STATES if options["include_waiting"] else frozenset[JobState]()
     waiting_jobs = monitor.MatchingJobs(conditions, states=states)
+    waiting_ids = set(waiting_jobs.ids())
+    if dependents := set(chain(*find_dependents(waiting_ids, besides=waiting_ids).values())):
+        others = format_job_count(len(dependents), "dependent job")
+        command.stderr.write(f"Warning: cancelling the waiting jobs also cancels {others}.")
     if (count := _count_selected_jobs(ended_jobs) + _count_selected_jobs(waiting_jobs)) != options[
         "number"
     ]:

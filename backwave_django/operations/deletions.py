@@ -36,14 +36,14 @@ def cancel_unfinished(
     lockable = jobs.select_for_update().exclude(state=JobState.LEASED.value).order_by("pk")
     for batch in iter_batches(job for job in unfinished if states[job] == JobState.SCHEDULED):
         list(lockable.filter(pk__in=batch).values_list("pk"))
-    dependents = _find_dependents(unfinished, besides=job_ids)
+    dependents = find_dependents(unfinished, besides=job_ids)
     return {
         answer.job_id: _add_dependents(answer, dependents.get(answer.job_id, {}))
         for answer in cancel(unfinished)
     }
 
 
-def _find_dependents(
+def find_dependents(
     job_ids: Iterable[UUID], *, besides: Collection[UUID]
 ) -> dict[UUID, dict[UUID, str]]:
     """Return, for each job, the IDs and job names of those that are waiting for its success."""

@@ -103,3 +103,13 @@ def test_schedule_of_the_customer_is_named(condition):
         said.getvalue()
         == "Schedule 'monthly:42' also matches, and is kept. Delete it separately.\n"
     )
+
+
+@pytest.mark.django_db
+def test_command_warns_before_it_cancels_a_shared_step():
+    part = charge.options(tags={"customer": 42}).enqueue(ANN)
+    charge.options(after=part).enqueue("bob@example.com")
+    arguments = ("--tag=customer=42", "--include-waiting", "--reason=x")
+    with pytest.raises(CommandError, match="Found 1 job"):
+        call_command("backwave_delete", *arguments, stderr=(said := StringIO()))
+    assert "also cancels 1 dependent job" in said.getvalue()

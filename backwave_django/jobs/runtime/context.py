@@ -154,8 +154,9 @@ class JobContext:
         """How much longer this attempt holds the job, so that no other pump can run it.
 
         The value reflects what this process knows, and runs down only while the database cannot be
-        reached. At zero, another pump may have taken over the job. If you call the function
-        directly, the value is ``timedelta.max``.
+        reached. At zero, the attempt has timed out, or another pump may have taken over the job.
+        During a shutdown, it is at most 8 s for a job that other pumps may take over early. If you
+        call the function directly, the value is ``timedelta.max``.
         """
         return timedelta.max if self._lease_left is None else self._lease_left()
 
