@@ -77,6 +77,8 @@ MAX_UNROUTABLE_DELAY = timedelta(seconds=60)
 TIMEOUT_GRACE_PERIOD = timedelta(seconds=5)
 #: Job functions are asked to stop this long before the shutdown timeout ends.
 DRAIN_CANCEL_LEAD_TIME = timedelta(seconds=2)
+#: How long job functions have to stop when a drain is cut short.
+SHORT_DRAIN_GRACE = timedelta(milliseconds=250)
 #: How often a pump stores the progress of running jobs and asks for cancellations. A page that
 #: polls every second then shows progress within 2 s.
 PROGRESS_INTERVAL = timedelta(milliseconds=750)

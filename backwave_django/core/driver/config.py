@@ -25,6 +25,7 @@ class DriverConfig(GroupSettings):
       enqueues. With ``None``, it enqueues none.
     - ``purges``: false if everything is kept forever.
     - ``runs_in_real_time``: false in the test harness, where nothing can be left for a later poll.
+    - ``is_debugging``: true under ``runpumps --pdb``, where no attempt times out.
     - ``progress_interval``: how often the pump stores progress and asks for cancellations, once a
       job has run that long. With ``None``, it does so only when it renews leases.
     """
@@ -39,6 +40,7 @@ class DriverConfig(GroupSettings):
     job_versions: Mapping[str, int] | None = None
     purges: bool = True
     runs_in_real_time: bool = True
+    is_debugging: bool = False
     progress_interval: timedelta | None = None
     stop: PumpStopConditions = field(default_factory=PumpStopConditions)
 
@@ -47,6 +49,8 @@ class DriverConfig(GroupSettings):
 
         The job's own timeout takes precedence over its type's, and that over the group's.
         """
+        if self.is_debugging:
+            return None
         if job.own_timeout_seconds is not None:
             return clamp_seconds_to_duration(job.own_timeout_seconds)
         return self.timeouts.get(job.wire_name, self.timeout)

@@ -10,7 +10,7 @@ from typing import get_args
 from uuid import UUID
 from zlib import crc32
 
-from backwave_django.core.bounds import DRAIN_CANCEL_LEAD_TIME, EXIT_GRACE
+from backwave_django.core.bounds import DRAIN_CANCEL_LEAD_TIME, EXIT_GRACE, SHORT_DRAIN_GRACE
 from backwave_django.core.contract import ClaimResult, ReportResult, SweepResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
@@ -68,6 +68,7 @@ class Driver:
         self._permits = PermitDesk()
         self._busy_retry = LockedOutcomeRetry(ceiling=config.poll_interval)
         self._drain_ends_at: datetime | None = None
+        self._is_drain_cut_short = False
         self._has_seen_shutdown_locks = False
         self._has_released = False
         self._has_stopped = False
@@ -193,6 +194,8 @@ class Driver:
                 self._maintenance.start(purges=purges, now=self._now)
             case e.DrainRequested():
                 return self._on_drain_requested()
+            case e.DrainCutShort():
+                self._is_drain_cut_short = True
             case e.FinishRequested(when_idle=when_idle):
                 self._claiming.stop_claiming(when_idle=when_idle)
                 self._pacing.request_poll(now=self._now)
@@ -457,8 +460,23 @@ class Driver:
         if self._permits:
             commands += self._permits.refuse_hopeless(self._must_stop_waiting, now=self._now)
         if self._drain_ends_at is not None:
+            commands += self._cut_drain_short_if_asked(self._drain_ends_at)
             commands += self._advance_drain(self._drain_ends_at)
         return commands
+
+    def _cut_drain_short_if_asked(self, ends_at: datetime) -> tuple[c.Command, ...]:
+        if not self._is_drain_cut_short:
+            return ()
+        jobs = [attempt.job for attempt in self._held.iter_active_attempts()]
+        # An outcome that waits for the store may be that of an ``at_most_once`` job.
+        if not (any(job.at_most_once for job in jobs) or self._held.buffered or self._held.busy):
+            self._drain_ends_at = min(ends_at, self._now + SHORT_DRAIN_GRACE)
+        return tuple(
+            command
+            for job in jobs
+            if not job.at_most_once
+            for command in self._slots.request_cancel(job.lease_id, c.CancelReason.DRAIN)
+        )
 
     def _advance_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
         has_refunds = self._permits.refunds and not self._has_released

@@ -297,6 +297,10 @@ class DrainRequested(Struct, frozen=True, kw_only=True):
     """A drain was requested: finish the running jobs and claim no more."""
 
 
+class DrainCutShort(Struct, frozen=True, kw_only=True):
+    """The drain must interrupt its jobs now, and keep waiting only for ``at_most_once`` ones."""
+
+
 class FinishRequested(Struct, frozen=True, kw_only=True):
     """The pump must stop claiming, now or once it is idle. Running jobs may take any time."""
 
@@ -348,6 +352,7 @@ Event: TypeAlias = (
     | Ticked
     | InboxEmpty
     | DrainRequested
+    | DrainCutShort
     | FinishRequested
 )
 

@@ -166,6 +166,16 @@ class Pump:
         """How many jobs the workers are running."""
         return self._workers.executing
 
+    @property
+    def running_jobs(self) -> list[LeasedJob]:
+        """The running jobs whose results still count. Safe from any thread."""
+        return [each.job for each in self._workers.assignments() if each.is_result_valid]
+
+    @property
+    def may_hold_at_most_once_job(self) -> bool:
+        """Whether such a job runs, or may have an unrecorded outcome. Safe from any thread."""
+        return any(job.at_most_once for job in self._workers.recent_jobs())
+
     def join(self, *, seconds: float) -> None:
         """Wait up to ``seconds`` for the pump's thread to end."""
         self._thread.join(seconds)

@@ -245,6 +245,10 @@ class Workers:
         """
         return (*tuple(self._running.values()), *tuple(self._replaced.values()))
 
+    def recent_jobs(self) -> list[LeasedJob]:
+        """Return the jobs that run, or whose outcomes may still be unrecorded."""
+        return [*(each.job for each in self.assignments()), *tuple(self._recently_ended)]
+
     def find_recently_ended_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that recently ended under a lease while holding it, or ``None``."""
         return next((job for job in tuple(self._recently_ended) if job.lease_id == lease_id), None)
