@@ -125,14 +125,17 @@ class SettingsSection:
     def formatted_values(self, *, changed: bool = False) -> dict[str, str]:
         """Return the formatted values by setting name.
 
-        With ``changed``, omit the settings that have their default value.
+        With ``changed``, omit the settings that have their default value, nested ones included.
         """
-        return {
-            declaration.key: format_value(value)
-            for declaration in get_declared_settings(type(self))
-            if (value := getattr(self, declaration.attribute)) != declaration.resolve_default(self)
-            or not changed
-        }
+        formatted = {}
+        for declaration in get_declared_settings(type(self)):
+            value = getattr(self, declaration.attribute)
+            if changed and isinstance(value, SettingsSection):
+                if nested := value.formatted_values(changed=True):
+                    formatted[declaration.key] = _format_dict(nested)
+            elif not changed or value != declaration.resolve_default(self):
+                formatted[declaration.key] = format_value(value)
+        return formatted
 
     @classmethod
     def from_shorthand(cls, value: object) -> Self | None:
