@@ -16,6 +16,8 @@ from django.utils.translation import gettext as _
 from msgspec import Struct
 
 from backwave_django.core.errors import UndecodablePayload
+from backwave_django.core.lifecycle.observers import OutcomeEvent
+from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.masking.values import (
@@ -126,6 +128,7 @@ def render_arguments_preview(payload: str | None, wire_name: str = "") -> str:
     """Return a one-line preview of a job's arguments, or "…" if ``payload`` is ``None``.
 
     Arguments without a name are left out, because only a name can show that a value is a secret.
+    An observer's event is shown as the name and ID of the job that it is about.
     """
     try:
         call = None if payload is None else decode(payload, tagged_decoder=DISPLAY_DECODER)
@@ -136,7 +139,9 @@ def render_arguments_preview(payload: str | None, wire_name: str = "") -> str:
     _args, named_arguments = mask_call(wire_name, (), call["kwargs"], _Unmasked)
     line = "…" if call.get("args") else ""
     for name, value in named_arguments.items():
-        if len(line) <= PREVIEW_CHARS:
+        if isinstance(value, _Unmasked) and isinstance(event := value.value, OutcomeEvent):
+            line += f"{line and ', '}{name}=<{readable_job_name(event.wire_name)} {event.job_id}>"
+        elif len(line) <= PREVIEW_CHARS:
             line += f"{line and ', '}{name}={_encode_start(_PREVIEW_ENCODER, value, PREVIEW_CHARS)}"
     line = _describe_undecoded_celery_call(call) or line
     return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
