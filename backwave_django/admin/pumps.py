@@ -59,9 +59,10 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context with a row for each pump.
 
-        Pumps that take jobs are first.
+        Pumps that take jobs are first, and those that have stopped are listed separately.
         """
         from backwave_django.monitor.health.deploys import killed_worker_alerts  # noqa: PLC0415
+        from backwave_django.monitor.pumps import PumpLiveness  # noqa: PLC0415
 
         views = sorted(monitor.read_pump_views(clock=clock), key=lambda view: not view.is_claiming)
         alerts = list(killed_worker_alerts(views))
@@ -81,8 +82,10 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
             )
             for view in views
         ]
+        stopped = PumpLiveness.STOPPED
         return {
-            "pumps": rows,
+            "pumps": [row for row in rows if row[0].liveness is not stopped],
+            "stopped_pumps": [row for row in rows if row[0].liveness is stopped],
             "alerts": alerts,
             "live": len(claiming),
             "executing": sum(view.pump.executing for view in claiming),

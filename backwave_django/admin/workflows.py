@@ -27,12 +27,13 @@ from backwave_django.admin.base.actions import (
     RowActionsAdmin,
     nothing_changed_message,
 )
-from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
+from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import describe_parts_and_events
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
-from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import (
+    FAILED_STATES,
     RetryScope,
     WorkflowStatus,
     workflow_status_from_counts,
@@ -197,7 +198,7 @@ class WorkflowAdmin(RowActionsAdmin):
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.WorkflowDetail | None:
-        """Return the workflow with the ID ``key`` and its first jobs, or ``None``."""
+        """Return the workflow with the ID ``key``, or ``None``."""
         workflow_id = parse_id_or_none(key)
         return None if workflow_id is None else monitor.read_workflow_detail(workflow_id)
 
@@ -212,27 +213,23 @@ class WorkflowAdmin(RowActionsAdmin):
     def get_detail_context(
         self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return the context of a workflow's page: its diagram, its jobs and its failures."""
+        """Return the context of a workflow's page: its progress, its diagram and its jobs."""
+        from backwave_django.admin.workflow_jobs import build_job_list_context  # noqa: PLC0415
+
         record, sees_log = target.record, has_perm(request, "view_operatoraction")
-        graph = monitor.read_workflow_graph(
-            record.id, record.steps, messages=can_view_sensitive_data(request)
-        )
-        waiting = [item.job for item in target.members if item.job.state == JobState.AWAITING]
-        labels = monitor.read_wait_labels(waiting, clock=clock)
+        graph = monitor.read_workflow_graph(record.id, record.steps)
         return {
+            **build_job_list_context(request, record, clock=clock),
             "picture": self._draw_diagram(graph, request) if graph.edges else None,
-            "failures": [(item, self._job_url(request, item.node.id)) for item in graph.failures],
             "title": record.name,
             "detail": target,
             "record": record,
             "status": monitor.workflow_status_label(target.status),
             "live": target.status in UNFINISHED_STATUSES,
-            "counts": _format_state_counts(record.counts),
+            "total": sum(record.counts.values()),
+            "finished": sum(record.counts.get(state, 0) for state in TERMINAL_JOB_STATES),
+            "failed": sum(record.counts.get(state, 0) for state in FAILED_STATES),
             "begun": cells.relative_time_html(record.created_at, now=clock),
-            "members": [
-                (item, cells.state_badge(item.job.state, labels.get(item.job.pk, "")))
-                for item in target.members
-            ],
             "sees_jobs": has_perm(request, "view_job"),
             "log": [
                 (cells.relative_time_html(entry.at, now=clock), entry)

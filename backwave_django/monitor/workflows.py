@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import Count, Exists, OuterRef, Q, QuerySet, Subquery
+from django.db.models import Case, Count, Exists, OuterRef, Q, Subquery, Value, When
 from django.db.models.functions import Lower
 from django.db.models.lookups import IsNull
 from django.utils.translation import gettext as _
@@ -30,20 +30,17 @@ from backwave_django.core.lifecycle.workflows import (
 from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
-from backwave_django.models import Dependency, Job, OperatorAction, Outcome, Workflow
-from backwave_django.monitor.error_texts import iter_payloads
+from backwave_django.models import Dependency, Job, OperatorAction, Workflow
+from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB_COLUMNS
-from backwave_django.monitor.messages import mask_quoted_secrets
+from backwave_django.monitor.messages import failed_attempts_subquery
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
-#: These limits keep the page fast for a workflow of 100,000 jobs.
-MAX_MEMBERS: Final = 200
-MAX_PENDING_PARENTS: Final = 1_000
+#: If a job waits for more parents, they are only counted.
+MAX_NAMED_PARENTS: Final = 3
 #: A larger picture would not be more useful.
 MAX_NODES: Final = 5_000
 MAX_EDGES: Final = 10_000
-#: The maximum number of failures that are listed one by one.
-MAX_FAILURES: Final = 3
 
 _STATUS_LABELS: Final = {
     WorkflowStatus.RUNNING: gettext_lazy("running"),
@@ -128,7 +125,10 @@ class PendingParent(NamedTuple):
 
 
 class WorkflowMember(NamedTuple):
-    """One job of a workflow, the name of its step, and the parents that it still waits for."""
+    """One job of a workflow, the name of its step, and the parents that it still waits for.
+
+    ``gates`` is empty if there are more than ``MAX_NAMED_PARENTS``.
+    """
 
     job: Job
     step: str
@@ -136,21 +136,15 @@ class WorkflowMember(NamedTuple):
 
 
 class WorkflowDetail(NamedTuple):
-    """The data of a workflow's page, with its first jobs in the order in which they were added.
+    """The data of a workflow's page, apart from its jobs.
 
     ``stranded`` is true if a job was cancelled because of a parent that has been requeued since.
     """
 
     record: WorkflowRecord
     status: WorkflowStatus | None
-    members: tuple[WorkflowMember, ...]
     actions: tuple[OperatorAction, ...]
     stranded: bool = False
-
-    @property
-    def unlisted_job_count(self) -> int:
-        """The number of the workflow's jobs that ``members`` leaves out."""
-        return sum(self.record.counts.values()) - len(self.members)
 
 
 def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
@@ -158,25 +152,72 @@ def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
     record = read_workflow(workflow_id)
     if record is None:
         return None
-    alias = get_config().database
-    jobs = Job.objects.using(alias).filter(workflow=workflow_id).defer(*SENSITIVE_JOB_COLUMNS)
-    listed_jobs = list(jobs.order_by("id")[:MAX_MEMBERS])
-    parents_by_job = _read_pending_parents([job.pk for job in listed_jobs if job.pending_parents])
-    steps = {job_id: name for name, job_id in record.steps.items()}
-    audit_log = OperatorAction.objects.using(alias).filter(
+    audit_log = OperatorAction.objects.using(get_config().database).filter(
         target_kind="workflow", target=str(workflow_id)
     )
     return WorkflowDetail(
         record=record,
         status=workflow_status_from_counts(record.counts),
-        members=tuple(
-            WorkflowMember(job, steps.get(job.pk, ""), tuple(parents_by_job.get(job.pk, ())))
-            for job in listed_jobs
-        ),
         actions=tuple(audit_log.order_by("-id")[:MAX_ACTIONS]),
         stranded=JobState.CANCELLED in record.counts
         and _has_cancelled_child_of_requeued_parent(workflow_id),
     )
+
+
+def read_workflow_members(
+    record: WorkflowRecord, *, state: JobState | None, start: int, count: int
+) -> list[WorkflowMember]:
+    """Return ``count`` jobs of a workflow, from position ``start``, and only those in ``state``.
+
+    Failed jobs come first, then retrying and running ones, and then the rest in the order in which
+    they were added. Like the counts by state, this reads all jobs of the workflow.
+    """
+    jobs = Job.objects.using(get_config().database).filter(workflow=record.id)
+    if state is not None:
+        # With the plain column, a planner may read all jobs in this state instead.
+        jobs = jobs.alias(state_name=Lower("state")).filter(state_name=state.value)
+    urgency = Case(
+        When(state__in=sorted(map(str, FAILED_STATES)), then=0),
+        When(state=JobState.SCHEDULED.value, fingerprint__isnull=False, then=1),
+        When(state=JobState.LEASED.value, then=2),
+        default=3,
+    )
+    listed = list(jobs.defer(*SENSITIVE_JOB_COLUMNS).order_by(urgency, "id")[start : start + count])
+    parents = _read_pending_parents(
+        job.pk for job in listed if 0 < job.pending_parents <= MAX_NAMED_PARENTS
+    )
+    steps = {job_id: name for name, job_id in record.steps.items()}
+    return [
+        WorkflowMember(job, steps.get(job.pk, ""), tuple(parents.get(job.pk, ()))) for job in listed
+    ]
+
+
+def read_last_errors(jobs: Iterable[Job], *, messages: bool) -> dict[UUID, tuple[str, str]]:
+    """Return the error class and masked message of each failed or retrying job's last failure.
+
+    The messages are read only if ``messages`` is true.
+    """
+    ids = [
+        job.pk
+        for job in jobs
+        if job.state in FAILED_STATES or (job.fingerprint and job.terminal_at is None)
+    ]
+    newest = failed_attempts_subquery()[:1]
+    rows = (
+        Job.objects.using(get_config().database)
+        .filter(pk__in=ids)
+        .values_list(
+            "pk",
+            Subquery(newest.values("id")),
+            Subquery(newest.values("error_class")),
+            Subquery(newest.values("message")) if messages else Value(""),
+        )
+    )
+    masked = mask_error_texts(
+        ErrorText(pk, outcome_id, message) for pk, outcome_id, _error, message in rows if message
+    )
+    texts = {error.job_id: mask_text(text) for error, text in masked.items()}
+    return {pk: (error or "", texts.get(pk, "")) for pk, _id, error, _message in rows}
 
 
 def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
@@ -192,7 +233,7 @@ def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
 def _read_pending_parents(child_ids: Iterable[UUID]) -> Mapping[UUID, list[PendingParent]]:
     alias = get_config().database
     edges = Dependency.objects.using(alias).filter(child_id__in=list(child_ids), settled=False)
-    pairs = list(edges.order_by("id").values_list("child_id", "parent_id")[:MAX_PENDING_PARENTS])
+    pairs = list(edges.order_by("id").values_list("child_id", "parent_id"))
     parents = Job.objects.using(alias).filter(pk__in={parent for _child, parent in pairs})
     names = dict(parents.values_list("pk", "wire_name"))
     parents_by_child: defaultdict[UUID, list[PendingParent]] = defaultdict(list)
@@ -220,64 +261,23 @@ class GraphNode(NamedTuple):
         return self.step or readable_job_name(self.wire_name)
 
 
-class FailedWorkflowJob(NamedTuple):
-    """A job that failed, with the error of its last attempt."""
-
-    node: GraphNode
-    error: str
-    message: str
-
-
 class WorkflowGraph(NamedTuple):
     """The first jobs of a workflow, and its edges as pairs of a parent's and a child's ID."""
 
     nodes: tuple[GraphNode, ...]
     edges: tuple[tuple[UUID, UUID], ...]
-    failures: tuple[FailedWorkflowJob, ...]
 
 
-def read_workflow_graph(
-    workflow_id: UUID, steps: Mapping[str, UUID], *, messages: bool
-) -> WorkflowGraph:
-    """Return the graph of a workflow. Error messages are read only if ``messages`` is true."""
+def read_workflow_graph(workflow_id: UUID, steps: Mapping[str, UUID]) -> WorkflowGraph:
+    """Return the graph of a workflow."""
     alias = get_config().database
     names = {job_id: name for name, job_id in steps.items()}
     jobs = Job.objects.using(alias).filter(workflow=workflow_id)
     edges = Dependency.objects.using(alias).filter(child__workflow=workflow_id)
-
-    def read_nodes(rows: QuerySet[Job], max_nodes: int) -> tuple[GraphNode, ...]:
-        values = rows.values_list("id", "wire_name", "state")[:max_nodes]
-        return tuple(
-            GraphNode(pk, name, JobState(state), names.get(pk, "")) for pk, name, state in values
-        )
-
-    nodes = read_nodes(jobs.order_by("id"), MAX_NODES)
+    rows = jobs.order_by("id").values_list("id", "wire_name", "state")[:MAX_NODES]
+    nodes = tuple(
+        GraphNode(pk, name, JobState(state), names.get(pk, "")) for pk, name, state in rows
+    )
     node_ids = {node.id for node in nodes}
     pairs = edges.order_by("id").values_list("parent_id", "child_id")[:MAX_EDGES]
-    failed = read_nodes(
-        jobs.filter(state__in=FAILED_STATES).order_by("terminal_at", "id"), MAX_FAILURES
-    )
-    return WorkflowGraph(
-        nodes=nodes,
-        edges=tuple(pair for pair in pairs if node_ids.issuperset(pair)),
-        failures=_read_failure_details(failed, include_messages=messages),
-    )
-
-
-def _read_failure_details(
-    nodes: Sequence[GraphNode], *, include_messages: bool
-) -> tuple[FailedWorkflowJob, ...]:
-    ids = [node.id for node in nodes]
-    outcomes = Outcome.objects.using(get_config().database).filter(job_id__in=ids)
-    columns = ("job_id", "error_class", *(("message",) if include_messages else ()))
-    rows = {row[0]: row for row in outcomes.order_by("id").values_list(*columns)}
-    errors = {job_id: row[1] or "" for job_id, row in rows.items()}
-    messages = {job_id: row[2] for job_id, row in rows.items() if include_messages and row[2]}
-    for job_id, wire_name, payload in iter_payloads(list(messages)):
-        messages[job_id] = mask_quoted_secrets(
-            messages[job_id], wire_name=wire_name, payload=payload
-        )
-    return tuple(
-        FailedWorkflowJob(node, errors.get(node.id, ""), mask_text(messages.get(node.id, "")))
-        for node in nodes
-    )
+    return WorkflowGraph(nodes, tuple(pair for pair in pairs if node_ids.issuperset(pair)))

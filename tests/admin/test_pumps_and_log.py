@@ -1,5 +1,6 @@
 """Pumps and the audit log."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -11,7 +12,10 @@ from django.urls import reverse
 from django.utils import timezone
 
 import backwave_django.admin as backwave_admin
+from backwave_django.conf import get_config
 from backwave_django.models import OperatorAction, Pump
+from backwave_django.pumps.identity import get_process_identity
+from backwave_django.pumps.plans import pump_info
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html, confirm_action, flash_messages
 from tests.support.factories import JobFactory, OperatorActionFactory, PumpFactory
 
@@ -39,6 +43,25 @@ def test_page_shows_running_pumps_first_with_their_health(login_with):
     assert text.index("late-1") < text.index("halted-1")
     assert text.index("live-1") < text.index("gone-1")
     assert "Shut down pump…" not in text
+
+
+def test_stopped_pumps_are_folded_away(login_with):
+    now = timezone.now()
+    PumpFactory.create(hostname="stopped-1", seen_at=now, stopped_at=now)
+    PumpFactory.create(hostname="halted-1", health="halted", seen_at=now, stopped_at=now)
+    text = checked_html(login_with().get(PUMPS))
+    assert text.index("halted-1") < text.index("<summary>1 stopped pump<") < text.index("stopped-1")
+
+
+@pytest.mark.parametrize(
+    ("retention", "shown"),
+    [({}, []), ({"SUCCEEDED": 3600}, ["RETENTION = {&quot;SUCCEEDED&quot;: 1 h}"])],
+)
+def test_only_changed_retention_values_are_listed(login_with, settings, retention, shown):
+    settings.BACKWAVE = {"RETENTION": retention}
+    info = pump_info(get_config().group("default"), get_process_identity(), now=timezone.now())
+    PumpFactory.create(settings=info.settings)
+    assert re.findall("RETENTION[^<]*", checked_html(login_with().get(PUMPS))) == shown
 
 
 def test_no_pump_says_how_to_start_one(login_with):

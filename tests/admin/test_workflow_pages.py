@@ -1,5 +1,7 @@
 """Workflows: a list, a page for each, and a question before each action."""
 
+import re
+
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
@@ -80,6 +82,62 @@ def test_page_shows_members_with_their_steps_and_what_they_wait_for(login_with, 
         assert words in text, words
     assert text.count(str(ok.id)) == 4, "in picture and table, by its id, and as what is waited for"
     assert "Cancel workflow…" not in text, "no permission, no control"
+
+
+def add_documents(harness, count):
+    """Run a job for each document, of which the last one fails. Return the workflow's page."""
+    plan_outcomes(**{f"doc-{count - 1}": ["fail"]})
+    with backwave.workflow("documents") as flow:
+        for number in range(count):
+            flow.add(work.s(f"doc-{number}", {"password": "hunter2", "title": "<b>"}))
+    harness.run_until_idle()
+    return url("change", flow.id)
+
+
+@pytest.mark.database(each=True)
+def test_large_workflow_has_its_failure_first_and_filters_and_pages(admin_client, harness):
+    page = add_documents(harness, 30)
+
+    def documents(query):
+        text = checked_html(admin_client.get(f"{page}?{query}"))
+        return [int(number) for number in re.findall(r"name=&quot;doc-(\d+)", text)]
+
+    text = checked_html(admin_client.get(page))
+    for words in (
+        '<progress max="30" value="30"',
+        "1 job has failed.",
+        "doc-29 was planned to fail",
+        'href="?state=dead_lettered#',
+        'href="?page=2#',
+    ):
+        assert words in text
+    assert ("hunter2" in text, "<b>" in text) == (False, False)
+    assert documents("") == documents("page=x") == [29, *range(24)]
+    assert documents("page=2") == documents(f"page={10**30}") == [*range(24, 29)]
+    assert documents("state=dead_lettered") == [29]
+    assert documents("state=succeeded&page=2") == [*range(25, 29)]
+    assert documents("state=leased") == documents("state=<b>") == []
+
+
+def test_page_takes_the_same_number_of_statements_for_any_size(admin_client, harness):
+    counts = []
+    for page in (add_documents(harness, 2), add_documents(harness, 30)):
+        with CaptureQueriesContext(connection) as captured:
+            checked_html(admin_client.get(page))
+        counts.append(len(captured))
+    assert counts[0] == counts[1]
+
+
+@pytest.mark.parametrize("permission", ["view_job", "view_job_sensitive"])
+def test_arguments_need_the_same_permissions_as_on_a_jobs_page(login_with, harness, permission):
+    text = checked_html(login_with("view_workflow", permission).get(add_documents(harness, 2)))
+    assert ("RuntimeError" in text, "doc-0" in text) == (True, False)
+
+
+def test_step_with_many_parents_only_counts_them(admin_client, harness):
+    with backwave.workflow("merge") as flow:
+        flow.add(work.s("merge"), after=[flow.add(work.s(name)) for name in "abcd"])
+    assert "Waits for 4 jobs" in checked_html(admin_client.get(url("change", flow.id)))
 
 
 def test_job_page_leads_to_the_workflow(login_with, failed):

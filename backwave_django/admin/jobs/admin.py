@@ -88,16 +88,17 @@ class JobAdmin(RowActionsAdmin):
     audit_target_kind = "job"
     change_list_template = "admin/backwave/job/change_list.html"
     list_display = (
-        "short_id",
         "wire_name",
         "queue_name",
         "state_badge",
         "attempt",
         "due",
         "ended",
+        "ran",
         "why",
+        "short_id",
     )
-    list_display_links = ("short_id",)
+    list_display_links = ("wire_name", "call")
     list_per_page = 50
     search_fields = ("id",)
 
@@ -328,7 +329,7 @@ class JobAdmin(RowActionsAdmin):
 
         return JobPageBuilder(self, request, detail).context(clock=clock)
 
-    @admin.display(description=gettext_lazy("job"))
+    @admin.display(description=gettext_lazy("ID"))
     def short_id(self, job: Job) -> SafeString:
         """Return both ends of the ID, because jobs of the same minute share its start."""
         text = str(job.pk)
@@ -363,6 +364,11 @@ class JobAdmin(RowActionsAdmin):
     def ended(self, job: Job) -> SafeString | str:
         """Return when the job ended."""
         return cells.relative_time_html(job.terminal_at)
+
+    @admin.display(description=gettext_lazy("ran for"))
+    def ran(self, job: Job) -> str:
+        """Return how long the last attempt of a finished job took."""
+        return cells.format_short_duration(getattr(job, "ran_for", None))
 
     @admin.display(description=gettext_lazy("cause"))
     def why(self, job: Job) -> str:

@@ -32,6 +32,7 @@ from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews
+from backwave_django.monitor.jobs.durations import read_last_attempt_durations
 from backwave_django.monitor.jobs.filters import FILTERS, MESSAGE, SEARCH, STATE, TIMING
 from backwave_django.monitor.jobs.matches import count_matching_jobs_by_tab
 from backwave_django.monitor.jobs.search import SearchFilter, describe_skipped_masked_arguments
@@ -171,8 +172,10 @@ class JobChangeList(KeysetChangeList):
 
     def get_results(self, request: HttpRequest) -> None:
         """Read one page, the errors of its failing jobs, and the arguments if they are shown."""
-        if self.state is not None:  # The other column of times is empty in this tab.
+        if self.state is not None:  # The other columns of times are empty in this tab.
             empty_columns = {"due", "ended"} - {self._sortable_column}
+            if self.state not in TERMINAL_JOB_STATES:
+                empty_columns.add("ran")
             self.list_display = [
                 column for column in self.list_display if column not in empty_columns
             ]
@@ -180,7 +183,9 @@ class JobChangeList(KeysetChangeList):
         errors, now = monitor.read_error_classes(self.page.rows), self.wanted.now
         waiting = monitor.read_wait_labels(self.page.rows, clock=now)
         causes = read_cause_labels(self.page.rows)
+        durations = read_last_attempt_durations(self.page.rows)
         for job in self.page.rows:
+            job.ran_for = durations.get(job.pk)
             job.cause_label = causes[job.pk]
             job.error = errors.get(job.pk, "")
             job.badge = cells.job_badge(job, now=now, waiting=waiting.get(job.pk, ""))

@@ -118,6 +118,9 @@ class JobPageBuilder:
             (each.text for each in detail.reasons if each.code == "first_in_line"), ""
         )
         progress = monitor.get_job_progress(job, lease=detail.lease)
+        attempts = [
+            self._build_attempt_row(item, clock) for item in detail.attempts_excluding_waits
+        ]
         return {
             "title": f"{readable_job_name(job.wire_name)} {job.pk}",
             "detail": detail,
@@ -147,9 +150,9 @@ class JobPageBuilder:
             else "",
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": draw_attempts_timeline(detail, clock=clock),
-            "attempts": [
-                self._build_attempt_row(item, clock) for item in detail.attempts_excluding_waits
-            ],
+            "attempts": attempts,
+            "last_error": next((attempt for attempt in attempts if attempt.traceback), None),
+            "is_failing": detail.lease is None and bool(attempts and attempts[0].traceback),
             "created": cells.relative_time_html(job.created_at, now=clock),
             "relations": self._build_relations(),
             **self._parts_context(),
@@ -275,8 +278,9 @@ class JobPageBuilder:
         yield _("Expires, unless renewed"), cells.relative_time_html(lease.expires_at, now=clock)
 
     def _build_attempt_row(self, attempt: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
-        outcome = attempt.outcome
-        ran = attempt.ran_for
+        job, outcome, ran = self._detail.job, attempt.outcome, attempt.ran_for
+        is_newest = attempt is self._detail.attempts[0]
+        is_next_ahead = is_newest and job.state == "scheduled" and job.due_at > clock
         return AttemptRow(
             number=outcome.attempt,
             what=monitor.outcome_label(outcome),
@@ -284,8 +288,7 @@ class JobPageBuilder:
             ran=cells.EMPTY_CELL if ran is None else monitor.format_duration(ran),
             pump=attempt.pump or outcome.pump_id or cells.EMPTY_CELL,
             error_class=outcome.error_class or "",
-            next_due=outcome.next_due_at
-            and cells.relative_time_html(outcome.next_due_at, now=clock),
+            next_due=cells.relative_time_html(job.due_at, now=clock) if is_next_ahead else "",
             message=self._secrets.mask(outcome.message or "") if self._may_see_sensitive else "",
             traceback=self._secrets.mask_traceback(outcome.traceback or "")
             if self._may_see_sensitive

@@ -34,7 +34,7 @@ def node(number, state=JobState.SUCCEEDED):
 def picture(nodes, edges):
     pairs = tuple((UUID(int=parent), UUID(int=child)) for parent, child in edges)
     return draw_workflow_diagram(
-        WorkflowGraph(tuple(nodes), pairs, ()), url=lambda _bunch: "", state=str
+        WorkflowGraph(tuple(nodes), pairs), url=lambda _bunch: "", state=str
     )
 
 

@@ -10,14 +10,23 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
+import backwave_django as backwave
 from backwave_django.admin.base import changelist, search
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.store.reads.job_order import pagination_segments_for_state
 from backwave_django.store.sql.time_limits import StatementTimeout
+from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html
 from tests.support.admin.job_list import LIST, shown, walk
-from tests.support.factories import T0, DependencyFactory, JobFactory, LeaseFactory, PumpFactory
+from tests.support.factories import (
+    T0,
+    DependencyFactory,
+    JobFactory,
+    LeaseFactory,
+    OutcomeFactory,
+    PumpFactory,
+)
 
 pytestmark = pytest.mark.django_db
 
@@ -286,3 +295,37 @@ def test_nobody_adds_changes_or_deletes_rows(admin_client):
     assert " disabled>" in checked_html(admin_client.post(deletion, {"post": "yes"}))
     assert admin_client.post(url, {"state": "succeeded"}).status_code in {200, 403, 405}
     assert Job.objects.get().state == "scheduled"
+
+
+@pytest.mark.parametrize(
+    ("permissions", "link"),
+    [((), "shop.send_receipt"), (("view_job_sensitive",), "shop.send_receipt order=7")],
+)
+def test_row_leads_with_its_call_and_says_how_long_it_ran(login_with, permissions, link):
+    job = JobFactory.create(
+        state="succeeded", run=2, payload='{"args": [], "kwargs": {"order": 7}}'
+    )
+    OutcomeFactory.create(job=job, run=1, started_at=T0 - timedelta(hours=1))
+    OutcomeFactory.create(job=job, run=2, kind="succeeded")
+    text = checked_html(login_with("view_job", *permissions).get(LIST))
+    (first_cell,) = re.findall(rf'<tr><th [^>]*><a href="[^"]*{job.pk}[^>]*>(.*?)</a>', text)
+    assert re.sub("<.*?>", "", first_cell) == link
+    assert '<td class="field-ran">9 s</td>' in text
+
+
+@pytest.mark.parametrize("message", ["declined", "password=hunter2", "é" * 5_000], ids=len)
+def test_job_of_an_observer_names_the_job_that_it_is_about(admin_client, message):
+    @backwave.job("listed.charge")
+    def charge() -> None:
+        raise backwave.GiveUp(message)
+
+    @backwave.on_outcome("dead_lettered", jobs=charge)
+    @backwave.job("listed.notify")
+    def notify(event: backwave.OutcomeEvent) -> None: ...
+
+    with Harness(raises=False) as harness:
+        handle = charge.enqueue()
+        harness.run_until_idle()
+    text = checked_html(admin_client.get(LIST, {"type": "listed.notify"}))
+    assert f"event=&lt;listed.charge {handle.id}&gt;" in text
+    assert "hunter2" not in text

@@ -1,11 +1,13 @@
 """The page of one job: everything to know about it, less what the person may not see."""
 
+import re
 from datetime import timedelta
 
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
+from django.utils import timezone
 
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.models import Job
@@ -53,6 +55,26 @@ def test_page_says_what_happened_and_why(login_with):
         "u:1",
     ):
         assert words in text
+
+
+def test_page_leads_with_the_arguments_and_the_newest_traceback(admin_client):
+    job = dead_job()
+    OutcomeFactory.create(job=job, run=2, attempt=2, traceback="the newest traceback")
+    text = checked_html(admin_client.get(page(job)))
+    unfolded = re.sub(r"(?s)<details>.*?</details>", "", text)
+    order = ("&quot;4111", "The job is dead-lettered", "the newest traceback", ">Details<")
+    assert sorted(order, key=unfolded.index) == list(order)
+    assert ("hunter4" in text, "hunter4" in unfolded) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("state", "hours", "count"), [("scheduled", 1, 1), ("scheduled", -1, 0), ("cancelled", 1, 0)]
+)
+def test_only_an_attempt_that_lies_ahead_is_announced(admin_client, state, hours, count):
+    job = JobFactory.create(state=state, run=2, due_at=timezone.now() + timedelta(hours=hours))
+    OutcomeFactory.create(job=job, run=1, next_due_at=T0)
+    OutcomeFactory.create(job=job, run=2, next_due_at=job.due_at)
+    assert checked_html(admin_client.get(page(job))).count("Next attempt:") == count
 
 
 def test_page_shows_the_share_and_only_keys_that_limit(login_with):

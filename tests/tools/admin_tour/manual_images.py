@@ -19,15 +19,15 @@ IMAGES = {
     "first-page": (pages.DASHBOARD, "", 1135),
     "order": ("order", "", 1200),
     "jobs": ("jobs", "?state=dead_lettered", 850),
-    "running-job": ("running job", "", 660),
-    "admin-job": ("dead job", "", 800),
-    "workflow": ("workflow", "", 700),
+    "running-job": ("running job", "", 780),
+    "admin-job": ("dead job", "", 1080),
+    "workflow": ("workflow", "", 1000),
     "failures": ("failures", "", 1150),
     "admin-queues": ("queues", "", 670),
     "charts": ("queue", "?span=24h", 760),
     "job-types": ("job types", "?span=24h", 760),
     "admin-schedules": ("schedules", "", 700),
-    "steps": ("sleeping job", "", 620),
+    "steps": ("sleeping job", "", 790),
 }
 DARK_IMAGES = {"admin-job"}
 PHONE_PAGES = (pages.DASHBOARD, "failures", "dead job")

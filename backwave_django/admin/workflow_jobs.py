@@ -1,0 +1,91 @@
+"""The list of jobs on a workflow's page: its tabs, its pages and its rows."""
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Any, Final
+
+from django.core.paginator import Paginator
+from django.http import HttpRequest
+from msgspec import Struct
+
+from backwave_django import monitor
+from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
+from backwave_django.admin.display import cells
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
+from backwave_django.core.strings import match_ignoring_case, readable_job_name
+from backwave_django.jobs.records import WorkflowRecord
+from backwave_django.monitor.jobs.details import read_payload_and_error_previews
+from backwave_django.monitor.redaction import render_arguments_preview
+from backwave_django.monitor.workflows import (
+    WorkflowMember,
+    read_last_errors,
+    read_workflow_members,
+)
+
+PAGE_SIZE: Final = 25
+#: How many failed jobs are pointed out above the diagram.
+MAX_FAILURES: Final = 3
+
+
+class WorkflowJobRow(Struct, frozen=True, kw_only=True):
+    """One job in the list. Fields that the user may not see are empty."""
+
+    member: WorkflowMember
+    name: str
+    badge: object
+    arguments: str
+    error: str
+    message: str
+    cause: str
+
+
+def build_job_list_context(
+    request: HttpRequest, record: WorkflowRecord, *, clock: datetime
+) -> dict[str, Any]:
+    """Return the template's variables for the ``state`` and the ``page`` in the URL."""
+    wanted = request.GET.get("state", "").strip()
+    state_name = match_ignoring_case(wanted, JobState)
+    state = JobState(state_name) if state_name else None
+    count = sum(number for each, number in record.counts.items() if each is state or not wanted)
+    page = Paginator(range(count), PAGE_SIZE).get_page(request.GET.get("page"))
+    members = read_workflow_members(
+        record, state=state, start=(page.number - 1) * PAGE_SIZE, count=len(page)
+    )
+    rows = list(_build_rows(request, members, clock=clock))
+    return {
+        "state": state or wanted,
+        "tabs": [
+            (each, monitor.state_label(each), record.counts.get(each, 0))
+            for each in JobState
+            if each in record.counts or each is state
+        ],
+        "page": page,
+        "rows": rows,
+        "failures": [row for row in rows if row.member.job.state in FAILED_STATES][:MAX_FAILURES],
+    }
+
+
+def _build_rows(
+    request: HttpRequest, members: Sequence[WorkflowMember], *, clock: datetime
+) -> Iterator[WorkflowJobRow]:
+    jobs = [member.job for member in members]
+    waits = monitor.read_wait_labels(jobs, clock=clock)
+    sees_messages = can_view_sensitive_data(request)
+    sees_arguments = sees_messages and has_perm(request, "view_job")
+    errors = read_last_errors(jobs, messages=sees_messages)
+    previews = read_payload_and_error_previews([job.pk for job in jobs]) if sees_arguments else {}
+    for member in members:
+        job = member.job
+        payload, _message = previews.get(job.pk, (None, None))
+        error, message = errors.get(job.pk, ("", ""))
+        has_problem = job.cause is not None and job.state != JobState.SUCCEEDED
+        yield WorkflowJobRow(
+            member=member,
+            name=member.step or readable_job_name(job.wire_name),
+            badge=cells.job_badge(job, now=clock, waiting=waits.get(job.pk, "")),
+            arguments=render_arguments_preview(payload, job.wire_name) if sees_arguments else "",
+            error=error,
+            message=message,
+            cause=monitor.cause_label(job.cause) if has_problem else "",
+        )
