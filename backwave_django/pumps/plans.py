@@ -42,6 +42,7 @@ class NodePlan(Struct, frozen=True, kw_only=True):
     prefork: PreforkPoolSettings | None = None
     checks_alerts: bool = True
     finds_dead_pumps: bool = True
+    is_debugging: bool = False
 
     @property
     def slots(self) -> int:
@@ -70,6 +71,19 @@ def plan_node(
     if queues is not None:
         selected_groups = _restrict_groups_to_queues(selected_groups, queues)
     return NodePlan(groups=tuple(selected_groups), stop=stop or PumpStopConditions())
+
+
+def adapt_plan_to_debugger(plan: NodePlan) -> NodePlan:
+    """Return ``plan`` for ``--pdb``, which runs one job at a time.
+
+    Raises ``ConfigurationError`` for several groups, because each would run a job.
+    """
+    if len(plan.groups) > 1:
+        raise ConfigurationError(
+            "--pdb runs one job at a time, so it cannot run several groups.", "Pass one --group."
+        )
+    group = replace(plan.groups[0], pumps=1, pool_size=1)
+    return structs.replace(plan, groups=(group,), is_debugging=True)
 
 
 def adapt_plan_to_prefork(

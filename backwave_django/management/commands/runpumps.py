@@ -54,12 +54,22 @@ from backwave_django.pumps.node.shutdown import (
     warn_of_due_jobs_left,
 )
 from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite
+from backwave_django.pumps.node.terminal import (
+    has_terminal,
+    restore_terminal_modes,
+    save_terminal_modes,
+)
 from backwave_django.pumps.own_process.client import (
     ATTEMPT_OPTION,
     FORKSERVER_OPTION,
     create_own_process_runner,
 )
-from backwave_django.pumps.plans import NodePlan, adapt_plan_to_prefork, plan_node
+from backwave_django.pumps.plans import (
+    NodePlan,
+    adapt_plan_to_debugger,
+    adapt_plan_to_prefork,
+    plan_node,
+)
 from backwave_django.pumps.pump.dead_pumps import (
     find_dead_pump_pids,
     record_shutdown_of_processes,
@@ -70,6 +80,7 @@ from backwave_django.pumps.pump.main_thread import MainThread
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 from backwave_django.pumps.sessions.memory_databases import copy_memory_databases_to_files
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
+from backwave_django.pumps.supervisor.descendants import find_descendants
 from backwave_django.pumps.supervisor.forking import ForkTemplate
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
@@ -84,7 +95,7 @@ exit codes:
   3    pumps halted five times in ten minutes, or the database got another ENVIRONMENT
   4    shut down, but some jobs were still running at SHUTDOWN_TIMEOUT, or a pump had halted
   5    a child process died during the shutdown, or five times in a minute or at startup
-  130  stopped by a second SIGINT
+  130  stopped by a second SIGINT; without a terminal, it must come over 1 s after the first
   143  stopped by a second SIGTERM over 5 s after the first, except in Celery's prefork pool
 
 The first SIGTERM or SIGINT shuts down gracefully: no new jobs start, and running jobs may
@@ -187,7 +198,20 @@ class Command(BaseCommand):
 
     def _add_process_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
-            "--reload", action="store_true", help="restart when code changes; for development"
+            "--reload",
+            action="store_true",
+            help=(
+                "restart when code changes, for development; running jobs are interrupted after "
+                "2 s, unless they are at_most_once"
+            ),
+        )
+        parser.add_argument(
+            "--pdb",
+            action="store_true",
+            help=(
+                "open the debugger where a job raises an exception; jobs run one at a time, in "
+                "the worker's own process and without timeouts"
+            ),
         )
         parser.add_argument(
             "--http-bind",
@@ -248,6 +272,8 @@ class Command(BaseCommand):
         if options["forkserver_of"] is not None:
             _run_forkserver_or_attempt(options["forkserver_of"], attempt=options["attempt_of"])
             return
+        if self._is_run_from_command_line():
+            save_terminal_modes()
         try:
             config = get_config()
             plan = self._apply_celery_prefork_pool(
@@ -260,6 +286,8 @@ class Command(BaseCommand):
             code = self._run_plan(plan, config, options)
         except ConfigurationError as error:
             raise CommandError(str(error)) from error
+        finally:
+            restore_terminal_modes()
         self._exit_with_code(code)
 
     def _apply_celery_prefork_pool(self, plan: NodePlan, options: dict[str, Any]) -> NodePlan:
@@ -270,7 +298,8 @@ class Command(BaseCommand):
         pool = None if registry.source is None else registry.source.get_prefork_settings()
         if pool is not None:
             plan = adapt_plan_to_prefork(plan, pool, has_max_time=options["max_time"] is not None)
-            runs_indefinitely = plan.stop == PumpStopConditions() and not options["reload"]
+            is_development = options["reload"] or plan.is_debugging
+            runs_indefinitely = plan.stop == PumpStopConditions() and not is_development
             if runs_indefinitely and os.name == "posix" and self._is_run_from_command_line():
                 options["processes"] = options["processes"] or pool.processes
                 return replace(plan, max_memory=plan.max_memory or pool.max_memory)
@@ -384,10 +413,13 @@ class Command(BaseCommand):
             watch_files(parent.report_file_changed)
         parent.handle_parent_requests(
             drain=node.drain,
+            drain_for_reload=node.drain_for_reload,
             end_when_idle=node.end_when_idle,
             dies_with_parent=plan.prefork is not None,
         )
         code = node.run(ends_process=self._is_run_from_command_line())
+        if options["reload"]:
+            parent.report_descendants(find_descendants())
         parent.announce_exit(code, is_done=node.is_done and plan.prefork is None)
         return code
 
@@ -397,6 +429,8 @@ class Command(BaseCommand):
         self._exit_with_code(EXIT_JOBS_ABANDONED)
 
     def _create_node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
+        if plan.is_debugging:
+            return Node(plan, config=config, **options)
         processes = create_own_process_runner(started_by_runpumps=self._is_run_from_command_line())
         return Node(plan, config=config, own_processes=processes, **options)
 
@@ -510,7 +544,20 @@ def _build_plan_from_options(config: Config, options: dict[str, Any]) -> NodePla
             when_idle=options["drain"], once=options["once"], max_jobs=options["max_jobs"]
         ),
     )
+    if options["pdb"]:
+        plan = adapt_plan_to_debugger(plan)
+        _validate_pdb(options)
     return replace(plan, max_memory=options["max_memory"])
+
+
+def _validate_pdb(options: dict[str, Any]) -> None:
+    if (options["processes"] or 1) > 1 or options["max_memory"] is not None:
+        raise CommandError("--pdb needs a single process: leave out --processes and --max-memory.")
+    if not has_terminal():
+        raise CommandError(
+            "--pdb needs a terminal, but standard input is not one: run it from a shell, and "
+            "pass -it to docker run or docker exec."
+        )
 
 
 def _get_default_group_names(config: Config) -> Sequence[str]:

@@ -33,6 +33,7 @@ from backwave_django.jobs.tags import encode_tags
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.interruption import InterruptGuard
 from backwave_django.pumps.attempts.permits import CallNotPermitted, PermitGuard
+from backwave_django.pumps.attempts.post_mortem import debug_failure, is_worth_debugging
 from backwave_django.pumps.attempts.subprocesses import (
     arelease_if_subprocess_was_stopped,
     release_if_subprocess_was_stopped,
@@ -52,7 +53,12 @@ _current_invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
 
 
 class JobExecution(Struct, kw_only=True, eq=False):
-    """One call of a job function through its middleware (``handler``). No method raises."""
+    """One call of a job function through its middleware (``handler``).
+
+    No method raises, except that ``run`` leaves an atomic job's error to ``AtomicRunner`` if it
+    will be debugged. That rolls back before it calls ``on_error``. Otherwise the job would hold its
+    locks at the prompt, and on SQLite the pump could not renew the lease.
+    """
 
     assignment: Assignment
     job_type: AnyJobType
@@ -73,6 +79,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
                 listener.on_start(self.context, at=self.started_at)
             self._store_return_value(self._call_through_middleware())
         except BaseException as error:  # every exception is an outcome
+            if self.job_type.atomic and self._should_debug(error):
+                raise
             return self.on_error(error)
         return self._build_event_for_return()
 
@@ -87,7 +95,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
                 await sync_to_async(listener.on_start)(self.context, at=self.started_at)
             self._store_return_value(await self._acall_through_middleware())
         except BaseException as error:  # every exception is an outcome
-            if listener is None and self.job_type.retry_delay is None:
+            has_hooks = listener is not None or self.job_type.retry_delay is not None
+            if not (has_hooks or self._should_debug(error)):
                 return self.on_error(error)
             return await sync_to_async(self.on_error)(error)
         if listener is None:
@@ -201,7 +210,14 @@ class JobExecution(Struct, kw_only=True, eq=False):
         if listener is not None and self.assignment.is_result_valid:
             listener.on_success(self.context, self._return_value, at=self.clock.now())
 
+    def _should_debug(self, error: BaseException) -> bool:
+        config = self.assignment.config
+        return config is not None and config.is_debugging and is_worth_debugging(error)
+
     def _handle_failure(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
+        if self._should_debug(error) and not self.assignment.signals.stopping:
+            with set_current_context(self.context):
+                debug_failure(error, self.assignment.job)
         now = self._get_end_time()  # The driver must judge the job's age at the same instant.
         with hide_frame_locals(
             error, self.assignment.job

@@ -122,6 +122,7 @@ class Node:
         self._shutdown = GracefulShutdown(self.pumps, clock=self._clock)
         #: Asks all pumps to finish their running jobs and stop. Safe in a signal handler.
         self.drain = self._shutdown.begin
+        self.drain_for_reload = self._shutdown.begin_reload
 
     def run(self, *, ends_process: bool = False) -> int:
         """Run until all pumps have ended permanently; return the exit code.
@@ -170,7 +171,8 @@ class Node:
             self._stop_if_requested_or_oversized()
             if self._shutdown.is_requested:
                 announce_shutdown()
-            self._loops.warn_if_blocked()
+            if not self._plan.is_debugging:  # A breakpoint in an async job blocks its loop.
+                self._loops.warn_if_blocked()
             self._report_status()
 
     def _wait_for_pump_exit(self, remaining: set[Pump]) -> None:
@@ -340,6 +342,8 @@ class Node:
             purges=self._config.retention.deletes_anything
             and group.name not in self._config.without_purge,
         )
+        if self._plan.is_debugging:
+            config = replace(config, is_debugging=True)
         if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))

@@ -16,11 +16,13 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.core.bounds import EXIT_GRACE
+from backwave_django.core.driver.events import DrainCutShort
 from backwave_django.core.errors import StoreError
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock, statement_timeout
 from backwave_django.monitor.stats.counts import count_jobs_by_queue
 from backwave_django.pumps.clock import Clock, SystemClock
+from backwave_django.pumps.node.terminal import has_terminal, restore_terminal_modes
 from backwave_django.pumps.plans import NodePlan
 from backwave_django.pumps.pump.pump import Pump
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -38,6 +40,10 @@ EXIT_CHILDREN_KEEP_DYING: Final = 5
 #: One request to stop may arrive several times, as when a platform signals every process, and a
 #: launcher such as ``uv run`` passes its own signal on.
 _REPEATED_SIGTERM_SECONDS: Final = 5.0
+#: Without a terminal, ``uv run`` passes SIGINT on too.
+_REPEATED_SIGINT_SECONDS: Final = 1.0
+#: How long a reload waits for the jobs that may run again.
+_RELOAD_WAIT_SECONDS: Final = 2.0
 #: How often a graceful shutdown logs what it is waiting for.
 _LOG_INTERVAL_SECONDS: Final = 5.0
 #: A pump ends by itself within its own limits, unless its thread is stuck in a database call.
@@ -52,6 +58,7 @@ class GracefulShutdown:
         self._clock = clock
         #: Whether the pumps were asked to finish.
         self.is_requested = False
+        self._is_reloading = self._has_seen_at_most_once_job = False
         self._began_at: float | None = None
         self._next_log_at = 0.0
 
@@ -63,6 +70,18 @@ class GracefulShutdown:
         self.is_requested = True
         for pump in self._pumps:
             pump.drain()
+
+    def begin_reload(self) -> None:
+        """Begin a shutdown in which only ``at_most_once`` jobs get the whole timeout."""
+        self._is_reloading = True
+        self.begin()
+        timer = threading.Timer(_RELOAD_WAIT_SECONDS, self._cut_short)
+        timer.daemon = True
+        timer.start()
+
+    def _cut_short(self) -> None:
+        for pump in self._pumps:
+            pump.inbox.put(DrainCutShort())
 
     def should_wait(self, remaining: Collection[Pump]) -> bool:
         """Return whether to keep waiting for the ``remaining`` pumps.
@@ -77,6 +96,9 @@ class GracefulShutdown:
         )
         if self._began_at is None:
             self._began_at = now
+        if self._is_reloading and not self._needs_whole_timeout():
+            # On SQLite, an atomic job blocks its pump. The next process recovers the jobs.
+            max_wait = timedelta(seconds=_RELOAD_WAIT_SECONDS)
         elapsed = timedelta(seconds=now - self._began_at)
         if elapsed >= max_wait + _PUMP_STUCK_AFTER:
             logger.error("pumps that did not stop: %d, no longer waiting for them", len(remaining))
@@ -86,14 +108,32 @@ class GracefulShutdown:
         running = sum(pump.executing for pump in remaining)
         if running and now >= self._next_log_at:
             self._next_log_at = now + _LOG_INTERVAL_SECONDS
+            self._log_wait(running, seconds=max((max_wait - elapsed).total_seconds(), 0))
+        return True
+
+    def _needs_whole_timeout(self) -> bool:
+        if any(pump.may_hold_at_most_once_job for pump in self._pumps):
+            self._has_seen_at_most_once_job = True
+        return self._has_seen_at_most_once_job
+
+    def _log_wait(self, running: int, *, seconds: float) -> None:
+        if not self._is_reloading:
             logger.info(
                 "shutting down: waiting up to %d s for %d running %s; press Ctrl-C again "
                 "to stop now",
-                max((max_wait - elapsed).total_seconds(), 0),
+                seconds,
                 running,
                 "job" if running == 1 else "jobs",
             )
-        return True
+            return
+        jobs = (job for pump in self._pumps for job in pump.running_jobs)
+        if names := sorted({job.wire_name for job in jobs if job.at_most_once}):
+            logger.warning(
+                "reloading: waiting up to %d s for %s, because an at_most_once job cannot run "
+                "again after an interruption",
+                seconds,
+                ", ".join(names),
+            )
 
 
 def exit_code_for_signal(signum: int) -> int:
@@ -104,8 +144,8 @@ def exit_code_for_signal(signum: int) -> int:
 class StopSignals:
     """A context manager that handles SIGINT and SIGTERM.
 
-    It calls ``on_first`` for the first signal, and ``on_repeat`` for later ones. A SIGTERM that
-    soon follows the first signal is ignored.
+    It calls ``on_first`` for the first signal, and ``on_repeat`` for later ones. A signal that
+    soon follows the first is ignored, unless it may be a second Ctrl-C in a terminal.
 
     Both receive the signal's number. They can interrupt the main thread at any point, so they may
     only put something into a queue. Outside the main thread, no signal is caught. With
@@ -159,8 +199,14 @@ class StopSignals:
         if self._first_signal_at is None:
             self._first_signal_at = now
             self._on_first_signal(signum)
-        elif signum != signal.SIGTERM or now - self._first_signal_at > _REPEATED_SIGTERM_SECONDS:
+        elif not _is_same_request(signum, seconds_later=now - self._first_signal_at):
             self._on_repeated_signal(signum)
+
+
+def _is_same_request(signum: int, *, seconds_later: float) -> bool:
+    if signum == signal.SIGTERM:
+        return seconds_later <= _REPEATED_SIGTERM_SECONDS
+    return seconds_later <= _REPEATED_SIGINT_SECONDS and not has_terminal()
 
 
 @contextmanager
@@ -182,6 +228,7 @@ def stopping_after(max_time: timedelta, drain: Callable[[], object]) -> Iterator
 
 def exit_immediately(signum: int) -> None:
     """Exit immediately, even if jobs are running. Their leases expire."""
+    restore_terminal_modes()
     os.write(2, b"backwave: second signal, stopping now; running jobs will be recovered\n")
     os._exit(exit_code_for_signal(signum))
 

@@ -25,7 +25,7 @@ _KILL_WAIT_SECONDS: Final = 1.0
 _POLL_INTERVAL_SECONDS: Final = 0.2
 _SILENT_POLLS_PER_BUSY_CHECK: Final = 10
 #: The requests of a parent to its child. A notification is a line with a JSON object.
-_DRAIN_REQUEST, _END_WHEN_IDLE_REQUEST, _HINT_PREFIX = b"d", b"i", b"{"
+_DRAIN_REQUEST, _RELOAD_REQUEST, _END_WHEN_IDLE_REQUEST, _HINT_PREFIX = b"d", b"r", b"i", b"{"
 
 
 class ChildProcess:
@@ -35,6 +35,9 @@ class ChildProcess:
     asks it to drain through a socket, not by a signal. A service manager may already have signalled
     every process, and a second signal would end the child immediately. The socket closes when the
     parent dies, and the child drains then too.
+
+    With ``shares_terminal``, the child keeps this process's group and standard input instead. It
+    needs both to read from the terminal.
 
     While the child sends no reports, the parent calls ``is_busy`` every 2 s. A true result resets
     ``silent_seconds``.
@@ -46,10 +49,13 @@ class ChildProcess:
         ended: Callable[[ChildProcess], object],
         is_busy: Callable[[ChildProcess], bool] = lambda _child: False,
         template: ForkTemplate | None = None,
+        shares_terminal: bool = False,
     ) -> None:
         self._socket, child_socket = socket.socketpair()
         with child_socket:
-            self._process = _start_child_process(child_socket.fileno(), template)
+            self._process = _start_child_process(
+                child_socket.fileno(), template, shares_terminal=shares_terminal
+            )
         #: The exit code that the child announced. A job function can exit with any code, even one
         #: that means something to the parent, but it announces none.
         self.announced_exit_code: int | None = None
@@ -59,6 +65,8 @@ class ChildProcess:
         self.is_ready = False
         #: A file of its code that has changed, under ``--reload``.
         self.changed = ""
+        #: The processes that it has left running, under ``--reload``.
+        self.descendants: list[int] = []
         #: Whether it has loaded the project. From then on, it reports every second.
         self.has_reported = False
         #: How long it has not reported. Time in which this process was suspended does not count.
@@ -83,6 +91,10 @@ class ChildProcess:
     def drain(self) -> None:
         """Ask the child to shut down gracefully. Asking again changes nothing."""
         self._send_request(_DRAIN_REQUEST)
+
+    def drain_for_reload(self) -> None:
+        """Ask the child to shut down, and to wait only briefly for jobs that may run again."""
+        self._send_request(_RELOAD_REQUEST)
 
     def end_when_idle(self) -> None:
         """Ask the child process to end once it is idle, even before it has run ``--max-jobs``."""
@@ -137,12 +149,13 @@ class ChildProcess:
                     self.is_done = message.get("done", self.is_done)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.changed = message.get("changed", self.changed)
+                    self.descendants = message.get("descendants", self.descendants)
                     self.announced_exit_code = message.get("exit", self.announced_exit_code)
         self._on_exit(self)
 
 
 def _start_child_process(
-    descriptor: int, template: ForkTemplate | None
+    descriptor: int, template: ForkTemplate | None, *, shares_terminal: bool
 ) -> ForkedProcess | subprocess.Popen[bytes]:
     if template is not None:
         with suppress(OSError):  # The template was killed, so load the project again.
@@ -150,9 +163,9 @@ def _start_child_process(
     return subprocess.Popen(  # noqa: S603 - our own command line
         [*get_child_arguments(), CHILD_OPTION, str(descriptor)],
         pass_fds=(descriptor,),
-        # A terminal suspends the whole group if a job's program, such as ffmpeg, uses it.
-        stdin=subprocess.DEVNULL,
-        process_group=0,
+        # A terminal suspends a background group if a job's program, such as ffmpeg, uses it.
+        stdin=None if shares_terminal else subprocess.DEVNULL,
+        process_group=None if shares_terminal else 0,
     )
 
 
@@ -192,14 +205,19 @@ class ParentProcess:
         """Report that a file of this process's code has changed."""
         self._channel.try_send(changed=path)
 
+    def report_descendants(self, pids: list[int]) -> None:
+        """Report the processes that this one is about to leave behind."""
+        self._channel.try_send(descendants=pids)
+
     def handle_parent_requests(
         self,
         *,
         drain: Callable[[], object],
+        drain_for_reload: Callable[[], object],
         end_when_idle: Callable[[], object],
         dies_with_parent: bool = False,
     ) -> None:
-        """Call ``drain`` or ``end_when_idle`` on the parent's request, and ``drain`` if it dies.
+        """Call the function that the parent asks for, and ``drain`` if the parent dies.
 
         The parent's wake-up notifications go to this process's pumps.
 
@@ -214,6 +232,9 @@ class ParentProcess:
                         hub.publish(Hint(**json.loads(request + requests.readline())))
                     else:
                         end_when_idle()
+            if request == _RELOAD_REQUEST:
+                drain_for_reload()
+                return
             if request != _DRAIN_REQUEST:
                 sys.stderr.write("backwave: the parent process has died, shutting down\n")
             drain()

@@ -22,10 +22,13 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.node.shutdown import (
     EXIT_DRAINED,
     EXIT_JOBS_ABANDONED,
+    STOP_SIGNALS,
     StopSignals,
     exit_code_for_signal,
 )
+from backwave_django.pumps.node.terminal import restore_terminal_modes
 from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
+from backwave_django.pumps.supervisor.descendants import terminate_unless_detached
 
 logger = SafeLogger("backwave.pump")
 
@@ -82,6 +85,9 @@ class Reloader:
 
     On a change, the child shuts down gracefully, and then the next one starts. A child that fails,
     by a syntax error for example, is started again with the next change.
+
+    As under ``runserver``, the child shares the terminal, so that a debugger can use it. Ctrl-C
+    therefore reaches both processes.
     """
 
     def __init__(self) -> None:
@@ -124,7 +130,7 @@ class Reloader:
 
     def _start_child(self) -> None:
         self._is_restart_pending = False
-        self._child = ChildProcess(ended=self._events.put)
+        self._child = ChildProcess(ended=self._events.put, shares_terminal=True)
 
     def _restart_if_files_changed(self) -> None:
         mtimes = read_source_mtimes()
@@ -141,12 +147,16 @@ class Reloader:
             self._start_child()
         elif not self._is_restart_pending:
             self._is_restart_pending = True
-            self._child.drain()
+            self._child.drain_for_reload()
 
     def _on_child_ended(self, child: ChildProcess) -> None:
         self._child = None
         self._exit_code = child.code or EXIT_DRAINED
+        terminate_unless_detached(child.descendants)
+        restore_terminal_modes()
         if self.is_draining:
+            if -self._exit_code in STOP_SIGNALS:  # It was still loading, and had started no job.
+                self._exit_code = EXIT_DRAINED
             return
         if self._is_restart_pending:
             self._start_child()

@@ -146,6 +146,10 @@ GROUPS = {"GROUPS": {"web": {"QUEUES": ["critical"]}, "bulk": {"QUEUES": ["impor
     ("options", "said"),
     [
         (["--group", "nowhere"], 'BACKWAVE["GROUPS"] has: bulk, web'),
+        (["--group", "web", "--pdb"], "--pdb needs a terminal"),
+        (["--group", "web", "--pdb", "--processes", "2"], "--pdb needs a single process"),
+        (["--group", "web", "--pdb", "--max-memory", "1GB"], "--pdb needs a single process"),
+        (["--group", "web", "--group", "bulk", "--pdb"], "cannot run several groups"),
         ([], "There is no group 'default'"),
         (["--group", "web", "--group", "web"], "You passed --group web twice"),
         (["--group", "web", "--queues", "imports"], "'imports', but no chosen group serves it"),

@@ -104,6 +104,21 @@ def test_a_second_signal_ends_it_now(runner, ledger, signum, code):
     assert [entry.run for entry in ledger.of("finish")] == [2]
 
 
+@pytest.mark.cost("long", sensitive=True)
+@pytest.mark.parametrize("options", ["", "--reload"])
+def test_one_sigint_for_the_group_of_uv_run_is_one_request(runner, ledger, need_program, options):
+    handle = jobs.until.enqueue(str(runner.gate))
+    uv = str(Path(sys.executable).with_name("uv"))
+    launcher = [need_program("setsid"), uv, "run", "--offline", "--no-project", "-v"]
+    process = runner.runpumps(*options.split(), prefix=launcher, SHUTDOWN_TIMEOUT=300)
+    runner.until(lambda: ledger.of("start"))
+    os.killpg(process.pid, signal.SIGINT)
+    runner.until(lambda: "SIGINT, forwarding" in process.log and "shutting down" in process.log)
+    runner.open_gate()
+    assert process.wait() == 0
+    assert handle.refresh().state == "succeeded"
+
+
 def test_children_of_bodies_can_be_stopped(runner):
     handle = jobs.child_signals.enqueue()
     assert runner.runpumps("--drain").wait() == 0

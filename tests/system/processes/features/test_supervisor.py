@@ -19,7 +19,7 @@ from tests.support.paths import ROOT
 from tests.support.pumps.probes import answer
 from tests.support.waiting import until
 from tests.system.processes.app import jobs
-from tests.system.processes.processes import await_death, children_of, enqueue_unknown
+from tests.system.processes.processes import await_death, children_of, enqueue_unknown, is_alive
 
 
 def pids() -> set[int]:
@@ -88,7 +88,7 @@ def test_a_second_signal_to_the_parent_ends_its_children(runner, ledger):
     runner.until(lambda: ledger.of("start"))
     parent.signal(signal.SIGINT)
     runner.until(lambda: ledger.of("asked"))
-    parent.signal(signal.SIGINT)
+    runner.until(lambda: parent.signal(signal.SIGINT) or not is_alive(parent.pid))
     assert parent.wait() == 130
     for child in children:
         await_death(child)
