@@ -301,6 +301,10 @@ class ProcessExiting(Struct, frozen=True, kw_only=True):
     """The process around an embedded pump is only waiting for that pump to stop."""
 
 
+class DrainCutShort(Struct, frozen=True, kw_only=True):
+    """The drain must interrupt its jobs now, and keep waiting only for ``at_most_once`` ones."""
+
+
 class FinishRequested(Struct, frozen=True, kw_only=True):
     """The pump must stop claiming, now or once it is idle. Running jobs may take any time."""
 
@@ -353,6 +357,7 @@ Event: TypeAlias = (
     | InboxEmpty
     | DrainRequested
     | ProcessExiting
+    | DrainCutShort
     | FinishRequested
 )
 
