@@ -33,6 +33,7 @@ NEXT = f"3.{int(PYTHONS[-1].removeprefix('3.')) + 1}"
 PROGRAMS = {name: name for name in ("chromium", "faketime", "git", "pgbouncer", "prometheus")} | {
     "redis-server": "redis-server",
     "ip": "iproute2",
+    "ps": "procps",
 }
 MARIADB = {
     "mariadbd": "mariadb-server-core",

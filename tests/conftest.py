@@ -3,7 +3,6 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
-import gc
 import logging
 import os
 import shutil
@@ -46,11 +45,6 @@ _DECLARATIONS = pytest.StashKey[Declarations]()
 def pytest_configure() -> None:
     """Prepare the process that runs the tests."""
     _obey_signals()
-
-
-def pytest_collection_finish() -> None:
-    """Spare the garbage collector the modules and tests, which live to the end."""
-    gc.freeze()
 
 
 def _obey_signals() -> None:
