@@ -347,6 +347,9 @@ class Store(Protocol):
         leases that the pump owns, and waits for no lock. It returns ``busy`` for every lease, and
         leaves ``unlisted`` empty.
 
+        The leases also keep ``beat.timeouts``. If such a lease expires or its pump is found dead,
+        that timeout is recorded, instead of a loss or an interruption.
+
         With ``beat.is_stopping``, either kind also records that the pump is stopping and was seen
         ``now``. The store takes the pump's shutdown lock if it can, and holds it until closed.
         """

@@ -36,6 +36,8 @@ class Lease(PartiallyIndexedModel):
     active_at = models.DateTimeField(null=True)
     #: For a suspect, a value of ``TrialStage``.
     trial = models.CharField(max_length=16, null=True)  # noqa: DJ001
+    #: The timeout of an exclusive job whose function is still running, as JSON.
+    pending_timeout = models.TextField(null=True)  # noqa: DJ001 - NULL is "has not timed out"
 
     class Meta:
         default_permissions = ("view",)

@@ -67,6 +67,7 @@ class Heartbeat(Struct, frozen=True, kw_only=True):
     """
 
     leases: tuple[UUID, ...]
+    timeouts: tuple[Outcome, ...] = ()
     renews: bool = True
     is_stopping: bool = False
 

@@ -112,6 +112,11 @@ class Driver:
         return tuple(outcome.job_id for outcome in self._held.outcomes())
 
     @property
+    def has_left_leases(self) -> bool:
+        """Whether the shutdown has left the leases of running exclusive jobs to expire."""
+        return bool(self._held.left_to_expire)
+
+    @property
     def timeout_at(self) -> datetime | None:
         """A time no later than the next timeout of a running job, or ``None`` without one."""
         return self._slots.next_check_at
@@ -455,9 +460,7 @@ class Driver:
         self._slots.batching.update(self._held.running, now=self._now)
         if not self._in_flight.reserved:
             self._pacing.start_follow_up_poll(now=self._now, free=self._can_claim())
-        commands = self._slots.enforce_timeouts(now=self._now)
-        if commands:
-            self._pacing.request_poll(now=self._now)  # a replaced slot is a free slot
+        commands = self._enforce_timeouts()
         if len(self._held.replaced) > self._config.pool_size:
             return commands + self._halt_with_error(
                 "more jobs ignored their timeout than there are workers"
@@ -469,6 +472,14 @@ class Driver:
         if self._drain_ends_at is not None:
             commands += self._cut_drain_short_if_asked(self._drain_ends_at)
             commands += self._advance_drain(self._drain_ends_at)
+        return commands
+
+    def _enforce_timeouts(self) -> tuple[c.Command, ...]:
+        commands = self._slots.enforce_timeouts(now=self._now)
+        if commands:
+            self._pacing.request_poll(now=self._now)  # a replaced slot is a free slot
+            if any(each.finished_at == self._now for each in self._held.pending_timeouts()):
+                self._contact.record_hint(now=self._now)  # A heartbeat stores the new timeout.
         return commands
 
     def _cut_drain_short_if_asked(self, ends_at: datetime) -> tuple[c.Command, ...]:
@@ -499,13 +510,15 @@ class Driver:
             commands += self._slots.request_cancel_all(c.CancelReason.DRAIN)
         is_due = release_at and self._now >= release_at and not self._rounds.may_have_missed_ends
         if is_due and self._may_begin_round():
-            self._has_released = True
+            self._has_released, timeouts = True, self._held.pending_timeouts()
             self._slots.release_running_attempts(now=self._now)
             refunds = self._permits.build_last_request(now=self._now)
             commands += self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))
-            if self._held.left_to_expire:
+            if left := tuple(self._held.left_to_expire):
                 # Unless a heartbeat has recorded the shutdown, these jobs would count as lost.
-                heartbeat = c.Heartbeat(leases=(), renews=False, is_stopping=True)
+                heartbeat = c.Heartbeat(
+                    leases=left, timeouts=timeouts, renews=False, is_stopping=True
+                )
                 commands += self._in_flight.issue((heartbeat,))
         return commands
 
@@ -599,7 +612,11 @@ class Driver:
             # After a fault leases are renewed before any other command is sent.
             report = () if self._contact.recover else self._build_report_command(flush=True)
             self._contact.record_heartbeat_sent(now=self._now)
-            heartbeat = c.Heartbeat(leases=self._held.leases_to_renew(), is_stopping=self.draining)
+            heartbeat = c.Heartbeat(
+                leases=self._held.leases_to_renew(),
+                timeouts=self._held.pending_timeouts(),
+                is_stopping=self.draining,
+            )
             return self._in_flight.issue((*report, heartbeat))
         if self._contact.recover:
             return self._in_flight.issue(

@@ -109,6 +109,10 @@ class HeldLeases:
         if withheld := self.withheld.pop(lease_id, None):
             self.buffered[lease_id] = withheld.outcome
 
+    def pending_timeouts(self) -> tuple[Outcome, ...]:
+        """Return the withheld timeouts that must outlive this pump, and so go into the leases."""
+        return tuple(each.outcome for each in self.withheld.values() if each.is_exclusive)
+
     def release_waiting(
         self, lease_ids: Iterable[UUID], *, due_at: datetime | None = None, now: datetime
     ) -> None:

@@ -10,6 +10,7 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.lifecycle.job import to_job_type_version
+from backwave_django.core.lifecycle.outcomes import Outcome
 
 #: The problem of a pump whose process another one has found dead.
 PUMP_DIED_MESSAGE: Final = "its process has died"
@@ -133,6 +134,8 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
     progress: tuple[Progress, ...] = ()
     #: Leases whose attempts have logged something new, each with its last lines.
     logs: tuple[tuple[UUID, str], ...] = ()
+    #: The timeouts of exclusive jobs whose functions are still running.
+    timeouts: tuple[Outcome, ...] = ()
     renews: bool = True
     is_stopping: bool = False
 

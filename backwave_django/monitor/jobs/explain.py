@@ -598,10 +598,16 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
         yield Reason("lapsed", text % params)
     elif pump is None or pump.liveness in ENDED_PUMP_STATES:
         text = _(
-            "Pump %(pump)s has stopped. The lease on this job expires %(end)s, then the attempt "
-            "counts as lost."
+            "Pump %(pump)s has stopped. The lease on this job expires %(end)s, which ends the "
+            "attempt."
         )
         yield Reason("pump_gone", text % params)
+    elif lease.pending_timeout:
+        text = _(
+            "The job has timed out, but its function is still running in pump %(pump)s. It keeps "
+            "its lock until the function ends, for up to LEASE_DURATION."
+        )
+        yield Reason("running", text % params, blocks=False)
     elif lease.trial == TrialStage.WAITING:
         text = _(
             "The job has been waiting for its turn in pump %(pump)s for %(length)s. After a crash, "

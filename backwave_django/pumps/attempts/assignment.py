@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from threading import Thread
 from typing import TYPE_CHECKING, Final
@@ -18,7 +18,7 @@ from backwave_django.core.signals import CancelReason
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.sessions.cancelling import cancelling_statements
-from backwave_django.pumps.sessions.connections import connections_of_thread
+from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
 
 if TYPE_CHECKING:
     from backwave_django.pumps.attempts.permits import CallPermit
@@ -50,6 +50,8 @@ class Assignment(Struct, eq=False):
     #: When an atomic job's wait for its transaction ended, or ``STILL_WAITING``. Its timeout starts
     #: only then.
     waited_until: datetime | None = None
+    #: When the job function returned. Its cleanup gets a timeout of its own.
+    returned_at: datetime | None = None
     #: Whether the pump has given up on the attempt before it began.
     is_withdrawn: bool = False
     #: Set if the job is under a strict rate.
@@ -88,12 +90,20 @@ class Assignment(Struct, eq=False):
 
     def time_out(self) -> None:
         """Tell the job function that it has timed out, and cancel its SQL. Does not block."""
-        if self.sync_calls is not None:
-            connections = self.sync_calls.connections.borrowed
-        else:
-            connections = connections_of_thread(self.thread)
-        with cancelling_statements(connections, still_runs=lambda: not self.has_ended):
+        with cancelling_statements(self._connections, still_runs=lambda: not self.has_ended):
             self.signals.cancel(CancelReason.TIMEOUT)
+
+    def halt(self) -> None:
+        """Stop the attempt's SQL for good, because its process is about to end. May block."""
+        for borrowed in tuple(self._connections):
+            self.has_lost_lease = True  # The error of its statement is no failure of the job.
+            borrowed.halt()
+
+    @property
+    def _connections(self) -> Sequence[BorrowedConnection]:
+        if self.sync_calls is not None:
+            return self.sync_calls.connections.borrowed
+        return connections_of_thread(self.thread)
 
     def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:
         """Set the job's failure counts before a checkpoint commits.

@@ -121,10 +121,11 @@ class JobExecution(Struct, kw_only=True, eq=False):
             output = self.job_type.encode_output(self._return_value)
         except BaseException as error:  # encoding an arbitrary value can raise anything
             return self._handle_unencodable_output(error)
+        returned_at = self.assignment.returned_at = self._get_end_time()
         return e.AttemptSucceeded(
             self.assignment.job.lease_id,
             self.started_at,
-            self._get_end_time(),
+            returned_at,
             self.context.stored_output if output is None else output,
             _encode_collected_tags(self.context),
             self.log.text(),

@@ -59,6 +59,7 @@ from backwave_django.pumps.attempts.scope import AttemptScopes, AttemptServices
 from backwave_django.pumps.attempts.spending import TokenSpender
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+from backwave_django.pumps.event_loop.task_groups import wait_for_thread_calls
 from backwave_django.pumps.joblog import JobLog, current_log
 from backwave_django.pumps.plans import import_job_type_and_update_config
 from backwave_django.pumps.reporting.attempt_log import (
@@ -213,6 +214,8 @@ class AttemptRunner:
 
     async def _arun_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
         event = await self._arun_on_event_loop(assignment)
+        if assignment.signals.cancel_reason and not isinstance(event, e.AttemptSucceeded):
+            await wait_for_thread_calls()
         # Observers are notified of the end outside the attempt's context.
         Context().run(self._notify_ended_or_discarded, self._observers, assignment, event)
         return event

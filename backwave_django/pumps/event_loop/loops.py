@@ -19,7 +19,7 @@ from django.db import connections
 
 from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.event_loop.task_groups import AttemptTasks, make_task
+from backwave_django.pumps.event_loop.task_groups import AttemptTasks, make_task, track_thread_call
 
 if TYPE_CHECKING:
     _AttemptCoroutines = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
@@ -206,7 +206,9 @@ class _ConnectionClosingExecutor(ThreadPoolExecutor):
             finally:
                 connections.close_all()
 
-        return super().submit(call_and_close)
+        future = super().submit(call_and_close)
+        track_thread_call(future)
+        return future
 
 
 def _raise(error: BaseException) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import sys
+from concurrent.futures import Future
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final
 
@@ -22,13 +23,15 @@ _LEFTOVER_TASKS_WAIT_SECONDS: Final = 2.0
 class AttemptTasks:
     """Tracks the unfinished asyncio tasks of one attempt."""
 
-    __slots__ = ("_pump", "_tasks", "job")
+    __slots__ = ("_pump", "_tasks", "job", "thread_calls")
 
     def __init__(self, job: LeasedJob, *, pump: PumpInfo | None) -> None:
         self.job = job
         self._pump = pump
         # The event loop itself refers to tasks only weakly.
         self._tasks: set[asyncio.Task[Any]] = set()
+        #: The unfinished calls of an exclusive job in the loop's default executor.
+        self.thread_calls: set[Future[Any]] = set()
 
     def context(self) -> Context:
         """Return an empty ``Context`` whose new asyncio tasks belong to this attempt."""
@@ -80,6 +83,21 @@ async def cancel_leftover_tasks() -> None:
     tasks_of_attempt = _attempt_tasks.get()
     if tasks_of_attempt is not None:
         await tasks_of_attempt.end()
+
+
+def track_thread_call(call: Future[Any]) -> None:
+    """Track a call such as ``asyncio.to_thread``, which runs on if its task is cancelled."""
+    attempt = _attempt_tasks.get()
+    if attempt is not None and attempt.job.is_exclusive:
+        attempt.thread_calls.add(call)
+        call.add_done_callback(attempt.thread_calls.discard)
+
+
+async def wait_for_thread_calls() -> None:
+    """Wait until the running attempt's tracked calls have ended."""
+    attempt = _attempt_tasks.get()
+    calls = tuple(attempt.thread_calls) if attempt else ()
+    await asyncio.gather(*map(asyncio.wrap_future, calls), return_exceptions=True)
 
 
 def get_attempt_tasks() -> set[asyncio.Task[Any]]:

@@ -35,6 +35,7 @@ from backwave_django.pumps.forks import default_sigterm_in_forks
 from backwave_django.pumps.identity import get_process_identity, memory_bytes
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import install_job_log_capture
+from backwave_django.pumps.node.abandoned_jobs import abandon_running_jobs
 from backwave_django.pumps.node.notifications import forward_hints_to_pumps
 from backwave_django.pumps.node.restarts import RestartBackoff
 from backwave_django.pumps.node.shutdown import (
@@ -147,12 +148,13 @@ class Node:
             for pump in self.pumps:
                 pump.start()
             remaining = set(self.pumps)
+            supervise = partial(
+                self._supervise_pumps, remaining, announce_shutdown, ends_process=ends_process
+            )
             if self._main_thread is None:
-                self._supervise_pumps(remaining, announce_shutdown)
+                supervise()
             else:
-                self._main_thread.run_work_while_supervising(
-                    partial(self._supervise_pumps, remaining, announce_shutdown)
-                )
+                self._main_thread.run_work_while_supervising(supervise)
             signals.ignore()
             for pump in set(self.pumps) - remaining:
                 pump.join(seconds=_JOIN_TIMEOUT_SECONDS)
@@ -163,7 +165,9 @@ class Node:
                 self._own_processes.close()
         return self._exit_code(has_stuck_pumps=bool(remaining))
 
-    def _supervise_pumps(self, remaining: set[Pump], announce_shutdown: ShutdownNotifier) -> None:
+    def _supervise_pumps(
+        self, remaining: set[Pump], announce_shutdown: ShutdownNotifier, *, ends_process: bool
+    ) -> None:
         """Supervise the pumps in ``remaining`` until they have ended, or a shutdown times out."""
         while (remaining or self._scheduled_restarts) and self._shutdown.should_wait(remaining):
             self._wait_for_pump_exit(remaining)
@@ -174,6 +178,8 @@ class Node:
             if not self._plan.is_debugging:  # A breakpoint in an async job blocks its loop.
                 self._loops.warn_if_blocked()
             self._report_status()
+        if ends_process:
+            abandon_running_jobs(self.pumps, using=self._config.database)
 
     def _wait_for_pump_exit(self, remaining: set[Pump]) -> None:
         """Wait up to a second for a pump to end, and remove that pump from ``remaining``."""

@@ -192,6 +192,9 @@ class _PumpMessageRelay:
                 self._assignment.time_out()
             elif "cancel" in message:
                 self._signals.cancel(CancelReason(message["cancel"]))
+            if "halt" in message:
+                self._assignment.halt()
+                self._channel.send(halted=True)
 
     def ask_for_permit(self, answer: PermitAnswer) -> None:
         """Ask the pump for a permit, and wait for it here, because the relay would be too slow."""

@@ -67,6 +67,10 @@ _GRACE_SECONDS_BY_REASON: Final = {
     CancelReason.HALT: 1.0,
     CancelReason.LEASE_LOST: 1.0,
 }
+#: How long a child may take to cancel its SQL before it is killed. It usually answers at once.
+_HALT_SECONDS: Final = 0.4
+#: An exclusive job keeps its lease meanwhile, so it can wait for a distant database.
+_EXCLUSIVE_HALT_SECONDS: Final = 3.0
 #: How long an aborted child may take to write its traceback.
 _TRACEBACK_WAIT_SECONDS: Final = 0.5
 #: A finished job's outcome goes to the pump at least this long before its timeout.
@@ -291,6 +295,7 @@ class _AttemptProcess:
         self._sent_stop = False
         self._sent_lease: tuple[object, bool] = (assignment.job.expires_at, False)
         self._stop_requested_at: float | None = None
+        self._abort_at: float | None = None
         self._aborted_at: float | None = None
         self._event: e.AttemptEnded | None = None
         self._pid = 0
@@ -410,7 +415,7 @@ class _AttemptProcess:
             kill_group(self._pid)
         return not self._control.closed
 
-    def _handle_child_messages(self) -> None:
+    def _handle_child_messages(self) -> None:  # noqa: C901 - one dispatch
         for message in self._job_channel.receive():
             if "event" in message:
                 self._event = decode_end_event(message["event"])
@@ -425,6 +430,8 @@ class _AttemptProcess:
             elif "wants_permit" in message and self._assignment.permit:
                 self._job_channel.send(permit=self._assignment.permit.fetch())
                 self._began_at = time.perf_counter()  # The timeout has started again.
+            elif "halted" in message:
+                self._abort_at = time.perf_counter()
             elif "log" in message:
                 self._progress.set_log_lines(self._assignment.job.lease_id, [message["log"]])
 
@@ -451,9 +458,14 @@ class _AttemptProcess:
         if self._aborted_at is not None:
             if now >= self._aborted_at + _TRACEBACK_WAIT_SECONDS:
                 self._send_to_fork_server(KILL_REQUEST)
+        elif self._abort_at is not None:
+            if now >= self._abort_at:
+                self._aborted_at = now
+                self._send_to_fork_server(ABORT_REQUEST)
         elif now >= self._stop_requested_at + _GRACE_SECONDS_BY_REASON[reason]:
-            self._aborted_at = now
-            self._send_to_fork_server(ABORT_REQUEST)
+            self._job_channel.try_send(halt=True)
+            is_exclusive = self._assignment.job.is_exclusive
+            self._abort_at = now + (_EXCLUSIVE_HALT_SECONDS if is_exclusive else _HALT_SECONDS)
 
     def _send_to_fork_server(self, request: bytes) -> None:
         with suppress(OSError):

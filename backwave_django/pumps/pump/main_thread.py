@@ -9,7 +9,6 @@ import faulthandler
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
 from queue import SimpleQueue
 from typing import Any, Final
 from uuid import UUID
@@ -79,14 +78,12 @@ class MainThreadWorker(Workers):
         (job,) = command.jobs
         timeout = None if command.own_process else config.resolve_timeout(job)
         if timeout is not None:
-            self._end_process_if_frozen_after(timeout)
+            # This timer is written in C, so it works while the job holds the interpreter lock.
+            faulthandler.dump_traceback_later(
+                (timeout + TIMEOUT_GRACE_PERIOD).total_seconds(), exit=True, file=2
+            )
+            self._has_deadline = True
         super().execute(command, config=config)
-
-    def _end_process_if_frozen_after(self, delay: timedelta) -> None:
-        # This timer is written in C, so it works while the job holds the interpreter lock.
-        seconds = (delay + TIMEOUT_GRACE_PERIOD).total_seconds()
-        faulthandler.dump_traceback_later(seconds, exit=True, file=2)
-        self._has_deadline = True
 
     def cancel(self, lease_id: UUID, reason: CancelReason) -> None:
         """Ask the job to stop. After a timeout or a lost lease, stop the pump too."""
@@ -94,9 +91,6 @@ class MainThreadWorker(Workers):
         is_discarded = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
         if is_discarded and assignment is not None and assignment.start_timeout is None:
             self._inbox.put(FinishRequested(when_idle=False))
-            if reason is CancelReason.TIMEOUT and assignment.job.is_exclusive and assignment.config:
-                # The pump records this timeout only after the function, or after this long.
-                self._end_process_if_frozen_after(assignment.config.lease_duration)
         super().cancel(lease_id, reason)
 
     def close(self) -> None:

@@ -177,9 +177,14 @@ class Pump:
         return self._workers.executing
 
     @property
+    def assignments(self) -> tuple[Assignment, ...]:
+        """All attempts that are still running. Safe from any thread."""
+        return self._workers.assignments()
+
+    @property
     def running_jobs(self) -> list[LeasedJob]:
         """The running jobs whose results still count. Safe from any thread."""
-        return [each.job for each in self._workers.assignments() if each.is_result_valid]
+        return [each.job for each in self.assignments if each.is_result_valid]
 
     @property
     def may_hold_at_most_once_job(self) -> bool:
@@ -349,7 +354,7 @@ def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> s
     job = assignment.job
     if assignment.is_withdrawn:
         return "they had not begun, and will run later"
-    if assignment.signals.timed_out and not job.is_exclusive:
+    if assignment.signals.timed_out:
         return "they had timed out, which counts as a failed attempt"
     if assignment.has_lost_lease:
         return "they had lost their leases"
@@ -358,9 +363,7 @@ def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> s
     if job.deadline is not None and job.deadline <= now:
         return "they are past their deadlines and will be dead-lettered"
     again = (
-        "they keep their locks until their leases end"
-        if job.is_exclusive
-        else "they will run again"
+        "they will run again once their leases end" if job.is_exclusive else "they will run again"
     )
     return _WILL_BE_DEAD_LETTERED_MESSAGE if job.at_most_once else again
 

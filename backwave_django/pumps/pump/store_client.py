@@ -321,6 +321,7 @@ class StoreClient:
             status=self._get_status() if command.renews else PumpStatus(),
             progress=self._progress.take(),
             logs=self._progress.take_logs(),
+            timeouts=command.timeouts,
             renews=command.renews,
             is_stopping=command.is_stopping,
         )

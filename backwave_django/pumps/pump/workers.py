@@ -207,8 +207,8 @@ class Workers:
             assignment = self._running.get(lease_id)
             if assignment is None:  # It has ended, and the pump is about to hear how.
                 delayed.append(AttemptBegan(lease_id=lease_id, at=now))
-            elif (waited_until := assignment.waited_until) is not None:
-                delayed.append(AttemptBegan(lease_id=lease_id, at=min(waited_until, now)))
+            elif counts_from := assignment.returned_at or assignment.waited_until:
+                delayed.append(AttemptBegan(lease_id=lease_id, at=min(counts_from, now)))
             elif self._try_withdraw(assignment):
                 withdrawn.append(lease_id)
         if not (delayed or withdrawn):

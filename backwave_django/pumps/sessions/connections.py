@@ -112,6 +112,13 @@ class BorrowedConnection:
             if session.locks_whole_database or (is_busy and not is_new):
                 self._cancel(session)
 
+    def halt(self) -> None:
+        """Cancel the running statement, and block all later ones. Only for a process that ends."""
+        self.watch_statements()
+        self._cancelling.acquire()
+        if self._session is not None and self._session.is_busy() is not False:
+            self._cancel(self._session)
+
     def _cancel(self, session: ServerSession) -> None:
         self._may_be_busy = False
         try:

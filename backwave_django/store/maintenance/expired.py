@@ -42,6 +42,7 @@ from backwave_django.store.claim.capacity import LimitUsage
 from backwave_django.store.hints import announce_jobs_in_any_queue
 from backwave_django.store.job_columns import RUNS_ALONE_SQL
 from backwave_django.store.maintenance.due import Sweep, get_cached_pending_sweeps
+from backwave_django.store.maintenance.pending_timeouts import decode_timeout
 from backwave_django.store.pumps import list_running_pumps
 from backwave_django.store.report.attempt_counts import add_attempt_counts
 from backwave_django.store.report.dependents import settle_dependents
@@ -74,11 +75,13 @@ class _LeaseRow(NamedTuple):
     progress_total: int | None
     progress_message: str | None
     progress_data: str | None
+    pending_timeout: str | None
 
 
 _SELECT_LEASES_SQL: Final = (
     "SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue, l.pump_id, l.trial,"
-    " l.progress_done, l.progress_total, l.progress_message, l.progress_data FROM {lease} l"
+    " l.progress_done, l.progress_total, l.progress_message, l.progress_data, l.pending_timeout"
+    " FROM {lease} l"
 )
 _SELECT_LEASES_OF_PUMPS: Final = Statement(
     _SELECT_LEASES_SQL + " WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", _LeaseRow
@@ -344,7 +347,8 @@ def _end_leases_as_expired(
     for (lease, job), outcome in zip(lost, outcomes, strict=True):
         if job.at_most_once and ended.get(lease.id) is JobState.DEAD_LETTERED:
             _log_dead_letter(job.id, job.wire_name, "its worker ended before it recorded a result")
-        if lease.id in ended and lease.trial != TrialStage.WAITING:
+        # A timeout was counted by its own pump.
+        if lease.id in ended and lease.trial != TrialStage.WAITING and not lease.pending_timeout:
             counts.add(
                 job.wire_name,
                 lease.queue,
@@ -396,6 +400,8 @@ def _build_lost_attempt_outcome(
     if lease.trial == TrialStage.WAITING:
         unchanged = NextState(JobState.SCHEDULED, job.due_at)
         return _build_outcome(lease, OutcomeKind.RELEASED, unchanged, now=now)
+    if timeout := decode_timeout(lease.pending_timeout, lease_id=lease.id, job_id=job.id):
+        return timeout._replace(progress=_encode_progress(lease))
     if shutdown is not None:
         return _build_shutdown_outcome(lease, job, shutdown, now=now)
     was_alone = lease.trial == TrialStage.RUNNING_ALONE and all(

@@ -22,6 +22,7 @@ from backwave_django.core.lifecycle.leases import (
 )
 from backwave_django.core.strings import make_storable
 from backwave_django.store.claim.lease_census import LeaseQuery
+from backwave_django.store.maintenance.pending_timeouts import encode_timeout
 from backwave_django.store.maintenance.shutdown_locks import ShutdownLock
 from backwave_django.store.sql.own_environment import IS_FOREIGN, environment_sql_parameters
 from backwave_django.store.sql.session import Session
@@ -127,6 +128,11 @@ _UPDATE_LEASE_LOG: Final = _build_update_skipping_locked(
     "id = %(lease)s",
     lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )
+_UPDATE_LEASE_TIMEOUT: Final = _build_update_skipping_locked(
+    "UPDATE {lease} SET pending_timeout = %(timeout)s WHERE",
+    "id = %(lease)s",
+    lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
+)
 
 
 def heartbeat(session: Session, beat: HeartbeatRequest, *, now: datetime) -> HeartbeatResult:
@@ -143,7 +149,7 @@ def heartbeat(session: Session, beat: HeartbeatRequest, *, now: datetime) -> Hea
         (SELECT_DRAIN_REQUEST_AND_PEERS, parameters),
     )
     renewed_ids = {lease.id for lease in renewed}
-    for statement, rows in _iter_progress_and_log_updates(beat, lease_ids=renewed_ids, now=now):
+    for statement, rows in _iter_lease_updates(beat, lease_ids=renewed_ids, now=now):
         session.executor.execute_many(statement, rows)
     cancel_requests = {lease.id: lease.cancel_requested for lease in owned}
     return HeartbeatResult(
@@ -183,9 +189,7 @@ def _heartbeat_without_renewal(
         SELECT_DRAIN_REQUEST_AND_PEERS,
         {**pump, "since": now, **environment_sql_parameters(session)},
     )
-    updates = _iter_progress_and_log_updates(
-        beat, lease_ids=cancel_requests.keys() & beat.leases, now=now
-    )
+    updates = _iter_lease_updates(beat, lease_ids=cancel_requests.keys() & beat.leases, now=now)
     return HeartbeatResult(
         renewals=tuple(
             LeaseRenewal(lease, RenewalStatus.BUSY, cancel_requests.get(lease, False))
@@ -201,10 +205,10 @@ def _heartbeat_without_renewal(
     )
 
 
-def _iter_progress_and_log_updates(
+def _iter_lease_updates(
     beat: HeartbeatRequest, *, lease_ids: Collection[UUID], now: datetime
 ) -> Iterator[tuple[Statement[Any], list[dict[str, object]]]]:
-    """Yield the statements that store progress and log lines, each with its rows."""
+    """Yield the statements that store progress, log lines and timeouts, each with its rows."""
     yield (
         _UPDATE_LEASE_PROGRESS,
         [
@@ -215,6 +219,12 @@ def _iter_progress_and_log_updates(
     )
     logs = ((lease, make_storable(log)) for lease, log in beat.logs if lease in lease_ids)
     yield _UPDATE_LEASE_LOG, [{"lease": lease, "log": log, "now": now} for lease, log in logs]
+    timeouts = [
+        {"lease": outcome.lease_id, "timeout": encode_timeout(outcome)}
+        for outcome in beat.timeouts
+        if outcome.lease_id in lease_ids
+    ]
+    yield _UPDATE_LEASE_TIMEOUT, timeouts
 
 
 def _build_lease_renewal(

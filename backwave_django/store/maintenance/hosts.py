@@ -66,6 +66,12 @@ def renew_leases_of_pumps(
     return True
 
 
+def shorten_leases_of_pumps(pumps: Collection[UUID], *, until: datetime, using: str) -> None:
+    """Let the pumps' leases expire by ``until``."""
+    leases = Lease.objects.using(using).filter(pump_id__in=pumps, expires_at__gt=until)
+    leases.update(expires_at=until)
+
+
 def record_shutdowns(pumps: Collection[UUID], *, using: str, now: datetime) -> None:
     """Record that the pumps are stopping, unless their own heartbeats have done so."""
     rows = Pump.objects.using(using).filter(id__in=pumps, stopping_since=None, stopped_at=None)

@@ -129,6 +129,14 @@ def end_expired_lease(
         record = OutcomeFields(OutcomeKind.RELEASED, lease.acquired_at, now)
         unchanged = NextJobState(JobState.SCHEDULED, due_at=job.due_at)
         return end_lease(tables, lease, unchanged, record, now=now)
+    if timeout := lease.pending_timeout:
+        clear_unroutable_if_started(job, timeout.kind)
+        job.retrying_since = timeout.retrying_since
+        ending = NextJobState(timeout.state, timeout.due_at, timeout.cause)
+        record = OutcomeFields(
+            timeout.kind, timeout.started_at, timeout.finished_at, timeout.failure
+        )
+        return end_lease(tables, lease, ending, record, now=now)
     if lease.pump_id in tables.pumps and tables.pumps[lease.pump_id].stopping_since:
         return _end_lease_of_stopping_pump(tables, lease, now=now)
     loss = LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry, was_alone)

@@ -145,3 +145,6 @@ def _store_progress(tables: Tables, beat: HeartbeatRequest, renewed: set[UUID]) 
         if progress.lease_id in renewed:
             lease = tables.leases[progress.lease_id]
             lease.progress = (progress.done, progress.total, progress.message)
+    for outcome in beat.timeouts:
+        if outcome.lease_id in renewed:
+            tables.leases[outcome.lease_id].pending_timeout = outcome

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from backwave_django.core.lifecycle.checkpoints import Checkpoint
     from backwave_django.core.lifecycle.job import EdgeMode, NewJob
     from backwave_django.core.lifecycle.leases import PumpHealth, PumpInfo, PumpStatus
-    from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+    from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
     from backwave_django.core.lifecycle.states import Cause, JobState
     from backwave_django.core.limits.keys import LimitSpec
     from backwave_django.core.schedules.schedule import ScheduleRow
@@ -70,6 +70,7 @@ class LeaseRow:
     cancel_requested: bool = False
     progress: tuple[int, int | None, str] | None = None
     trial: str | None = None
+    pending_timeout: Outcome | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -49,8 +49,9 @@ def test_timeout_is_reported_when_the_function_ends(ends_at):
 def test_lease_is_renewed_and_known_after_the_slot_is_replaced():
     driver = overrunning()
     advance_with_idle_store(driver, 8)
-    assert driver.step(e.CancelHinted(), now=at(9)) == (heartbeat(1),)
-    driver.step(fault(heartbeat(1)), now=at(9))
+    beat = heartbeat(1, timeouts=(timed_out(1, now=at(3)),))
+    assert driver.step(e.CancelHinted(), now=at(9)) == (beat,)
+    driver.step(fault(beat), now=at(9))
     driver.step(TICK, now=at(10))
     assert driver.step(heartbeat_returned(), now=at(10)) == (release_unknown_leases(1),)
 
@@ -65,18 +66,20 @@ def test_pump_lets_go_a_lease_duration_after_the_timeout(set_back):
     assert reported_outcome(commands) == timed_out(1, now=at(3))
 
 
-@pytest.mark.parametrize("timeout", [None, 1])
+@pytest.mark.parametrize("timeout", [None, 3])
 def test_shutdown_releases_only_the_other_jobs(timeout):
     exclusive = job(1, is_exclusive=True, own_timeout_seconds=timeout)
     driver = started_driver(exclusive, job(2), shutdown_timeout=4 * SECOND)
     driver.step(DRAIN, now=T0)
-    advance_with_idle_store(driver, 1, 2)
+    advance_with_idle_store(driver, 2, 3)
+    timeouts = (timed_out(1, now=at(3)),) if timeout else ()
     assert driver.step(TICK, now=at(4)) == (
         c.Release(outcomes=(release(2, now=at(4)),)),
-        heartbeat(renews=False, is_stopping=True),
+        heartbeat(1, timeouts=timeouts, renews=False, is_stopping=True),
     )
     driver.step(report_applied(2), now=at(4))
     assert driver.step(heartbeat_returned(), now=at(4)) == (c.Exit(abandoned=2, unrecorded=0),)
+    assert driver.has_left_leases
 
 
 def test_embedded_pump_keeps_its_leases_until_its_process_exits():

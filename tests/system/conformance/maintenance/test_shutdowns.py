@@ -2,6 +2,7 @@
 
 import pytest
 
+from backwave_django.core.driver.verdicts import outcome_for_timeout
 from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE, Progress
 from backwave_django.core.lifecycle.retries import RetryPolicies
 from backwave_django.core.limits.keys import (
@@ -174,3 +175,14 @@ def test_lease_that_a_stopped_pump_has_left_is_not_taken_for_a_kill(store, obser
     store.retire(pump_id=PUMP, problem=PUMP_DIED_MESSAGE, now=SILENT)
     assert observe().pumps[PUMP]["problem"] == ""
     assert "the worker shut down before" in str(observe().outcomes)
+
+
+@pytest.mark.parametrize("is_final", [False, True])
+def test_timeout_in_a_lease_is_recorded_when_that_expires(store, observe, is_final):
+    store.enqueue([new_job(1, unique_key="order-7")])
+    (job,) = store.claim(claim_request(), now=T0).jobs
+    timeout = outcome_for_timeout(job, after=SECOND, final=is_final, started_at=T0, now=T0)
+    store.heartbeat(heartbeat_request(job.lease_id, timeouts=(timeout,)), now=T0)
+    assert store.expire_leases(limit=10, now=T0 + HOUR).count == 1
+    row = observe().jobs[uid(1)]
+    assert (row["state"], row["cause"], row["spent"]) == (timeout.state, timeout.cause, 1)

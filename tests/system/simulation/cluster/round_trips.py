@@ -206,6 +206,7 @@ class RoundTrip:
             pump_id=info.id,
             leases=command.leases,
             lease_duration=info.lease_duration,
+            timeouts=command.timeouts,
             renews=command.renews,
             is_stopping=command.is_stopping,
         )

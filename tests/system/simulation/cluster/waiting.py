@@ -185,6 +185,7 @@ class WaitingFunction:
                     checkpoints,
                     RememberedCalls(checkpoints),
                     wire_name="w",
+                    effects=set(),
                     progress=AttemptProgress(lambda *_: None, wire_name="w"),
                 )
             )
@@ -227,7 +228,7 @@ class WaitingFunction:
             waiting.record_event_result(job_id, None)
         self._wait_kind = WaitKind.GATHER
         calls = (SimpleNamespace(new_step=partial(waiting.new_job, n)) for n in range(3))
-        ids = [part.id for part in waits.wait(waits.begin_gather("parts", calls))]
+        ids = [part.id for part in waits.wait(waits.begin_gather("parts", calls, raises=False))]
         have_all_ended = all(
             self._world.store.tables.state_of(child_id) in TERMINAL_JOB_STATES for child_id in ids
         )

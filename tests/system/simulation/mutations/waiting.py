@@ -54,7 +54,7 @@ WAITING = (
     ),
     Mutation(
         "a timeout is not saved",
-        WAITS + "get_result_or_raise_timeout",
+        WAITS + "get_result_or_raise",
         "self._save_timeout_unless_event_arrived(event_key(wait.name))",
         "EVENT_TIMED_OUT",
     ),

@@ -1,5 +1,6 @@
 """Jobs that outlast their timeouts or their workers."""
 
+import asyncio
 from pathlib import Path
 
 from asgiref.sync import sync_to_async
@@ -35,6 +36,11 @@ def alone(path):
 @backwave.job("overlaps.free", retry=ONCE)
 def free(path):
     _run_until(path)
+
+
+@backwave.job("overlaps.awaits_thread", unique="thread", retry=ONCE)
+async def awaits_thread(path):
+    await asyncio.to_thread(_run_until, path)
 
 
 def _insert_slowly(name):

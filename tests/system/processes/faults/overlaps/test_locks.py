@@ -3,10 +3,12 @@
 import json
 import signal
 import sys
+from datetime import timedelta
 
 import pytest
+from django.utils import timezone
 
-from backwave_django.models import Job, Pump
+from backwave_django.models import Job, Lease, Pump
 from tests.support.web_servers import answers, free_port
 from tests.system.processes.app.jobs import pay
 from tests.system.processes.faults.overlaps import jobs
@@ -18,13 +20,29 @@ from tests.system.processes.processes import signal_descendants
 def test_timed_out_job_holds_its_limit_until_its_function_ends(runner, ledger):
     gate = str(runner.gate)
     first, second = jobs.alone.options(timeout=1).enqueue(gate), jobs.alone.enqueue(gate)
+    threaded = jobs.awaits_thread.options(timeout=1).enqueue(gate)
     other = jobs.free.options(timeout=2).enqueue(gate)
     runner.runpumps()
     runner.until(lambda: other.refresh().cause == "timed_out")
     assert (first.refresh().state, second.refresh().state) == ("leased", "scheduled")
+    assert threaded.refresh().state == "leased"
+    runner.until(lambda: "has timed out" in first.explain()[0].text)
     runner.open_gate()
     runner.until(lambda: second.refresh().state == "succeeded")
-    assert first.refresh().cause == "timed_out"
+    assert first.refresh().cause == threaded.wait(60).record.cause == "timed_out"
+
+
+@pytest.mark.cost("long")
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGKILL])
+def test_timeout_counts_even_if_the_worker_ends_before_the_function(runner, ledger, signum):
+    handle = jobs.alone.options(timeout=1).enqueue(str(runner.gate))
+    worker = runner.runpumps(SHUTDOWN_TIMEOUT=0)
+    runner.until(lambda: "did not stop" in worker.log)
+    worker.signal(signum)
+    worker.wait()
+    runner.open_gate()
+    assert runner.runpumps("--drain").wait() == 0
+    assert (handle.refresh().cause, len(ledger.of("start"))) == ("timed_out", 1)
 
 
 @pytest.mark.cost("long", sensitive=True)
@@ -43,6 +61,7 @@ def test_job_that_outlasts_a_shutdown_resumes_only_when_its_process_is_gone(runn
     runner.until(lambda: len(ledger.of("start")) == 4)
     assert runner.stop(old) == [4]
     assert (exclusive.refresh().state, other.refresh().state) == ("leased", "scheduled")
+    assert not Lease.objects.filter(expires_at__gt=timezone.now() + timedelta(seconds=8)).exists()
     new = runner.runpumps()
     runner.until(lambda: len(ledger.of("start")) == 6)
     assert Job.objects.values_list("lost", "interrupted").get(pk=exclusive.id) == (0, 1)

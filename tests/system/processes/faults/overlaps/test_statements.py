@@ -90,3 +90,17 @@ def test_job_may_pause_while_it_reads_a_large_result(runner):
     handle = jobs.read_slowly.enqueue(40)
     assert runner.runpumps("--drain").wait(seconds=120) == 0
     assert handle.refresh().output == 100_000
+
+
+@pytest.mark.database(each=True)
+def test_shutdown_cancels_the_statements_that_it_abandons(runner, behind_pooler):
+    for kind in (jobs.sql, jobs.async_sql, jobs.isolated_sql):
+        kind.options(unique=kind.wire_name).enqueue(kind.wire_name)
+    # Only on a direct connection to PostgreSQL would the server end them by itself.
+    environ = behind_pooler("transaction") if connection.vendor == "postgresql" else None
+    worker = runner.runpumps(environ=environ, SHUTDOWN_TIMEOUT=2)
+    runner.until(lambda: len(find_inserts()) == 3)
+    assert runner.stop(worker) == [4]
+    runner.until(lambda: not find_inserts())
+    assert not Group.objects.exists()
+    assert not Job.objects.exclude(spent=0).exists()

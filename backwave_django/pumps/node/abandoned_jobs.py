@@ -1,0 +1,54 @@
+"""What a worker does last for the jobs that are still running when its process ends."""
+
+import threading
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+from typing import Final
+from uuid import UUID
+
+from django.db import Error as DatabaseError
+
+from backwave_django.core.errors import StoreError
+from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import database_clock
+from backwave_django.pumps.pump.pump import Pump
+from backwave_django.store.maintenance.hosts import shorten_leases_of_pumps
+
+logger = SafeLogger("backwave.pump")
+
+#: How long the database may delay the exit.
+_MAX_WAIT_SECONDS: Final = 3.0
+#: The process has this long to exit before its exclusive jobs can start elsewhere.
+_TIME_TO_EXIT: Final = timedelta(seconds=8)
+
+
+def abandon_running_jobs(pumps: Collection[Pump], *, using: str) -> None:
+    """Stop the jobs' SQL, and then let the leases that the pumps have left expire soon."""
+    deadline = time.perf_counter() + _MAX_WAIT_SECONDS
+    stopped = [pump for pump in pumps if pump.exit_result is not None]
+    halts = [assignment.halt for pump in stopped for assignment in pump.assignments]
+    owners = [pump.info.id for pump in stopped if pump.driver and pump.driver.has_left_leases]
+    if _run_on_threads(halts, until=deadline) and owners:
+        _run_on_threads([partial(_shorten_leases, owners, using=using)], until=deadline)
+
+
+def _shorten_leases(pumps: Collection[UUID], *, using: str) -> None:
+    try:
+        shorten_leases_of_pumps(pumps, until=database_clock() + _TIME_TO_EXIT, using=using)
+    except (DatabaseError, StoreError) as error:
+        logger.warning("unfinished exclusive jobs will wait for their whole leases: %s", error)
+
+
+def _run_on_threads(calls: Iterable[Callable[[], object]], *, until: float) -> bool:
+    """Make the calls at the same time. Return whether all have ended by ``until``."""
+    threads = [threading.Thread(target=call, name="backwave-exit", daemon=True) for call in calls]
+    with suppress(RuntimeError):  # The system has no thread left.
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(until - time.perf_counter())
+        return not any(thread.is_alive() for thread in threads)
+    return False

@@ -1,0 +1,53 @@
+"""The timeout of an exclusive job, as its lease stores it while the function is still running.
+
+If the pump ends first, whoever ends the lease records that timeout. Otherwise a deploy would give
+another run to a job that has no attempts left.
+"""
+
+from datetime import datetime
+from uuid import UUID
+
+from msgspec import DecodeError, Struct, json, structs
+
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
+
+
+class _StoredTimeout(Struct):
+    """The stored format. ``due_at`` is ``None`` if the job gets no further attempt."""
+
+    error_class: str
+    message: str
+    started_at: datetime
+    finished_at: datetime
+    due_at: datetime | None
+    retrying_since: datetime | None
+    retry_until: datetime | None
+
+
+def encode_timeout(outcome: Outcome) -> str:
+    """Return the outcome of a timeout as JSON."""
+    assert outcome.failure is not None, "a timeout is a failure"
+    values = outcome._asdict() | outcome.failure._asdict()
+    return json.encode({name: values[name] for name in _StoredTimeout.__struct_fields__}).decode()
+
+
+def decode_timeout(text: str | None, *, lease_id: UUID, job_id: UUID) -> Outcome | None:
+    """Return the outcome that a lease stores, or ``None`` if it has none that can be read."""
+    try:
+        values = structs.asdict(json.decode(text or "", type=_StoredTimeout))
+    except DecodeError:
+        return None
+    failure, is_final = (
+        Failure(values.pop("error_class"), values.pop("message")),
+        not values["due_at"],
+    )
+    return Outcome(
+        lease_id=lease_id,
+        job_id=job_id,
+        kind=OutcomeKind.TIMED_OUT,
+        state=JobState.DEAD_LETTERED if is_final else JobState.SCHEDULED,
+        cause=Cause.TIMED_OUT if is_final else None,
+        failure=failure,
+        **values,
+    )
