@@ -75,7 +75,7 @@ _UNSUCCESSFUL_STATES: Final = (
 )
 _UNCHECKED_OUTPUT_WARNING: Final = (
     "the output of %s was read as None, because job %s is %s: pass raises=True to wait() or "
-    "ctx.gather(), or check the handle's state first"
+    "ctx.gather(), or check the handle's state or ctx.state_of() first"
 )
 
 
@@ -213,10 +213,11 @@ class JobHandle(Generic[R_co]):
 
     def _read_output(self) -> Any:
         record = self._load_record()
-        is_unchecked = record.state in _UNSUCCESSFUL_STATES and record.state != self._seen_state
-        if is_unchecked and record.output is None:
+        if record.output is not None:
+            return decode_value(record.output, wire_name=record.wire_name, where="output")
+        if record.state in _UNSUCCESSFUL_STATES and record.state != self._seen_state:
             warn_of_mistake(_UNCHECKED_OUTPUT_WARNING, record.wire_name, self.id, record.state)
-        return decode_output(record)
+        return None
 
     #: The value that the job function returned or set as ``ctx.output``, as last read.
     output = OutputDescriptor()
@@ -579,13 +580,6 @@ class WorkflowHandle:
         return app_ports.operations.restart_workflow(
             self.id, repeat_succeeded=repeat_succeeded, actor=audit_actor, now=app_ports.now()
         )
-
-
-def decode_output(record: JobRecord) -> Any:
-    """Return a job's output, or ``None`` if it has none."""
-    if record.output is None:
-        return None
-    return decode_value(record.output, wire_name=record.wire_name, where="output")
 
 
 def raise_unless_succeeded(record: JobRecord, error_class: type[JobFailed] = JobFailed) -> None:

@@ -29,6 +29,7 @@ from backwave_django.jobs.payload.typed.arguments import Arguments
 from backwave_django.jobs.payload.typed.classes import has_typed_value
 from backwave_django.jobs.payload.typed.conversion import Converter, names_typed_class
 from backwave_django.jobs.payload.typed.fitting import fits
+from backwave_django.jobs.payload.typed.libraries import convert_with_msgspec
 from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tags import RERUN_OF_TAG
 from backwave_django.models import Job, OperatorAction
@@ -103,14 +104,23 @@ def convert_json_scalars(
 ) -> tuple[Arguments, list[str]]:
     """Convert JSON to the annotated dates, decimals and UUIDs, where the code passes these too.
 
-    Returns the arguments, with a note for each that stays as it is. Raises ``ValueDoesNotFit``.
+    Returns the arguments, with a note for each that does not fit. Raises ``ValueDoesNotFit``.
     """
     typed, notes = get_typed_arguments(job_type), []
 
     def convert(value: object, name: str, where: str) -> object:
         annotation = typed.get_annotation(name)
-        classes = _TYPES_THAT_JSON_LACKS.intersection(iter_classes(annotation))
-        if not classes or value is None or names_typed_class(annotation) or fits(value, annotation):
+        if names_typed_class(annotation) or fits(value, annotation):
+            return value
+        if value is None or _TYPES_THAT_JSON_LACKS.isdisjoint(iter_classes(annotation)):
+            try:
+                convert_with_msgspec(value, annotation)  # Unlike fits(), it takes 1 for a float.
+            except ValueRefused:
+                note = _(
+                    "The argument %(name)s does not fit its annotation, %(annotation)s. The job "
+                    "gets it unchanged."
+                )
+                notes.append(note % {"name": name, "annotation": describe(annotation)})
             return value
         passed = (typed.by_name(*call).get(name) for call in _iter_calls_from_code(job_type))
         newest = next((each for each in passed if each not in (None, [], {}, ())), None)

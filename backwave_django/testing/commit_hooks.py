@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any
 
 from django.db import connections
 from django.db.transaction import TransactionManagementError
+
+from backwave_django.jobs.runtime.calls import current_remembered_call
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
@@ -20,13 +22,16 @@ class _RunOnceCallback:
     def __init__(self, function: Callable[[], object]) -> None:
         self.function = function
         self.has_run = False
+        self.is_from_step = current_remembered_call.get() is not None
+        self.open_context: Callable[[], AbstractContextManager[object]] = nullcontext
         update_wrapper(self, function, updated=())
 
     def __call__(self) -> object:
         if self.has_run:
             return None
         self.has_run = True
-        return self.function()
+        with self.open_context():
+            return self.function()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.function, name)
@@ -69,6 +74,15 @@ class OnCommitEmulator:
                     except Exception as error:
                         if not is_robust:
                             yield error
+
+    def wrap_pending_outside_steps(
+        self, open_context: Callable[[], AbstractContextManager[object]]
+    ) -> None:
+        """Make the pending callbacks run in a context, except those of remembered calls."""
+        for wrapper in self._connections:
+            for _savepoints, callback, _is_robust in wrapper.run_on_commit:
+                if isinstance(callback, _RunOnceCallback) and not callback.is_from_step:
+                    callback.open_context = open_context
 
     def count_pre_harness_callbacks(self) -> int:
         """Count the project's ``on_commit`` callbacks from before the ``Harness`` was opened."""

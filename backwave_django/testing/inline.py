@@ -50,7 +50,8 @@ from backwave_django.testing.commit_hooks import OnCommitEmulator, forbid_locks_
 from backwave_django.testing.deaths import DyingAtomicRunner, WorkerDeaths
 from backwave_django.testing.event_loop import InlineSyncCallRunner
 from backwave_django.testing.inline_pump import get_harness_worker_group
-from backwave_django.testing.mistakes import warn_if_timeout_has_passed, watch_mail
+from backwave_django.testing.mistakes import warn_if_timeout_has_passed
+from backwave_django.testing.replays import ReplayWatcher
 from backwave_django.testing.spending import DeferredSpender
 
 if TYPE_CHECKING:
@@ -147,6 +148,7 @@ class InlineAttemptRunner:
     ) -> None:
         self._clock = clock
         self._hooks = hooks
+        self._replays = ReplayWatcher(hooks)
         self._thread = InlineSyncCallRunner()
         self._errors = _ErrorCollectingLogger()
         self.progress = ProgressBuffer()
@@ -219,7 +221,7 @@ class InlineAttemptRunner:
             for savepoint in savepoints:
                 stack.enter_context(savepoint.wrapper.execute_wrapper(savepoint))
                 stack.enter_context(forbid_locks_outside_atomic(savepoint.wrapper))
-            stack.enter_context(watch_mail())
+            stack.enter_context(self._replays.watch(job))
             ended = copy_context().run(self._run_attempt, assignment)
         for savepoint in savepoints:
             if not savepoint.try_commit() and savepoint.has_writes:

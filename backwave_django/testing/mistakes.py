@@ -1,20 +1,17 @@
 """The likely mistakes that only a harness can see, and the failures of a strict one."""
 
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 from inspect import currentframe
 from traceback import walk_stack
 from typing import Final
-from unittest import mock
 
 from django.core import mail
-from django.core.mail.backends.locmem import EmailBackend
 
 from backwave_django.core.durations import clamp_seconds_to_duration, format_exact_duration
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.runtime.context import note_effect
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.logs import mistake_listeners, warn_of_mistake
 from backwave_django.testing.inline_pump import find_worker_group
@@ -68,18 +65,6 @@ def _locate_project_code() -> str:
         if not (is_ours or is_library_file(frame.f_code.co_filename)):
             return f"{frame.f_code.co_filename}:{line}: "
     return ""
-
-
-def watch_mail() -> AbstractContextManager[object]:
-    """Return a context manager in which a job's mail to the test's outbox counts as an effect."""
-    send_messages = EmailBackend.send_messages
-
-    def note_and_send(self: EmailBackend, messages: Sequence[mail.EmailMessage]) -> int:
-        if messages:
-            note_effect("sent mail")
-        return send_messages(self, messages)
-
-    return mock.patch.object(EmailBackend, "send_messages", note_and_send)
 
 
 def warn_if_timeout_has_passed(job: LeasedJob, *, waited_for: timedelta) -> None:

@@ -133,3 +133,10 @@ def test_job_about_an_enum_member_is_found_by_its_value(db, about):
 def test_dictionary_of_tags_is_refused_with_the_right_spelling():
     with pytest.raises(backwave.InvalidOption, match='tag="customer=1"'):
         backwave.find_jobs(tags={"customer": 1})
+
+
+def test_enum_member_as_a_unique_key_says_how_to_find_it(send, caplog):
+    handle = send.options(unique=Plan.FREE).enqueue("")
+    assert "find_jobs(unique_key=Plan.FREE)" in caplog.text
+    assert backwave.find_jobs(unique_key=Plan.FREE) == [handle]
+    assert backwave.find_jobs(unique_key="Plan.FREE") == [handle]

@@ -6,9 +6,12 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.core import mail
 from django.core.management import call_command
+from django.db import transaction
+from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import operations
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Outcome
 from backwave_django.testing import Harness
@@ -28,6 +31,10 @@ def bill(number):
     if number == 2:
         raise backwave.GiveUp("declined")
     return number
+
+
+def greet():
+    mail.send_mail("Hi", "", None, ["ada@example.com"])
 
 
 @pytest.fixture(params=[False, True], ids=["mistaken", "meant"])
@@ -51,13 +58,26 @@ def failing_with(message, *, unless):
         lambda rows: map(bill.s, rows),
     ],
 )
-def test_replay_gathers_fewer_rows(is_meant, build_calls):
-    read = iter([[1, 2, 3], [2], [2]]).__next__
+@pytest.mark.parametrize("later", [[2], [9, 1, 2, 3]])
+def test_replay_gathers_fewer_or_more_rows(is_meant, build_calls, later):
+    read = iter([[1, 2, 3], later, later]).__next__
 
     def bill_all(ctx=CONTEXT):
         ctx.gather("bills", build_calls(ctx.remember("rows", read) if is_meant else read()))
 
-    with failing_with("gathered 3 parts as 'bills'", unless=is_meant):
+    with failing_with("other calls for the gather 'bills'", unless=is_meant):
+        declare(bill_all).enqueue().wait(5)
+
+
+def test_replay_gathers_as_many_but_other_rows(is_meant):
+    read = iter([[1, 2], [2, 3], [2, 3]]).__next__
+    part = declare(lambda row, at: (row, at))
+
+    def bill_all(ctx=CONTEXT):
+        rows = ctx.remember("rows", read) if is_meant else read()
+        ctx.gather("bills", [part.s({"pk": row}, at=timezone.now()) for row in rows])
+
+    with failing_with("other calls for the gather 'bills'", unless=is_meant):
         declare(bill_all).enqueue().wait(5)
 
 
@@ -77,6 +97,18 @@ def test_output_of_a_failed_part(is_meant):
 
     with failing_with("pass raises=True", unless=is_meant):
         assert declare(collect).enqueue().wait(5).output == [1, None, 3]
+
+
+@pytest.mark.parametrize(
+    "check", [lambda ctx: ctx.state_of(bill), lambda ctx: ctx.parents[0].state]
+)
+def test_output_of_a_failed_parent(is_meant, check):
+    def collect(ctx=CONTEXT):
+        assert not is_meant or check(ctx) == "dead_lettered"
+        return ctx.output_of(bill)
+
+    with failing_with("was read as None", unless=is_meant):
+        declare(collect).options(after=bill.enqueue(2), after_mode="on_any").enqueue().wait(5)
 
 
 def test_output_after_a_wait(is_meant):
@@ -120,7 +152,8 @@ def test_key_of_another_type(is_meant):
         (lambda _ctx: bill.enqueue(1).id, "enqueued mistakes.bill"),
         (lambda _ctx: bill.on_commit(1).id, "enqueued mistakes.bill"),
         (lambda _ctx: backwave.chain(bill.s(1), bill.s(3)).enqueue().id, "enqueued mistakes.bill"),
-        (lambda _ctx: mail.send_mail("Hi", "", None, ["ada@example.com"]), "sent mail again"),
+        (lambda _ctx: greet(), "sent mail again"),
+        (lambda _ctx: transaction.on_commit(greet), "sent mail again"),
     ],
 )
 def test_effect_before_a_wait(is_meant, effect, message):
@@ -141,6 +174,20 @@ def test_async_enqueue_before_a_wait_needs_a_unique_key(is_meant):
 
     with failing_with("without a unique key", unless=is_meant):
         declare(body).enqueue().wait(5, raises=True)
+
+
+@pytest.mark.parametrize("policy", list(IfDuplicate))
+def test_key_excuses_an_enqueue_before_a_wait_only_if_the_child_runs_once(policy):
+    children = set()
+    runs_once = policy in {"allow_after_failure", "reject"}
+
+    def body(ctx=CONTEXT):
+        children.add(bill.options(unique="child", if_duplicate=policy).enqueue(1).id)
+        ctx.snooze("rest", 1)
+
+    with failing_with("enqueued mistakes.bill", unless=runs_once):
+        declare(body).enqueue().wait(5)
+    assert (len(children) == 1) is runs_once
 
 
 def test_deletion_that_keeps_a_waiting_job(is_meant):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
-from enum import IntEnum
+from enum import Enum, IntEnum
 from functools import partial
 from typing import Any, Final, TypedDict
 from uuid import UUID
@@ -37,6 +37,7 @@ from backwave_django.jobs.validators import (
     check_retry,
     validate_instant,
 )
+from backwave_django.logs import warn_once
 
 
 class OptionValues(TypedDict, total=False):
@@ -184,6 +185,10 @@ class Options(Struct, frozen=True, kw_only=True):
 
 
 NO_OPTIONS: Final = Options()
+_ENUM_KEY_WARNING: Final = (
+    "the unique key %r is not the value of its enum member, so look for its jobs with "
+    "find_jobs(unique_key=%s); pass str() of the member if you want this"
+)
 _DEBOUNCE_CONFLICT_HINT: Final = "cannot be combined with debounce: remove one of them"
 _CHECK_PRIORITY_RANGE: Final = integer_validator(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
 
@@ -216,7 +221,10 @@ def _add_duration(option: str, start: datetime, duration: timedelta) -> datetime
 
 def validate_unique_key(value: object) -> str:
     """Return ``value`` if it is a valid unique key. Raises ``InvalidOption``."""
-    return check_key("unique", value, cap=MAX_UNIQUE_KEY_CHARS)
+    key = check_key("unique", value, cap=MAX_UNIQUE_KEY_CHARS)
+    if isinstance(value, Enum) and key != value.value:
+        warn_once(_ENUM_KEY_WARNING, key, key)
+    return key
 
 
 def build_unique_rule(

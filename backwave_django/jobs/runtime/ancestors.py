@@ -54,6 +54,8 @@ class JobAncestors:
 
     def __init__(self, job: LeasedJob, *, is_stored: bool) -> None:
         self._job = job
+        #: Each ancestor has one handle, which knows whether the job has checked its state.
+        self._handles: dict[UUID, JobHandle] = {}
         self._is_stored = is_stored
 
     def parents(self, *, is_rerun: bool) -> tuple[JobHandle, ...]:
@@ -62,21 +64,23 @@ class JobAncestors:
         if is_rerun:  # A deleted parent leaves no trace.
             message = "job %s is a rerun, so ctx.parents has only the parents that still exist: %d"
             logger.warning(message, self._job.job_id, len(records))
-        return tuple(set_record(JobHandle(record.id), record) for record in records)
+        return tuple(self._to_handle(record) for record in records)
 
     def find(self, ancestor_ref: Ancestor) -> JobHandle:
         """Read one ancestor. Raises ``NotAnAncestor``, or ``JobGone`` in a direct call."""
         if self._is_stored:
             record = self._find_ancestor_record(ancestor_ref)
-            return set_record(JobHandle(record.id), record)
+            return self._to_handle(record)
         if isinstance(ancestor_ref, JobHandle | UUID):
-            return JobHandle(
-                ancestor_ref.id if isinstance(ancestor_ref, JobHandle) else ancestor_ref
-            ).refresh()
+            job_id = ancestor_ref.id if isinstance(ancestor_ref, JobHandle) else ancestor_ref
+            return self._to_handle(JobHandle(job_id).record)
         raise NotAnAncestor(
             f"{self._job.wire_name} was called directly, so it has no ancestors: pass output_of "
             "the handle of a job"
         )
+
+    def _to_handle(self, record: JobRecord) -> JobHandle:
+        return set_record(self._handles.setdefault(record.id, JobHandle(record.id)), record)
 
     def _find_ancestor_record(self, ancestor: Ancestor) -> JobRecord:
         if isinstance(ancestor, JobHandle):

@@ -22,11 +22,11 @@ from backwave_django.compat.deprecation import accept_deprecated_keyword, warn
 from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration, as_timeout
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import LeasedJob, NewJob
+from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob, NewJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import Cancelled, HasLimitKey
 from backwave_django.core.strings import dict_or_empty
-from backwave_django.jobs.handles import JobHandle, decode_output
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
@@ -315,7 +315,6 @@ class JobContext:
 
         ``None`` means that the job starts from the beginning.
         """
-        self._progress.note_skippable_code()
         with _suggest_async_method("aposition"):
             return self._steps.checkpoints.position()
 
@@ -357,7 +356,6 @@ class JobContext:
         The loop reports its rows as progress, unless the job calls ``progress`` itself.
         """
         track_arguments = _get_track_arguments(rows)
-        self._progress.note_skippable_code()
 
         def report(done: int, total: Callable[[], int | None]) -> None:
             if not self._has_reported_progress:
@@ -377,7 +375,6 @@ class JobContext:
         retry makes it again, but a job that continues after a wait gets the same exception.
         """
         calls = self._steps.calls
-        self._progress.note_skippable_code()
         with (
             self._steps.checkpoints.end_attempt_on_usage_error(),
             _suggest_async_method("aremember"),
@@ -410,7 +407,6 @@ class JobContext:
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
-        self._progress.note_skippable_code()
         scheduler, site = self._steps.step_scheduler, _get_call_site(id(asyncio.current_task()))
         return cast("T", await scheduler.remember(name, lambda: call(*args, **kwargs), site))
 
@@ -564,7 +560,7 @@ class JobContext:
         ``NotAnAncestor`` for other jobs, because they may not have finished.
         """
         with _suggest_async_method("aoutput_of"):
-            return decode_output(self._ancestors.find(job).record)
+            return self._ancestors.find(job).output
 
     def state_of(self, job: Ancestor) -> JobState:
         """Return the state of a job that this one waited for.
@@ -575,7 +571,7 @@ class JobContext:
 
     async def aoutput_of(self, job: Ancestor) -> Any:
         """``output_of`` for async job functions."""
-        return decode_output((await sync_to_async(self._ancestors.find)(job)).record)
+        return (await sync_to_async(self._ancestors.find)(job)).output
 
 
 current_context: Final[ContextVar[JobContext | None]] = current_job_context
@@ -602,10 +598,14 @@ def note_effect(effect: str) -> None:
 
 
 def note_enqueue(jobs: Iterable[NewJob]) -> None:
-    """Call ``note_effect`` for the new jobs that no unique key protects."""
-    if current_context.get() is not None:
-        for wire_name in {job.wire_name for job in jobs if job.unique_key is None}:
-            note_effect(f"enqueued {wire_name} without a unique key")
+    """Call ``note_effect`` for the new jobs that a replay would enqueue again after a success."""
+    if current_context.get() is None:
+        return
+    for job in jobs:
+        if job.unique_key is None:
+            note_effect(f"enqueued {job.wire_name} without a unique key")
+        elif job.if_duplicate not in {IfDuplicate.ALLOW_AFTER_FAILURE, IfDuplicate.REJECT}:
+            note_effect(f"enqueued {job.wire_name}, whose unique key is free after a success,")
 
 
 @contextmanager

@@ -30,15 +30,10 @@ class AttemptProgress:
         self.stored: Progress | None = None
         #: The last data, as it is stored.
         self.stored_data: str | None = None
-        #: Whether the job has reported these since the last code that a replay may have skipped.
-        self._is_count_current = self._is_message_current = self._is_data_current = False
 
     def report(self, done: float | None, total: float | None, message: str, data: object) -> None:
         """Report progress as ``JobContext.progress`` describes."""
-        self._is_count_current |= done is not None
-        self._is_message_current |= bool(message)
         if data is not None:
-            self._is_data_current = True
             self.stored_data = encode_value(
                 data,
                 wire_name=self._wire_name,
@@ -53,19 +48,13 @@ class AttemptProgress:
         self.stored = self._send(*self._to_integers(done, total), message, self.stored_data)
         self._last = done, total, message
 
-    def note_skippable_code(self) -> None:
-        """Note that the job has reached code, such as a step, whose reports a replay skips."""
-        self._is_count_current = self._is_message_current = self._is_data_current = False
-
-    def restore_count(self, done: int, total: int | None, message: str) -> None:
-        """Report the numbers of an earlier attempt again, unless this one has newer ones."""
+    def restore(self, count: tuple[int, int | None, str] | None, stored_data: str | None) -> None:
+        """Report the progress of an earlier attempt again, unless this one has counted further."""
+        done, total, message = count or (0, None, "")
         is_further = self.stored and self.stored.total == total and self.stored.done > done
-        if not (self._is_count_current or is_further):
-            self.report(done, total, self._last[2] if self._is_message_current else message, None)
-
-    def restore_data(self, stored_data: str) -> None:
-        """Report the data of an earlier attempt again, unless this one has newer data."""
-        if not self._is_data_current:
+        if count and not is_further:
+            self.report(done, total, message, None)
+        if stored_data and not (is_further and self.stored_data):
             self.stored_data = stored_data
             self.report(None, None, "", None)
 

@@ -201,3 +201,17 @@ def test_progress_differs_if_only_its_data_does(harness):
     assert first == same == (0, None, "")
     assert first != other
     assert len({first, same, other}) == 2
+
+
+def test_replay_without_remaining_rows_keeps_the_higher_count(harness):
+    remaining = iter([1, 2, 3, 4])
+
+    @backwave.job("tests.following.remaining")
+    def work(ctx=backwave.context()):
+        ctx.progress(0, 4, "starting", data=0)
+        for row in remaining:
+            ctx.progress(row, 4, "working", data=row)
+        ctx.snooze("rest", 1)
+
+    progress = work.enqueue().wait(5).progress
+    assert (progress, progress.data) == ((4, 4, "working"), 4)

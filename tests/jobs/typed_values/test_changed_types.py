@@ -160,12 +160,39 @@ def test_generated_change_gives_an_equal_value_or_a_refusal(deploy, data):
         assert restored == old.line.value or "argument 'line' -> .value" in refusal
 
 
-def test_value_that_a_validator_might_scale_twice_is_refused(deploy):
-    field = MODEL + "value: Annotated[%s, BeforeValidator(lambda euros: euros * 100)]"
-    old = deploy(TYPES, field % "int", JOB)
-    payload = old.charge.encode((old.Line(value=5),), {})
-    with pytest.raises(WrongArguments, match="might change it twice"):
-        deploy(TYPES, field % "float", JOB).charge.decode(payload, 1)
+@pytest.mark.parametrize(
+    ("before", "value", "validator", "after", "expected"),
+    [
+        ("float", 1999, "v: Decimal(str(v)) / 100", "Decimal", "Decimal('19.99')"),
+        ("int", 5, "v: v * 100", "float", "500.0"),
+        ("int", 5, "v, info: info.data.get('other', v)", "Decimal", "Decimal('5')"),
+        ("int", 5, "v, info: {'value': v}[info.field_name]", "Decimal", "Decimal('5')"),
+        ("list[str]", "a", "v: v.split(',')", "set[str]", "{'a'}"),
+        ("float", "1,5", "v: v.replace(',', '.')", "Decimal", "Decimal('1.5')"),
+    ],
+)
+def test_unchanged_validator_is_skipped(deploy, *, before, value, validator, after, expected):
+    field = f"{MODEL}value: Annotated[%s, BeforeValidator(lambda {validator})]"
+    old = deploy(TYPES, field % before, JOB)
+    payload = old.charge.encode((old.Line(value=value),), {})
+    line = deploy(TYPES, field % after, JOB).charge.decode(payload, 1).kwargs["line"]
+    assert repr(line.value) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "validator"),
+    [
+        ("net", "model_validator(mode='before')(lambda data: {'net': to_cents(data['net'])})"),
+        ("tax", "field_validator('tax', mode='before')(lambda euros: round(euros * 100))"),
+    ],
+)
+def test_conversion_without_a_new_validator_warns(deploy, caplog, name, validator):
+    old = deploy(TYPES, f"{MODEL}{name}: float", JOB)
+    payload = old.charge.encode((old.Line(**{name: 5.0}),), {})
+    deploy(TYPES, f"{MODEL}{name}: int; cents = pydantic.{validator}", JOB).charge.decode(
+        payload, 1
+    )
+    assert f"Line.{name} was converted" in caplog.text
 
 
 #: Former types with their values, and new types that don't allow those values as they are.

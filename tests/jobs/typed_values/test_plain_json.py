@@ -245,3 +245,17 @@ def test_pasted_json_gives_the_object_or_a_note(annotation, given, expected, not
     call_command("backwave_enqueue", take.wire_name, "--args", json.dumps([given]), stderr=notes)
     harness.assert_enqueued(take, expected)
     assert note in notes.getvalue() if note else not notes.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("annotation", "wrong", "right"),
+    [(bool, "false", False), (float, "1", 1), (str | None, 7, None), (list[int], ["1"], [1])],
+)
+def test_scalar_of_another_type_gets_a_note(harness, annotation, wrong, right):
+    @backwave.job("tests.typed.echo")
+    def echo(value: annotation):
+        return value
+
+    output, notes = enqueue_json(echo, given={"value": wrong})
+    assert (output, "does not fit" in notes) == (wrong, True)
+    assert enqueue_json(echo, given=[right]) == (right, "")

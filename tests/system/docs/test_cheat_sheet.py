@@ -220,6 +220,12 @@ def test_fan_out_finishes_once_its_failed_part_is_requeued(run, harness, api):
     assert job.wait(60).output == ["sent", "sent"]
 
 
+def test_approval_for_a_dead_letter_was_not_in_time(run, harness, api):
+    api.ask_for_approval.side_effect = backwave.GiveUp
+    block = SHEET.block("def fulfil").replace("enqueue(42)", "enqueue(42).wait(5)")
+    assert not run(block).was_in_time
+
+
 def test_only_the_approved_order_ships(run, harness, api):
     shell = run(SHEET.block("def fulfil"))
     late = shell.fulfil.enqueue(43)

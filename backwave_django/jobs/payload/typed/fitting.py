@@ -6,6 +6,7 @@ only check its constraints, and convert those parts of the value whose type is n
 """
 
 from collections import abc
+from contextlib import suppress
 from copy import deepcopy
 from datetime import date, datetime
 from decimal import Decimal
@@ -50,6 +51,8 @@ class Fitter:
     ) -> None:
         self._convert = convert
         self._config = pydantic_config
+        #: Whether a value was converted without the validators that its input normally gets.
+        self.has_skipped_validators = False
 
     def fit(self, value: Any, annotation: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
         """Return the value with as few changes as possible. Raises ``ValueRefused``."""
@@ -90,12 +93,24 @@ class Fitter:
         return fitted
 
     def _fit_through_validators(self, value: Any, inner: Any, validators: Any) -> Any:
-        """Fit a value of a former type, which a new validator may be there to convert."""
-        prepared = convert_with_pydantic(deepcopy(value), validators)
-        fitted = self.fit(prepared, inner)
-        is_only_changed = type(prepared) is type(value) and prepared != value
-        if is_only_changed and convert_with_pydantic(deepcopy(fitted), validators) != fitted:
-            raise ValueRefused("it has another type, and its validator might change it twice")
+        """Fit a value of a former type, which a new validator may be there to convert.
+
+        The validator may also be an old one, which the value has been through. So unless it leaves
+        its own result unchanged, it is only the last resort.
+        """
+        prepared = value
+        with suppress(Exception):  # It may need its model, or expect only raw input.
+            prepared = convert_with_pydantic(deepcopy(value), validators)
+            fitted = self.fit(deepcopy(prepared), inner)
+            if self.fit(convert_with_pydantic(deepcopy(fitted), validators), inner) == fitted:
+                return fitted
+        try:
+            fitted = self.fit(value, inner)
+        except ValueRefused:
+            if type(prepared) is type(value):
+                raise
+            return self.fit(prepared, inner)
+        self.has_skipped_validators = True
         return fitted
 
     def _fit_union(self, value: Any, union: Any) -> Any:

@@ -74,6 +74,12 @@ def add_field_validators(annotation: Any, *, owner: Any, name: str) -> Any:
     return Annotated[annotation, *validators] if validators else annotation
 
 
+def has_model_input_validator(cls: Any) -> bool:
+    """Return whether a Pydantic class has a ``@model_validator`` that gets its input."""
+    decorators = cls.__pydantic_decorators__.model_validators.values()
+    return any(decorator.info.mode != "after" for decorator in decorators)
+
+
 def _get_list_validator(annotation: Any, config: Any) -> Callable[..., Any]:
     key = id(annotation), id(config)
     if (entry := _validators.get(key)) is None:

@@ -5,7 +5,7 @@ from copy import deepcopy
 from enum import Enum, Flag
 from functools import partial, reduce
 from operator import or_
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -25,8 +25,15 @@ from backwave_django.jobs.payload.typed.libraries import (
     add_field_validators,
     convert_with_msgspec,
     convert_with_pydantic,
+    has_model_input_validator,
 )
 from backwave_django.jobs.payload.typed.validation import complete_added_fields, validate_edit
+from backwave_django.logs import warn_once
+
+_SKIPPED_VALIDATOR_WARNING: Final = (
+    "a stored value of %s.%s was converted to the field's new type without a validator, which it "
+    "may have been through already: if it needs that validator, convert it in an upcast"
+)
 
 
 def load(
@@ -190,7 +197,14 @@ def _load_pydantic_field(value: Any, field: Field, layout: Layout, stored: Store
             if any(map(_is_custom_type, classes.iter_item_classes(converted))):
                 return converted
     annotation = add_field_validators(field.annotation, owner=layout.cls, name=field.name)
-    return Fitter(convert, pydantic_config=layout.pydantic_config).fit(value, annotation)
+    fitter = Fitter(convert, pydantic_config=layout.pydantic_config)
+    fitted = fitter.fit(value, annotation)
+    if fitter.has_skipped_validators or (
+        has_model_input_validator(layout.cls)
+        and not fits(value, annotation, pydantic_config=layout.pydantic_config)
+    ):
+        warn_once(_SKIPPED_VALIDATOR_WARNING, layout.cls.__name__, field.name)
+    return fitted
 
 
 def _is_custom_type(cls: Any) -> bool:

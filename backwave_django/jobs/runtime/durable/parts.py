@@ -57,19 +57,19 @@ def is_count_different(calls: object, saved_count: int) -> bool:
     """
     if isinstance(calls, Sized):
         return len(calls) != saved_count
-    return _find_max_length(calls) < saved_count
+    return find_max_length(calls) < saved_count
 
 
-def _find_max_length(items: object) -> int:
+def find_max_length(items: object) -> int:
     """Return the most items that an iterator can still yield, without advancing it."""
     if isgenerator(items):
         loops = sum(each.opname == "FOR_ITER" for each in get_instructions(items.gi_code))
         # Only a generator expression has this variable. It is the source of its first loop.
-        return _find_max_length(getgeneratorlocals(items).get(".0")) if loops == 1 else maxsize
+        return find_max_length(getgeneratorlocals(items).get(".0")) if loops == 1 else maxsize
     if isinstance(items, map | zip | filter | enumerate):
         sources = find_source_iterators(items, depth=2).values()
         return min(
-            (_find_max_length(each) for each in sources if each is not items), default=maxsize
+            (find_max_length(each) for each in sources if each is not items), default=maxsize
         )
     with suppress(OverflowError):
         return length_hint(items, maxsize)

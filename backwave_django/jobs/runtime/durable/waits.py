@@ -4,7 +4,7 @@ A wait saves what it waits for, and ends the attempt as a snooze. The next attem
 top of the function, and finds each wait by its name. A wait that is found ignores its arguments.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from typing import Any, Final, Protocol, TypeVar, cast, runtime_checkable
@@ -57,19 +57,22 @@ R_co = TypeVar("R_co", covariant=True)
 #: A job with several gathers is scheduled, so it needs a due time. An ended part wakes it earlier.
 _MULTI_GATHER_RECHECK_DELAY: Final = timedelta(days=1)
 _MAX_WAITS_LOGGED: Final = 5
-_REPEATED_EFFECT_WARNING: Final = (
+REPEATED_EFFECT_WARNING: Final = (
     "%s %s again, because each replay repeats the code before the wait %r: do that inside the call "
     "of a ctx.remember()"
 )
-_CHANGED_CALLS_WARNING: Final = (
-    "%s gathered %d parts as %r, but its replay has another number of calls, so they no longer "
-    "match: read the rows that the calls come from with ctx.remember()"
+CHANGED_CALLS_WARNING: Final = (
+    "%s has other calls for the gather %r in its replay, so they no longer match the parts: get "
+    "their rows and arguments with ctx.remember()"
 )
 _DESCRIPTIONS_BY_WAIT_KIND: Final = {
     WaitKind.SNOOZE: "sleeping at {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
     WaitKind.EVENT: "waiting for the event {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
     WaitKind.GATHER: "waiting for the jobs of {name!r}",
 }
+
+#: Each gets a wait's name, its calls if it is a gather, and ``is_replay``. A ``Harness`` adds one.
+wait_listeners: Final[list[Callable[..., None]]] = []
 
 
 class GatherableSignature(Protocol[R_co]):
@@ -182,7 +185,7 @@ class DurableWaits:
 
         A replay gets the jobs that an earlier attempt enqueued.
         """
-        saved = self._begin_wait_step(WaitKind.GATHER, name)
+        saved = self._begin_wait_step(WaitKind.GATHER, name, calls)
         wait = Wait(WaitKind.GATHER, name)
         if saved is None:
             if self._unconsumed_iterators and not self._unconsumed_iterators.keys().isdisjoint(
@@ -196,7 +199,7 @@ class DurableWaits:
             return PendingWait(wait, parts=_read_gathered_jobs(ids), raises=raises)
         hex_ids = cast("list[str]", decode(saved.value))
         if is_count_different(calls, len(hex_ids)):
-            warn_of_mistake(_CHANGED_CALLS_WARNING, self._wire_name, len(hex_ids), name)
+            warn_of_mistake(CHANGED_CALLS_WARNING, self._wire_name, name)
         self._unconsumed_iterators |= consume_islices_on_replay(calls)
         if (snapshot := read_gather_snapshot(self._checkpoints, name)) is not None:
             return PendingWait(wait, parts=snapshot, is_from_snapshot=True, raises=raises)
@@ -278,7 +281,9 @@ class DurableWaits:
             Suspended(max(delay, ZERO), ", and ".join(descriptions))
         )
 
-    def _begin_wait_step(self, kind: WaitKind, name: str) -> StoredCheckpoint | None:
+    def _begin_wait_step(
+        self, kind: WaitKind, name: str, calls: object = ()
+    ) -> StoredCheckpoint | None:
         checkpoints = self._checkpoints
         checkpoints.begin_step(check_wait_name(name))
         if (call := current_remembered_call.get()) is not None:
@@ -293,6 +298,8 @@ class DurableWaits:
             )
         self._calls.mark_errors_handled_at_wait()
         saved = checkpoints.take(kind.key(name))
+        for listener in wait_listeners:
+            listener(name, calls, is_replay=saved is not None)
         if saved is None:
             checkpoints.raise_if_cannot_continue()
             checkpoints.raise_if_cancel_requested()
@@ -300,18 +307,17 @@ class DurableWaits:
             self._restore_progress(name, saved)
             if effects := " and ".join(sorted(self._effects)):
                 self._effects.clear()
-                warn_of_mistake(_REPEATED_EFFECT_WARNING, self._wire_name, effects, name)
+                warn_of_mistake(REPEATED_EFFECT_WARNING, self._wire_name, effects, name)
         return saved
 
     def _restore_progress(self, name: str, wait: StoredCheckpoint) -> None:
         """Report the progress with which the job paused here, as a replay may skip its source."""
-        for key, (run, value_by_wait) in self._saved_progress.items():
-            if name not in value_by_wait or run < wait.run:  # A requeue may have begun it anew.
-                continue
-            if key == PROGRESS_CHECKPOINT:
-                self._progress.restore_data(value_by_wait[name])
-            else:
-                self._progress.restore_count(*value_by_wait[name])
+        saved = {
+            key: value_by_wait.get(name)
+            for key, (run, value_by_wait) in self._saved_progress.items()
+            if run >= wait.run  # A requeue may have begun the wait anew.
+        }
+        self._progress.restore(saved.get(PROGRESS_COUNT_CHECKPOINT), saved.get(PROGRESS_CHECKPOINT))
 
     @cached_property
     def _saved_progress(self) -> dict[str, tuple[int, dict[str, Any]]]:

@@ -84,9 +84,10 @@ def test_job_that_was_rolled_back_does_not_exist(charge):
 
 
 def test_duplicate_of_a_successful_job_has_already_succeeded(charge, harness):
-    charge.options(unique="charge:42").enqueue()
+    once = charge.options(unique="charge:42", if_duplicate="allow_after_failure")
+    once.enqueue()
     harness.run_until_idle()
-    assert "The job succeeded" in why_pending(charge.options(unique="charge:42").enqueue())
+    assert "The job succeeded" in why_pending(once.enqueue())
 
 
 def test_stuck_job_is_hung_or_has_lost_its_pump(charge):
