@@ -63,9 +63,10 @@ def _extract_ids(value: object, depth: int = _MAX_DEPTH) -> object:
     """Copy the parts of a value that can identify a row. Times and floats may come from a clock."""
     if isinstance(value, str | int | UUID | Enum):
         return value
+    cls: type = type(value)
     if isinstance(value, Signature):
         value = value.wire_name, value.args, value.kwargs
-    elif is_typed_class(type(value)):
+    elif is_typed_class(cls):
         value = getattr(value, "__dict__", None)
     if depth and isinstance(value, Mapping):
         return {key: _extract_ids(item, depth - 1) for key, item in value.items()}

@@ -479,7 +479,7 @@ class JobContext:
 
         return AttemptProgress(self._send_progress, wire_name=self.wire_name)
 
-    @property
+    @cached_property
     def _ancestors(self) -> JobAncestors:
         return JobAncestors(self._job, is_stored=self._is_stored)
 

@@ -252,7 +252,7 @@ def test_pasted_json_gives_the_object_or_a_note(annotation, given, expected, not
     [(bool, "false", False), (float, "1", 1), (str | None, 7, None), (list[int], ["1"], [1])],
 )
 def test_scalar_of_another_type_gets_a_note(harness, annotation, wrong, right):
-    @backwave.job("tests.typed.echo")
+    @backwave.job("tests.typed.echo_scalar")
     def echo(value: annotation):
         return value
 
