@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from threading import Thread
 from typing import TYPE_CHECKING, Final
@@ -90,19 +91,26 @@ class Assignment(Struct, eq=False):
 
     def time_out(self) -> None:
         """Tell the job function that it has timed out, and cancel its SQL. Does not block."""
-        with cancelling_statements(self._connections, still_runs=lambda: not self.has_ended):
+        with cancelling_statements(self._list_connections, still_runs=self._may_run_statements):
             self.signals.cancel(CancelReason.TIMEOUT)
 
     def halt(self) -> None:
         """Stop the attempt's SQL for good, because its process is about to end. May block."""
-        for borrowed in tuple(self._connections):
+        for borrowed in tuple(self._list_connections()):
             self.has_lost_lease = True  # The error of its statement is no failure of the job.
             borrowed.halt()
 
-    @property
-    def _connections(self) -> Sequence[BorrowedConnection]:
+    def thread_call(self) -> AbstractContextManager[None]:
+        """Return the block for a call such as ``asyncio.to_thread``, so its SQL can be stopped."""
+        return self.sync_calls.connections.thread_call() if self.sync_calls else nullcontext()
+
+    def _may_run_statements(self) -> bool:
+        calls = self.sync_calls
+        return not self.has_ended or bool(calls and calls.connections.of_thread_calls)
+
+    def _list_connections(self) -> Sequence[BorrowedConnection]:
         if self.sync_calls is not None:
-            return self.sync_calls.connections.borrowed
+            return self.sync_calls.connections.list_all()
         return connections_of_thread(self.thread)
 
     def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:

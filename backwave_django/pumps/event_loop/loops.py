@@ -15,11 +15,15 @@ from pathlib import Path
 from traceback import FrameSummary, extract_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
-from django.db import connections
-
 from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.event_loop.task_groups import AttemptTasks, make_task, track_thread_call
+from backwave_django.pumps.event_loop.task_groups import (
+    AttemptTasks,
+    get_thread_call_block,
+    make_task,
+    track_thread_call,
+)
+from backwave_django.pumps.sessions.connections import close_connections
 
 if TYPE_CHECKING:
     _AttemptCoroutines = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
@@ -195,16 +199,18 @@ class EventLoops:
 
 
 class _ConnectionClosingExecutor(ThreadPoolExecutor):
-    """Threads for calls that belong to no attempt. They keep no database connections."""
+    """Threads for calls such as ``asyncio.to_thread``. They keep no database connections."""
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run ``call`` on a thread, and then close that thread's database connections."""
+        block = get_thread_call_block()
 
         def call_and_close() -> T:
             try:
-                return call(*args, **kwargs)
+                with block:
+                    return call(*args, **kwargs)
             finally:
-                connections.close_all()
+                close_connections()
 
         future = super().submit(call_and_close)
         track_thread_call(future)

@@ -3,7 +3,9 @@
 import asyncio
 import logging
 import sys
+from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final
 
@@ -23,10 +25,18 @@ _LEFTOVER_TASKS_WAIT_SECONDS: Final = 2.0
 class AttemptTasks:
     """Tracks the unfinished asyncio tasks of one attempt."""
 
-    __slots__ = ("_pump", "_tasks", "job", "thread_calls")
+    __slots__ = ("_pump", "_tasks", "around_call", "job", "thread_calls")
 
-    def __init__(self, job: LeasedJob, *, pump: PumpInfo | None) -> None:
+    def __init__(
+        self,
+        job: LeasedJob,
+        *,
+        pump: PumpInfo | None,
+        around_call: Callable[[], AbstractContextManager[None]] = nullcontext,
+    ) -> None:
         self.job = job
+        #: Returns the block in which one of its calls runs in the loop's default executor.
+        self.around_call = around_call
         self._pump = pump
         # The event loop itself refers to tasks only weakly.
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -83,6 +93,12 @@ async def cancel_leftover_tasks() -> None:
     tasks_of_attempt = _attempt_tasks.get()
     if tasks_of_attempt is not None:
         await tasks_of_attempt.end()
+
+
+def get_thread_call_block() -> AbstractContextManager[None]:
+    """Return the block in which the running attempt's next call on another thread must run."""
+    attempt = _attempt_tasks.get()
+    return attempt.around_call() if attempt else nullcontext()
 
 
 def track_thread_call(call: Future[Any]) -> None:

@@ -1,5 +1,6 @@
 """What a worker does last for the jobs that are still running when its process ends."""
 
+import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable
@@ -14,6 +15,7 @@ from django.db import Error as DatabaseError
 from backwave_django.core.errors import StoreError
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
+from backwave_django.pumps.node.shutdown import EXIT_JOBS_ABANDONED
 from backwave_django.pumps.pump.pump import Pump
 from backwave_django.store.maintenance.hosts import shorten_leases_of_pumps
 
@@ -36,6 +38,12 @@ def abandon_running_jobs(pumps: Collection[Pump], *, using: str) -> None:
 
 
 def _shorten_leases(pumps: Collection[UUID], *, using: str) -> None:
+    # Nothing, not even a slow log handler, may keep the jobs running once their leases expire.
+    forced_exit = threading.Timer(
+        _TIME_TO_EXIT.total_seconds() - 1, os._exit, [EXIT_JOBS_ABANDONED]
+    )
+    forced_exit.daemon = True
+    forced_exit.start()
     try:
         shorten_leases_of_pumps(pumps, until=database_clock() + _TIME_TO_EXIT, using=using)
     except (DatabaseError, StoreError) as error:

@@ -323,7 +323,7 @@ class Workers:
             self._loops.current().begin(
                 [
                     (
-                        AttemptTasks(assignment.job, pump=pump),
+                        AttemptTasks(assignment.job, pump=pump, around_call=assignment.thread_call),
                         partial(self._run_async_attempt, assignment),
                     )
                     for assignment in assignments

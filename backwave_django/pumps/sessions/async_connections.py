@@ -6,7 +6,8 @@ may get another one.
 """
 
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 from weakref import WeakSet
 
@@ -30,6 +31,25 @@ class AsyncAttemptConnections:
     def __init__(self, pump_connections: AttemptConnections) -> None:
         self._pump_connections = pump_connections
         self.borrowed: list[_AsyncBorrowedConnection] = []
+        #: The connections of each running call such as ``asyncio.to_thread``.
+        self.of_thread_calls: list[AsyncAttemptConnections] = []
+
+    def list_all(self) -> list[BorrowedConnection]:
+        """Return the attempt's connections, including those of its calls on other threads."""
+        return [each for owner in (self, *self.of_thread_calls) for each in owner.borrowed]
+
+    @contextmanager
+    def thread_call(self) -> Iterator[None]:
+        """Give the calling thread connections of its own, which end with the block."""
+        own = AsyncAttemptConnections(self._pump_connections)
+        own.attach_to_thread()
+        self.of_thread_calls.append(own)
+        try:
+            yield
+        finally:
+            own.end()
+            thread_connections.lend = None
+            self.of_thread_calls.remove(own)
 
     def attach_to_thread(self) -> None:
         """Give the calling thread this attempt's Django connections, and track any new ones."""

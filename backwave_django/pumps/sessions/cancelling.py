@@ -20,17 +20,16 @@ _CHECK_INTERVAL_SECONDS: Final = 1.0
 
 @contextmanager
 def cancelling_statements(
-    connections: Sequence[BorrowedConnection], *, still_runs: Callable[[], bool]
+    list_connections: Callable[[], Sequence[BorrowedConnection]], *, still_runs: Callable[[], bool]
 ) -> Iterator[None]:
     """Cancel an attempt's running statements, and any slow ones that follow. Does not block.
 
-    ``connections`` is the list to which the attempt adds its connections. Tell the job of its
-    timeout in the block. It then knows why its statement fails, and the brief statements with which
-    it cleans up are spared.
+    Tell the job of its timeout in the block. It then knows why its statement fails, and the brief
+    statements with which it cleans up are spared.
     """
 
     def watch_connections() -> tuple[BorrowedConnection, ...]:
-        current = tuple(connections)
+        current = tuple(list_connections())
         if not still_runs():  # They may be those of the thread's next attempt.
             return ()
         for borrowed in current:

@@ -81,6 +81,7 @@ class BorrowedConnection:
         #: Held while a cancellation is on its way; see ``cancelling``.
         self._cancelling = threading.Lock()
         self._is_watched = self._may_be_busy = self._has_new_statement = False
+        wrapper.execute_wrappers.append(self._track_statement)
 
     def _lend(self, conn_params: Parameters) -> Any:
         acquire_session = partial(self._source.lend, self.wrapper, self._connect, conn_params)
@@ -88,11 +89,10 @@ class BorrowedConnection:
         return self._session.raw
 
     def watch_statements(self) -> None:
-        """Begin to track statements, so that they can be cancelled. Does not block."""
+        """Tell later statements from the running one, and rule out reuse. Does not block."""
         if not self._is_watched:
             self._is_watched = self._may_be_busy = True
-            # At the front, because ``execute_wrapper()`` removes the last one when its block ends.
-            self.wrapper.execute_wrappers.insert(0, self._track_statement)
+            self._has_new_statement = False
 
     def _track_statement(self, execute: Callable[..., Any], *arguments: Any) -> Any:
         with self._cancelling:
@@ -100,7 +100,8 @@ class BorrowedConnection:
         try:
             return execute(*arguments)
         finally:
-            self._may_be_busy = False
+            with self._cancelling:
+                self._may_be_busy = False
 
     def cancel_lingering_statement(self) -> None:
         """Cancel the running statement, unless it began after the previous call. Raises nothing."""
@@ -113,8 +114,10 @@ class BorrowedConnection:
                 self._cancel(session)
 
     def halt(self) -> None:
-        """Cancel the running statement, and block all later ones. Only for a process that ends."""
-        self.watch_statements()
+        """Cancel the running statement, and block the job for good. Only for a process that ends.
+
+        The job must not see the error, or it might clean up what its next run needs.
+        """
         self._cancelling.acquire()
         if self._session is not None and self._session.is_busy() is not False:
             self._cancel(self._session)
@@ -145,6 +148,8 @@ class BorrowedConnection:
         # Other code may still refer to the wrapper. A session that it takes would never come back.
         vars(self.wrapper).pop("get_new_connection", None)
         vars(self.wrapper).pop("close", None)
+        with suppress(ValueError):  # A job function may have removed it.
+            self.wrapper.execute_wrappers.remove(self._track_statement)
         self.release_to_pool()
 
     def release_to_pool(self) -> None:

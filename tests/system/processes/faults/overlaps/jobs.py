@@ -1,6 +1,7 @@
 """Jobs that outlast their timeouts or their workers."""
 
 import asyncio
+import logging
 from pathlib import Path
 
 from asgiref.sync import sync_to_async
@@ -33,6 +34,17 @@ def alone(path):
     _run_until(path)
 
 
+class StuckHandler(logging.NullHandler):
+    def flush(self):
+        sleep_for(300)
+
+
+@backwave.job("overlaps.delays_exit", limit=ALONE, retry=ONCE)
+def delays_exit(path):
+    logging.getLogger(__name__).addHandler(StuckHandler())
+    _run_until(path)
+
+
 @backwave.job("overlaps.free", retry=ONCE)
 def free(path):
     _run_until(path)
@@ -56,6 +68,7 @@ def sql(name):
     try:
         _insert_slowly(name)
     finally:
+        ledger.write(backwave.current(), "cleanup")
         Group.objects.create(name="cleaned up")
 
 
@@ -74,6 +87,11 @@ def raising_sql(name):
 @backwave.job("overlaps.async_sql", retry=ONCE)
 async def async_sql(name):
     await sync_to_async(_insert_slowly)(name)
+
+
+@backwave.job("overlaps.threaded_sql", retry=ONCE)
+async def threaded_sql(name):
+    await asyncio.to_thread(_insert_slowly, name)
 
 
 @backwave.job("overlaps.isolated_sql", retry=ONCE, own_process=True)

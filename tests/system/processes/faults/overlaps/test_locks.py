@@ -72,6 +72,14 @@ def test_job_that_outlasts_a_shutdown_resumes_only_when_its_process_is_gone(runn
     assert "too often" not in old.log
 
 
+@pytest.mark.cost("long")
+def test_stuck_log_handler_does_not_keep_an_abandoned_job_running(runner, ledger):
+    jobs.delays_exit.enqueue(str(runner.gate))
+    worker = runner.runpumps(SHUTDOWN_TIMEOUT=0)
+    runner.until(lambda: ledger.of("start"))
+    assert runner.stop(worker) == [4]
+
+
 @pytest.mark.database("postgresql", "mysql")
 @pytest.mark.cost("long")
 def test_worker_whose_proxy_ends_first_keeps_its_exclusive_job(runner, ledger, database_url):

@@ -50,9 +50,10 @@ def test_timeout_cancels_only_the_statements_of_its_attempt(runner, behind_poole
     bystander = jobs.raising_sql.enqueue("bystander")
     for kind in kinds:  # With a unique key, the timeout is recorded once the function has ended.
         kind.options(timeout=2, unique=kind.wire_name).enqueue(kind.wire_name)
+    jobs.threaded_sql.options(timeout=2).enqueue("outlives its attempt")
     environ = pooler and behind_pooler(pooler, settings="default_pool_size = 10")
-    runner.runpumps(environ=environ, POOL_SIZE=6, LEASE_DURATION=600)
-    runner.until(lambda: Job.objects.filter(cause="timed_out").count() == len(kinds))
+    runner.runpumps(environ=environ, POOL_SIZE=7, LEASE_DURATION=600)
+    runner.until(lambda: Job.objects.filter(cause="timed_out").count() == len(kinds) + 1)
     runner.until(lambda: len(find_inserts()) == 1)
     assert bystander.refresh().state == "leased"
     assert [group.name for group in Group.objects.all()] == ["cleaned up"]
@@ -93,14 +94,17 @@ def test_job_may_pause_while_it_reads_a_large_result(runner):
 
 
 @pytest.mark.database(each=True)
-def test_shutdown_cancels_the_statements_that_it_abandons(runner, behind_pooler):
-    for kind in (jobs.sql, jobs.async_sql, jobs.isolated_sql):
+def test_shutdown_cancels_the_statements_that_it_abandons(runner, ledger, behind_pooler):
+    for kind in (jobs.sql, jobs.async_sql, jobs.threaded_sql, jobs.isolated_sql):
         kind.options(unique=kind.wire_name).enqueue(kind.wire_name)
     # Only on a direct connection to PostgreSQL would the server end them by itself.
-    environ = behind_pooler("transaction") if connection.vendor == "postgresql" else None
-    worker = runner.runpumps(environ=environ, SHUTDOWN_TIMEOUT=2)
-    runner.until(lambda: len(find_inserts()) == 3)
+    environ = None
+    if connection.vendor == "postgresql":
+        environ = behind_pooler("transaction", settings="default_pool_size = 10")
+    worker = runner.runpumps(environ=environ, POOL_SIZE=4, SHUTDOWN_TIMEOUT=2)
+    runner.until(lambda: len(find_inserts()) == 4)
     assert runner.stop(worker) == [4]
+    assert not ledger.of("cleanup")  # It might delete a file that the next run needs.
     runner.until(lambda: not find_inserts())
     assert not Group.objects.exists()
     assert not Job.objects.exclude(spent=0).exists()
