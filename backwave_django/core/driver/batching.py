@@ -67,7 +67,9 @@ class ShortJobBatcher:
         """Return how many more short jobs should end before the pump records their outcomes."""
         return len(self._held_back) - self._refill_threshold if self.until else 0
 
-    def update(self, running: Mapping[UUID, object], *, now: datetime) -> None:
+    def update(
+        self, running: Mapping[UUID, object], unrecorded: Mapping[UUID, object], *, now: datetime
+    ) -> None:
         """Forget the jobs that have ended, and stop delaying outcomes once the delay is over.
 
         While the pump has an ``at_most_once`` job, it delays no outcome. If the process died during
@@ -75,7 +77,7 @@ class ShortJobBatcher:
         """
         if self._at_most_once:
             self.until = None
-            self._at_most_once.intersection_update(running)
+            self._at_most_once.intersection_update([*running, *unrecorded])
         if self._held_back:
             self._held_back.intersection_update(running)
         if self.until and (now >= self.until or self.jobs_left_before_report() <= 0):

@@ -457,7 +457,7 @@ class Driver:
         if self._has_stopped:
             return ()
         self._maintenance.queue_due_commands(now=self._now)
-        self._slots.batching.update(self._held.running, now=self._now)
+        self._slots.batching.update(self._held.running, self._held.buffered, now=self._now)
         if not self._in_flight.reserved:
             self._pacing.start_follow_up_poll(now=self._now, free=self._can_claim())
         commands = self._enforce_timeouts()

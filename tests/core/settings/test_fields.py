@@ -63,9 +63,10 @@ def test_values_are_written_as_in_settings(value, written):
 def test_a_section_says_what_was_changed():
     kitchen = Kitchen(oven=Oven(bake=timedelta(seconds=90)), chef="Ann")
     assert kitchen.formatted_values(changed=True) == {
-        "OVEN": '{"HOT": False, "BAKE": 90 s, "MODE": "air"}',
+        "OVEN": '{"BAKE": 90 s}',
         "CHEF": '"Ann"',
     }
+    assert Kitchen().formatted_values(changed=True) == {}
 
 
 @pytest.mark.parametrize(

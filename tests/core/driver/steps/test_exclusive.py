@@ -46,6 +46,18 @@ def test_timeout_is_reported_when_the_function_ends(ends_at):
     assert c.Claim in map(type, commands)
 
 
+def test_end_of_another_job_leaves_the_timeout_withheld():
+    other = job(2, own_timeout_seconds=60)
+    driver = started_driver(job(1, is_exclusive=True), other, pool_size=2, timeouts=HURRY)
+    advance_with_idle_store(driver, 4)
+    assert reported_outcome(driver.step(attempt_succeeded(2), now=at(4))).lease_id == lease(2)
+
+
+def test_nothing_times_out_in_the_debugger():
+    driver = overrunning(is_debugging=True)
+    assert reported_outcome(driver.step(attempt_succeeded(1), now=at(4))).kind == "succeeded"
+
+
 def test_lease_is_renewed_and_known_after_the_slot_is_replaced():
     driver = overrunning()
     advance_with_idle_store(driver, 8)
