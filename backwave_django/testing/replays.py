@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from copy import copy
 from enum import Enum
 from functools import partial
 from typing import Final
@@ -10,12 +11,13 @@ from uuid import UUID
 
 from django.core.mail import EmailMessage
 from django.core.mail.backends.locmem import EmailBackend
+from django.db.models import Model
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.payload.typed.classes import is_typed_class
 from backwave_django.jobs.runtime.context import note_effect
-from backwave_django.jobs.runtime.durable.parts import find_max_length
+from backwave_django.jobs.runtime.durable.parts import find_max_length, find_source_iterators
 from backwave_django.jobs.runtime.durable.waits import (
     CHANGED_CALLS_WARNING,
     REPEATED_EFFECT_WARNING,
@@ -27,6 +29,7 @@ from backwave_django.testing.commit_hooks import OnCommitEmulator
 _SENT_MAIL: Final = "sent mail"
 #: The arguments have not been validated yet, so they may contain themselves.
 _MAX_DEPTH: Final = 6
+_SEQUENCE_ITERATORS: Final = (type(iter([0])), type(iter(())))
 
 
 class ReplayWatcher:
@@ -48,7 +51,7 @@ class ReplayWatcher:
             wait_listeners.remove(listener)
 
     def _check_wait(self, job: LeasedJob, name: str, calls: object, *, is_replay: bool) -> None:
-        summary = find_max_length(calls) if isinstance(calls, Iterator) else _extract_ids(calls)
+        summary = _peek_at_sources(calls) if isinstance(calls, Iterator) else _extract_ids(calls)
         if not is_replay:
             self._first_calls[job.job_id, name] = summary
             return
@@ -59,6 +62,13 @@ class ReplayWatcher:
         self._hooks.wrap_pending_outside_steps(partial(_watch_mail, warn))
 
 
+def _peek_at_sources(calls: Iterator[object]) -> object:
+    """Describe the lists and querysets that an iterator reads, without advancing it."""
+    sources = find_source_iterators(calls).values()
+    rows = [list(copy(each)) for each in sources if isinstance(each, _SEQUENCE_ITERATORS)]
+    return find_max_length(calls), _extract_ids(rows)
+
+
 def _extract_ids(value: object, depth: int = _MAX_DEPTH) -> object:
     """Copy the parts of a value that can identify a row. Times and floats may come from a clock."""
     if isinstance(value, str | int | UUID | Enum):
@@ -66,6 +76,8 @@ def _extract_ids(value: object, depth: int = _MAX_DEPTH) -> object:
     cls: type = type(value)
     if isinstance(value, Signature):
         value = value.wire_name, value.args, value.kwargs
+    elif isinstance(value, Model):
+        value = [value.pk]
     elif is_typed_class(cls):
         value = getattr(value, "__dict__", None)
     if depth and isinstance(value, Mapping):

@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
 import backwave_django as backwave
-from backwave_django.models import OperatorAction
+from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
 from tests.support.tables import analyze
 
@@ -140,3 +140,17 @@ def test_enum_member_as_a_unique_key_says_how_to_find_it(send, caplog):
     assert "find_jobs(unique_key=Plan.FREE)" in caplog.text
     assert backwave.find_jobs(unique_key=Plan.FREE) == [handle]
     assert backwave.find_jobs(unique_key="Plan.FREE") == [handle]
+
+
+@pytest.mark.parametrize(("before", "after"), [("leased", "scheduled"), ("scheduled", "awaiting")])
+def test_job_that_changes_state_during_the_lookup_is_found(send, before, after):
+    handle = send.options(tags={"to": "ada"}).enqueue("hello")
+    Job.objects.update(state=before)
+
+    def move_before_its_state_is_read(execute, sql, params, *rest):
+        if sql.startswith("SELECT") and before in f"{sql.partition('WHERE')[2]} {params}":
+            Job.objects.update(state=after)
+        return execute(sql, params, *rest)
+
+    with connection.execute_wrapper(move_before_its_state_is_read):
+        assert [each.id for each in backwave.find_jobs(tag="to=ada")] == [handle.id]

@@ -58,8 +58,8 @@ def failing_with(message, *, unless):
         lambda rows: map(bill.s, rows),
     ],
 )
-@pytest.mark.parametrize("later", [[2], [9, 1, 2, 3]])
-def test_replay_gathers_fewer_or_more_rows(is_meant, build_calls, later):
+@pytest.mark.parametrize("later", [[2], [9, 1, 2, 3], [2, 3, 1]])
+def test_replay_gathers_fewer_more_or_reordered_rows(is_meant, build_calls, later):
     read = iter([[1, 2, 3], later, later]).__next__
 
     def bill_all(ctx=CONTEXT):

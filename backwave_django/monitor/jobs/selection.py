@@ -568,4 +568,10 @@ def find_jobs(
         warn_once("find_jobs(about=...) was called in the public schema. %s", selection.tenant_note)
     if note := selection.describe_unselected_names():
         warn_once("find_jobs(type=%r) may miss jobs. %s", conditions["type"], note)
-    return list(selection.ids()) if page is None else selection.page_ids(page)
+    if page is not None:
+        return selection.page_ids(page)
+    ids = list(selection.ids())
+    if selection.wanted.state is None:
+        # That is the right order for actions, but it misses jobs that changed state meanwhile.
+        ids += selection.page_ids(PageRequest(limit=None, newest_first=False, after=None))
+    return list(dict.fromkeys(ids))

@@ -180,10 +180,28 @@ def test_unchanged_validator_is_skipped(deploy, *, before, value, validator, aft
 
 
 @pytest.mark.parametrize(
+    ("before", "value", "validator", "after"),
+    [
+        ("list[str]", "a,b", "v.split(',') if isinstance(v, str) else []", "set[str]"),
+        ("int", "yes", "v == 'yes'", "bool"),
+        ("int", 5, "v * 100 if isinstance(v, int) else v", "Decimal"),
+        ("float", 50.0, "v / 100 if isinstance(v, float) else v", "Decimal"),
+        ("float", 5.0, "round(v * 100)", "int"),
+    ],
+)
+def test_value_with_two_readings_is_refused(deploy, *, before, value, validator, after):
+    field = f"{MODEL}value: Annotated[%s, BeforeValidator(lambda v: {validator})]"
+    old = deploy(TYPES, field % before, JOB)
+    payload = old.charge.encode((old.Line(value=value),), {})
+    with pytest.raises(WrongArguments, match="may already have been through"):
+        deploy(TYPES, field % after, JOB).charge.decode(payload, 1)
+
+
+@pytest.mark.parametrize(
     ("name", "validator"),
     [
         ("net", "model_validator(mode='before')(lambda data: {'net': to_cents(data['net'])})"),
-        ("tax", "field_validator('tax', mode='before')(lambda euros: round(euros * 100))"),
+        ("tax", "field_validator('tax', mode='before')(lambda text: text.strip())"),
     ],
 )
 def test_conversion_without_a_new_validator_warns(deploy, caplog, name, validator):

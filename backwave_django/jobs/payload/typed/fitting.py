@@ -31,6 +31,7 @@ _COLLECTION_CLASSES: Final[dict[Any, Any]] = {
     abc.MutableSet: set,
 }
 _NUMBERS: Final = frozenset({int, float, Decimal})
+_NO_RESULT: Final[Any] = object()
 _INPUT_VALIDATORS: Final = frozenset({"BeforeValidator", "PlainValidator", "WrapValidator"})
 
 
@@ -95,23 +96,28 @@ class Fitter:
     def _fit_through_validators(self, value: Any, inner: Any, validators: Any) -> Any:
         """Fit a value of a former type, which a new validator may be there to convert.
 
-        The validator may also be an old one, which the value has been through. So unless it leaves
-        its own result unchanged, it is only the last resort.
+        The validator may also be an old one, which the value has been through. If that matters, it
+        runs only where fractions need it to become an ``int``, and it leaves its own result alone.
+        If neither holds, it is skipped. Otherwise the value is refused.
         """
-        prepared = value
+        validated, is_stable = _NO_RESULT, False
         with suppress(Exception):  # It may need its model, or expect only raw input.
-            prepared = convert_with_pydantic(deepcopy(value), validators)
-            fitted = self.fit(deepcopy(prepared), inner)
-            if self.fit(convert_with_pydantic(deepcopy(fitted), validators), inner) == fitted:
-                return fitted
+            validated = self.fit(convert_with_pydantic(deepcopy(value), validators), inner)
+            again = self.fit(convert_with_pydantic(deepcopy(validated), validators), inner)
+            is_stable = again == validated
         try:
-            fitted = self.fit(value, inner)
+            plain = self.fit(value, inner)
         except ValueRefused:
-            if type(prepared) is type(value):
+            if validated is _NO_RESULT or (type(validated) is type(value) and not is_stable):
                 raise
-            return self.fit(prepared, inner)
+            return validated
+        is_needed = type(value) in {float, Decimal} and type(validated) is int
+        if validated == plain or (is_stable and is_needed):
+            return validated
+        if is_stable or is_needed:
+            raise ValueRefused("it may already have been through a validator that would change it")
         self.has_skipped_validators = True
-        return fitted
+        return plain
 
     def _fit_union(self, value: Any, union: Any) -> Any:
         members = split_generic(union)[1]
