@@ -29,8 +29,6 @@ def _get_shared_event_loop(_process: int) -> EventLoop:
 class InlineSyncCallRunner:
     """Runs the ``sync_to_async`` calls of async jobs on the test's own thread and connections."""
 
-    borrowed = ()
-
     def __init__(self) -> None:
         self._events: SimpleQueue[SyncCallExecutor | list[AttemptEnded]] = SimpleQueue()
 

@@ -18,6 +18,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.signals import CancelReason
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
 from backwave_django.pumps.sessions.cancelling import cancelling_statements
 from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
 
@@ -102,15 +103,21 @@ class Assignment(Struct, eq=False):
 
     def thread_call(self) -> AbstractContextManager[None]:
         """Return the block for a call such as ``asyncio.to_thread``, so its SQL can be stopped."""
-        return self.sync_calls.connections.thread_call() if self.sync_calls else nullcontext()
+        connections = self._async_connections
+        return connections.thread_call() if connections else nullcontext()
+
+    @property
+    def _async_connections(self) -> AsyncAttemptConnections | None:
+        connections = self.sync_calls and self.sync_calls.connections
+        return connections if isinstance(connections, AsyncAttemptConnections) else None
 
     def _may_run_statements(self) -> bool:
-        calls = self.sync_calls
-        return not self.has_ended or bool(calls and calls.connections.of_thread_calls)
+        connections = self._async_connections
+        return not self.has_ended or bool(connections and connections.of_thread_calls)
 
     def _list_connections(self) -> Sequence[BorrowedConnection]:
-        if self.sync_calls is not None:
-            return self.sync_calls.connections.list_all()
+        if connections := self._async_connections:
+            return connections.list_all()
         return connections_of_thread(self.thread)
 
     def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:

@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
 from queue import SimpleQueue
@@ -22,7 +22,6 @@ from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import is_in_job_task
 from backwave_django.pumps.forks import exit_if_forked
-from backwave_django.pumps.sessions.connections import BorrowedConnection
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 logger = SafeLogger("backwave.pump")
@@ -46,8 +45,6 @@ class _ThreadProvider(Protocol):
 class _MovableConnections(Protocol):
     """The methods of ``AsyncAttemptConnections`` that tests replace, to keep their connection."""
 
-    @property
-    def borrowed(self) -> Sequence[BorrowedConnection]: ...
     def attach_to_thread(self) -> None: ...
     def try_detach_from_thread(self) -> bool: ...
     def end(self) -> None: ...
