@@ -50,7 +50,8 @@ def test_end_of_another_job_leaves_the_timeout_withheld():
     other = job(2, own_timeout_seconds=60)
     driver = started_driver(job(1, is_exclusive=True), other, pool_size=2, timeouts=HURRY)
     advance_with_idle_store(driver, 4)
-    assert reported_outcome(driver.step(attempt_succeeded(2), now=at(4))).lease_id == lease(2)
+    driver.step(attempt_succeeded(2), now=at(4))
+    assert reported_outcome(driver.step(IDLE, now=at(4))).lease_id == lease(2)
 
 
 def test_nothing_times_out_in_the_debugger():
