@@ -5,11 +5,14 @@ They show their progress on the terminal, and stop gracefully on Ctrl-C or SIGTE
 
 import signal
 import threading
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final, Self, TypeVar
 
 from django.core.management.base import BaseCommand, CommandError
+
+from backwave_django.pumps.node.repeated_signals import is_same_request
 
 T = TypeVar("T")
 _INTERRUPT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -19,13 +22,14 @@ _ERASE_LINE: Final = "\r\x1b[K"
 class InterruptibleProgress:
     """A context manager that defers Ctrl-C and SIGTERM until a command's current batch is done.
 
-    A second signal has its usual effect. Raises ``CommandError`` at the end if a signal came.
+    A second request has its usual effect. Raises ``CommandError`` at the end if a signal came.
     """
 
     def __init__(self, command: BaseCommand) -> None:
         self._stderr = command.stderr
         self._previous_handlers: dict[int, Any] = {}
         self._received_signal = 0
+        self._received_at = 0.0
         self._is_showing_progress = False
 
     def __enter__(self) -> Self:
@@ -63,8 +67,12 @@ class InterruptibleProgress:
             self._stderr.flush()
 
     def _handle_interrupt_signal(self, signum: int, _frame: object) -> None:
-        self._received_signal = signum
-        self._restore_signal_handlers()
+        now = time.perf_counter()
+        if not self._received_signal:
+            self._received_signal, self._received_at = signum, now
+        elif not is_same_request(signum, seconds_later=now - self._received_at):
+            self._restore_signal_handlers()
+            signal.raise_signal(signum)
 
     def _restore_signal_handlers(self) -> None:
         for signum, handler in self._previous_handlers.items():

@@ -4,9 +4,10 @@ import signal
 from io import StringIO
 
 import pytest
-from django.core.management import CommandError, call_command
+from django.core.management import BaseCommand, CommandError, call_command
 
 from backwave_django.core import bounds
+from backwave_django.management.progress import InterruptibleProgress
 from backwave_django.models import Job
 from tests.support.factories import DependencyFactory, JobFactory
 from tests.support.management.terminal import Terminal
@@ -32,6 +33,14 @@ def test_interrupted_command_says_exactly_what_it_did(monkeypatch, arguments, nu
     assert Job.objects.filter(state="expired").count() == 3
     assert terminal.getvalue().endswith("so far\r\x1b[K")
     assert signal.getsignal(number) == before
+
+
+def test_forwarded_signal_counts_once():
+    with (
+        pytest.raises(BaseException, match="To continue"),
+        InterruptibleProgress(BaseCommand()),
+    ):
+        list(map(signal.raise_signal, [signal.SIGINT] * 2))
 
 
 def test_pipe_gets_the_result_with_the_dependents_and_no_counter(monkeypatch):

@@ -22,7 +22,8 @@ from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock, statement_timeout
 from backwave_django.monitor.stats.counts import count_jobs_by_queue
 from backwave_django.pumps.clock import Clock, SystemClock
-from backwave_django.pumps.node.terminal import has_terminal, restore_terminal_modes
+from backwave_django.pumps.node.repeated_signals import is_same_request
+from backwave_django.pumps.node.terminal import restore_terminal_modes
 from backwave_django.pumps.plans import NodePlan
 from backwave_django.pumps.pump.pump import Pump
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -37,11 +38,6 @@ EXIT_HALTED: Final = 3
 EXIT_JOBS_ABANDONED: Final = 4
 EXIT_CHILDREN_KEEP_DYING: Final = 5
 
-#: One request to stop may arrive several times, as when a platform signals every process, and a
-#: launcher such as ``uv run`` passes its own signal on.
-_REPEATED_SIGTERM_SECONDS: Final = 5.0
-#: Without a terminal, ``uv run`` passes SIGINT on too.
-_REPEATED_SIGINT_SECONDS: Final = 1.0
 #: How long a reload waits for the jobs that may run again.
 _RELOAD_WAIT_SECONDS: Final = 2.0
 #: How often a graceful shutdown logs what it is waiting for.
@@ -201,14 +197,8 @@ class StopSignals:
         if self._first_signal_at is None:
             self._first_signal_at = now
             self._on_first_signal(signum)
-        elif not _is_same_request(signum, seconds_later=now - self._first_signal_at):
+        elif not is_same_request(signum, seconds_later=now - self._first_signal_at):
             self._on_repeated_signal(signum)
-
-
-def _is_same_request(signum: int, *, seconds_later: float) -> bool:
-    if signum == signal.SIGTERM:
-        return seconds_later <= _REPEATED_SIGTERM_SECONDS
-    return seconds_later <= _REPEATED_SIGINT_SECONDS and not has_terminal()
 
 
 @contextmanager

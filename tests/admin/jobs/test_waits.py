@@ -78,8 +78,7 @@ def test_command_lists_the_steps_without_their_results(waiting):
     call_command("backwave_why", str(waiting.id), stdout=(out := StringIO()))
     lines = out.getvalue().splitlines()
     assert lines[0].endswith("waiting for an event, queue default")
-    steps = lines[: lines.index("Arguments:")]
-    assert [line.split("”")[0] for line in steps if line.startswith("  ")] == [
+    assert [line.split("”")[0] for line in lines if line.startswith("  ")] == [
         f"  step “{name}" for name in ("reserve", "pause", "checks", "<b>approval")
     ]
     assert "shelf 7" not in out.getvalue()
