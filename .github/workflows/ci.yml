@@ -21,7 +21,7 @@ jobs:
   ci:
     needs: first
     uses: ./.github/workflows/steps.yml
-    with: {tag: ci, minutes: 20}
+    with: {tag: ci, minutes: 30}
 
   other-systems:
     needs: first

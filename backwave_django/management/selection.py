@@ -24,7 +24,11 @@ from backwave_django.management.results import (
     raise_unless_all_changed,
     run_action_and_print_results,
 )
-from backwave_django.operations.arguments import find_started_at_most_once, put_lines_in_order
+from backwave_django.operations.arguments import (
+    filter_current_tenant_jobs,
+    find_started_at_most_once,
+    put_lines_in_order,
+)
 from backwave_django.operations.deletions import find_dependents
 from backwave_django.operations.reruns import plan_rerun
 
@@ -90,7 +94,7 @@ def run_action_on_selected_jobs(
     now = monitor.database_clock()
     counts = run_action_and_print_results(command, action, ids, now=now, **action_options)
     if action == "run_now":
-        _print_blocking_reasons(command, ids)
+        _print_blocking_reasons(command, filter_current_tenant_jobs(ids[:MAX_LISTED_ITEMS]))
     raise_unless_all_changed(counts)
 
 
@@ -146,7 +150,7 @@ def _has_scheduled_jobs(conditions: monitor.JobConditions) -> bool:
 
 
 def _print_blocking_reasons(command: BaseCommand, ids: list[UUID]) -> None:
-    for reason in monitor.blocking_reasons(ids[:MAX_LISTED_ITEMS], pauses=True) if ids else ():
+    for reason in monitor.blocking_reasons(ids, pauses=True) if ids else ():
         command.stdout.write(f"* {reason}")
 
 

@@ -190,7 +190,7 @@ def _warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
     if may_have_any and (started := find_started_at_most_once(target.ids())):
         yield monitor.describe_started_at_most_once(len(started))
     if is_listed or any(kind.has_saved for kind in target.kinds):
-        yield from _warn_of_at_most_once_parts(target.ids())
+        yield from _warn_of_at_most_once_parts(target.find_parts("requeue"))
 
 
 def warn_of_at_most_once_members(workflow: monitor.WorkflowDetail) -> Iterator[str]:
@@ -198,11 +198,12 @@ def warn_of_at_most_once_members(workflow: monitor.WorkflowDetail) -> Iterator[s
     if started := monitor.find_started_at_most_once_members(workflow.record.id):
         yield monitor.describe_started_at_most_once(len(started))
     members = Job.objects.using(get_config().database).filter(workflow=workflow.record.id)
-    yield from _warn_of_at_most_once_parts(members.values_list("pk", flat=True))
+    parts = operations.find_parts(members.values_list("pk", flat=True), action="requeue")
+    yield from _warn_of_at_most_once_parts(parts)
 
 
-def _warn_of_at_most_once_parts(job_ids: Iterable[UUID]) -> Iterator[str]:
-    if parts := find_started_at_most_once(operations.find_parts(job_ids, action="requeue")):
+def _warn_of_at_most_once_parts(part_ids: Iterable[UUID]) -> Iterator[str]:
+    if parts := find_started_at_most_once(part_ids):
         text = _("Parts with at_most_once whose work may already be done: %(count)s.")
         yield _format_count(text, len(parts))
 

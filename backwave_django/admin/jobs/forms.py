@@ -30,7 +30,7 @@ class _PartsForm(ActionForm):
         super().__init__(data, target=target, **kwargs)
         if target.selection is not None:
             return
-        if count := len(operations.find_parts(target.ids(), action=self.action)):
+        if count := len(target.find_parts(self.action)):
             label = self.get_parts_label(count) % {"count": format_number(count)}
             self.fields["with_parts"].label = label
         else:

@@ -121,6 +121,16 @@ class JobSelection(Struct, frozen=True, dict=True):
 
         return plan_rerun(self.ids())
 
+    @cached_property
+    def _parts_by_action(self) -> dict[str, list[UUID]]:
+        return {}
+
+    def find_parts(self, action: str) -> list[UUID]:
+        """Return the jobs' parts to which an action applies. They are read only once."""
+        if action not in self._parts_by_action:
+            self._parts_by_action[action] = operations.find_parts(self.ids(), action=action)
+        return self._parts_by_action[action]
+
     def count_in_states(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""
         return sum(number for kind, number in self.kinds.items() if kind.state in states)
