@@ -17,8 +17,8 @@ from django.db.backends.signals import connection_created
 
 from backwave_django.core.driver import events as e
 from backwave_django.pumps.sessions import pool
+from testproject.devpgbouncer import PgBouncer
 from tests.support.pumps.dirty_postgresql import job_running_sql, pid
-from tests.system.processes.faults.poolers import PgBouncer
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.processes.faults.poolers import PgBouncer, supports_prepared_statements
+from testproject.devpgbouncer import PgBouncer, supports_prepared_statements
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import pytest
 
 from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.store.backends.postgresql.connection import has_dedicated_session
+from testproject.devpgbouncer import POOL_SIZE
 from tests.support.store.poolers import (
     pooler,  # noqa: F401 - a fixture
     start_pooler,  # noqa: F401 - a fixture
@@ -17,7 +18,6 @@ from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.faults import jobs
 from tests.system.processes.faults.final_checks import TimeBounds
-from tests.system.processes.faults.poolers import POOL_SIZE
 from tests.system.processes.faults.seeding import count_scheduled_jobs, schedule_every_second
 from tests.system.processes.faults.servers import count_sessions, fetch
 

@@ -15,11 +15,11 @@ from django.db import connection
 from django.db.models import F
 
 from backwave_django.models import FailureGroup, Job, Outcome, Pump
+from testproject.devpgbouncer import PgBouncer
 from tests.support.web_servers import answers, free_port
 from tests.system.processes.app import jobs
 from tests.system.processes.containers import kill_container, stop_container
 from tests.system.processes.faults.pausing import sleep_for
-from tests.system.processes.faults.poolers import PgBouncer
 from tests.system.processes.faults.servers import fetch
 
 SETTINGS = {

@@ -5,13 +5,13 @@ import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
+from testproject.devpgbouncer import PgBouncer
 from tests.support.waiting import until
 from tests.system.processes.app import jobs
 from tests.system.processes.app.ledger import Ledger, now
 from tests.system.processes.containers import CONTAINER, kill_container, stop_container
 from tests.system.processes.faults.measurements.environment import print_line
 from tests.system.processes.faults.pausing import sleep_for
-from tests.system.processes.faults.poolers import PgBouncer
 from tests.system.processes.processes import ProcessRunner
 
 #: The seconds until the kill, and whether the new worker starts before the old one stops.

@@ -4,7 +4,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.system.processes.faults.poolers import PgBouncer
+from testproject.devpgbouncer import PgBouncer
 
 
 @pytest.fixture
