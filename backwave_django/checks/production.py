@@ -4,6 +4,7 @@ They have the level Info, so that they fail no pipeline that uses ``--fail-level
 """
 
 from django.core import checks
+from django.db import connections
 
 from backwave_django import conf
 from backwave_django.checks.settings import CHECK_TAG, CheckMessages
@@ -14,6 +15,35 @@ from backwave_django.jobs.declare.registry import registry
 def check_production_checklist(**_kwargs: object) -> list[checks.CheckMessage]:
     """Name the defaults that suit development, but not production."""
     return [] if conf.get_setting_problems() else list(_find_open_points(conf.get_config()))
+
+
+@checks.register(CHECK_TAG, deploy=True)
+def check_connection_reuse(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Name the databases to which each attempt opens a connection, unless the project chose so."""
+    return [] if conf.get_setting_problems() else list(_find_unreused(conf.get_config()))
+
+
+def _find_unreused(config: conf.Config) -> CheckMessages:
+    # These imports are late, because every process registers the checks.
+    from backwave_django.pumps.sessions.churn import Obstacle  # noqa: PLC0415
+    from backwave_django.pumps.sessions.pool import find_configured_obstacle  # noqa: PLC0415
+
+    groups = ", ".join(name for name, each in config.groups.items() if each.connections == "fresh")
+    for wrapper in connections.all() if groups else ():
+        obstacle = find_configured_obstacle(wrapper, mode="fresh")
+        if wrapper.alias == config.direct_database:
+            if wrapper.alias != config.database:
+                continue  # Jobs do not use it.
+            if not wrapper.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):
+                obstacle = obstacle or Obstacle.POOLER  # These are the settings for session mode.
+        if obstacle in {Obstacle.MYSQL, Obstacle.ENGINE, Obstacle.POOLER}:
+            yield checks.Info(
+                f"Each attempt opens a new connection to database {wrapper.alias!r}, because "
+                f"{obstacle.cause}. That slows down short jobs in these groups: {groups}.",
+                hint='Set their CONNECTIONS to "persistent" to reuse connections as Django does, '
+                'or to "new_session" to accept the cost.',
+                id="backwave.I097",
+            )
 
 
 def _find_open_points(config: conf.Config) -> CheckMessages:

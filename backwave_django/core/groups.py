@@ -186,14 +186,14 @@ class GroupSettings(JobDefaults):
         ),
     )
     connections: str = setting(
-        choice_validator("fresh", "new_session"),
+        choice_validator("fresh", "persistent", "new_session"),
         "fresh",
         check="E019",
         meaning=(
-            '`"fresh"`: each attempt gets a fresh Django connection, on a server session that is '
-            "new or has been reset "
-            "([Database connections](../how-to/operate/databases.md#database-connections)). "
-            '`"new_session"`: each attempt opens a new session.'
+            '`"fresh"`: attempts reuse a session only if a new one would be no cleaner. '
+            '`"persistent"`: they also reuse sessions that cannot be reset. '
+            '`"new_session"`: each attempt opens a new session. See '
+            "[Database connections](../how-to/operate/databases.md#database-connections)."
         ),
     )
 

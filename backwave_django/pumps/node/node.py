@@ -100,7 +100,8 @@ class Node:
         self._main_thread = main_thread
         self._identity = get_process_identity()
         self._ended_pumps: SimpleQueue[Pump] = SimpleQueue()
-        self._sessions = SessionPools()
+        # A persistent session may keep state, which must not reach a group with another setting.
+        self._sessions = {each.connections: SessionPools(each.connections) for each in plan.groups}
         self._loops = EventLoops()
         self._environment = InheritedEnvironment()
         self._middleware = load_middleware(config.middleware)
@@ -160,7 +161,8 @@ class Node:
                 pump.join(seconds=_JOIN_TIMEOUT_SECONDS)
             self._report_status()
             self._loops.close()
-            self._sessions.close()
+            for sessions in self._sessions.values():
+                sessions.close()
             if self._own_processes is not None:
                 self._own_processes.close()
         return self._exit_code(has_stuck_pumps=bool(remaining))
@@ -186,7 +188,8 @@ class Node:
         try:
             pump = self._ended_pumps.get(timeout=_POLL_INTERVAL_SECONDS)
         except Empty:
-            self._sessions.close_idle()
+            for sessions in self._sessions.values():
+                sessions.close_idle()
         else:
             remaining.discard(pump)
             self._on_pump_ended(pump)
@@ -338,8 +341,7 @@ class Node:
         info = pump_info(group, self._identity, now=clock.now())
         name = f"backwave-{group.name}-{number}"
         attempt_connections = AttemptConnections(
-            self._sessions if group.connections == "fresh" else None,
-            slots=group.pool_size * group.pumps,
+            self._sessions[group.connections], slots=group.pool_size * group.pumps
         )
         config = build_driver_config(
             group,

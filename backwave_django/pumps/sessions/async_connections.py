@@ -20,8 +20,7 @@ from backwave_django.pumps.sessions.connections import (
     close_connections,
     thread_connections,
 )
-from backwave_django.pumps.sessions.pool import SessionSource
-from backwave_django.store.backends import backend_for_connection
+from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 
@@ -69,7 +68,7 @@ class AsyncAttemptConnections:
         ):
             return False
         for borrowed in self.borrowed:
-            borrowed.release_to_pool()
+            borrowed.release_to_pool(may_be_in_transaction=False)
             with suppress(AttributeError):  # a job function may have deleted it
                 del connections[borrowed.wrapper.alias]
         thread_connections.lend = None
@@ -89,7 +88,7 @@ class AsyncAttemptConnections:
     def _track_connection(self, wrapper: BaseDatabaseWrapper) -> None:
         pump_connections = self._pump_connections
         borrowed = _AsyncBorrowedConnection(
-            wrapper, pump_connections.get_session_source(wrapper), slots=pump_connections.slots
+            wrapper, pump_connections.sessions, slots=pump_connections.slots
         )
         self.borrowed.append(borrowed)
 
@@ -97,8 +96,8 @@ class AsyncAttemptConnections:
 class _AsyncBorrowedConnection(BorrowedConnection):
     """A connection of an async attempt, which tracks its open cursors and transactions."""
 
-    def __init__(self, wrapper: BaseDatabaseWrapper, source: SessionSource, *, slots: int) -> None:
-        super().__init__(wrapper, source, slots=slots)
+    def __init__(self, wrapper: BaseDatabaseWrapper, pools: SessionPools, *, slots: int) -> None:
+        super().__init__(wrapper, pools, slots=slots)
         self._cursors: WeakSet[Any] = WeakSet()
         self._open_cursor = wrapper.chunked_cursor
         wrapper.chunked_cursor = self._chunked_cursor  # type: ignore[method-assign]  # of this one alone
@@ -114,11 +113,12 @@ class _AsyncBorrowedConnection(BorrowedConnection):
 
     def is_in_use(self) -> bool:
         """Return whether a transaction or cursor is open, so the raw connection must be kept."""
-        wrapper = self.wrapper
-        return wrapper.in_atomic_block or (
-            wrapper.connection is not None
-            and (not wrapper.autocommit or bool(self._cursors) or _is_in_transaction(wrapper))
-        )
+        wrapper, session = self.wrapper, self._session
+        if wrapper.in_atomic_block or wrapper.connection is None:
+            return wrapper.in_atomic_block
+        if session is None or not wrapper.autocommit or self._cursors:
+            return True
+        return session.is_in_transaction(wrapper)
 
     def end(self) -> None:
         """Stop tracking cursors, and return the raw connection to its pool. Raises nothing."""
@@ -129,12 +129,3 @@ class _AsyncBorrowedConnection(BorrowedConnection):
         cursor = self._open_cursor()
         self._cursors.add(cursor)
         return cursor
-
-
-def _is_in_transaction(wrapper: Any) -> bool:
-    """Return whether code has sent a BEGIN without Django's knowledge."""
-    database = backend_for_connection(wrapper)
-    try:
-        return database is not None and database.is_raw_in_transaction(wrapper.connection)
-    except wrapper.Database.Error:  # the job function has closed it
-        return False

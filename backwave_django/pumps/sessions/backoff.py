@@ -29,6 +29,7 @@ _SERVER_FULL_PHRASES: Final = (
     "connection slots",
     "no more connections",
     "max_user_connections",
+    "max client",
 )
 #: For any other refusal. It may be a restart, or the same words in another language.
 _OTHER_REFUSAL_TIMEOUT_SECONDS: Final = 10.0

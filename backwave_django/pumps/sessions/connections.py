@@ -8,19 +8,22 @@ function has set.
 from __future__ import annotations
 
 import threading
+import time
+import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from django.db import connections
+from django.db import DataError, Error, IntegrityError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
-from backwave_django.pumps.sessions.pool import SessionPools, SessionSource
+from backwave_django.pumps.sessions.churn import Obstacle
+from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.pumps.sessions.session import Parameters, ServerSession
 from backwave_django.store.backends import backend_for_connection
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
@@ -36,7 +39,7 @@ class AttemptConnections:
     """
 
     def __init__(self, sessions: SessionPools | None, *, slots: int = 1) -> None:
-        self._sessions = sessions or SessionPools(reuses=False)
+        self.sessions: Final = sessions or SessionPools("new_session")
         self.slots: Final = slots
         self.is_hook_installed: Final = _install_connection_hook()
 
@@ -56,35 +59,62 @@ class AttemptConnections:
         if not self.is_hook_installed:
             close_connections()
 
-    def get_session_source(self, wrapper: BaseDatabaseWrapper) -> SessionSource:
-        """Return the pool or other source of raw connections for Django's ``wrapper``."""
-        return self._sessions.get_session_source(wrapper)
-
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        thread_connections.lent.append(
-            BorrowedConnection(wrapper, self.get_session_source(wrapper), slots=self.slots)
-        )
+        thread_connections.lent.append(BorrowedConnection(wrapper, self.sessions, slots=self.slots))
 
 
 class BorrowedConnection:
-    """A Django connection of one attempt, which borrows its raw connection from ``source``."""
+    """A Django connection of one attempt, which borrows its raw connection from ``pools``."""
 
-    def __init__(self, wrapper: BaseDatabaseWrapper, source: SessionSource, *, slots: int) -> None:
+    def __init__(self, wrapper: BaseDatabaseWrapper, pools: SessionPools, *, slots: int) -> None:
         self.wrapper = wrapper
-        self._source = source
+        self._source, self._churn = pools.get_session_source(wrapper)
         self._slots = slots
         self._session: ServerSession | None = None
+        self._last_used_at = time.perf_counter()
         # All else that ``connect()`` does stays Django's: time zone, role, connection_created.
-        self._connect = wrapper.get_new_connection
-        wrapper.get_new_connection = self._lend  # type: ignore[method-assign]  # of this one alone
-        wrapper.close = self._close  # type: ignore[method-assign]  # of this one alone
+        self._open = wrapper.get_new_connection
+        vars(wrapper).update(
+            connect=self._connect,
+            get_new_connection=self._lend,
+            init_connection_state=self._init_connection_state,
+            close=self._close,
+        )
         #: Held while a cancellation is on its way; see ``cancelling``.
         self._cancelling = threading.Lock()
         self._is_watched = self._may_be_busy = self._has_new_statement = False
         wrapper.execute_wrappers.append(self._track_statement)
 
+    def _connect(self) -> None:
+        """Connect as Django does, but replace a reused connection if its setup fails.
+
+        A receiver of ``connection_created`` may create something that the session still has.
+        """
+        wrapper: Any = self.wrapper
+        while True:
+            self._session = None
+            try:
+                type(wrapper).connect(wrapper)
+            except (Error, wrapper.Database.Error):
+                if self._is_watched or not self._is_reused():
+                    raise
+                self._forget_session()
+                self._churn.note_discard(Obstacle.UNCLEAN, slots=self._slots)
+                _close_and_wait_for_server(wrapper)
+            else:
+                if self._is_reused():
+                    self._churn.note_reuse()
+                return
+
+    def _is_reused(self) -> bool:
+        return self._session is not None and self._session.idle_since is not None
+
+    def _init_connection_state(self) -> None:
+        if self._session is None or not self._session.is_initialized:
+            type(self.wrapper).init_connection_state(self.wrapper)
+
     def _lend(self, conn_params: Parameters) -> Any:
-        acquire_session = partial(self._source.lend, self.wrapper, self._connect, conn_params)
+        acquire_session = partial(self._source.lend, self.wrapper, self._open, conn_params)
         self._session = acquire_with_backoff(acquire_session, self.wrapper, slots=self._slots)
         return self._session.raw
 
@@ -99,7 +129,12 @@ class BorrowedConnection:
             self._has_new_statement = self._may_be_busy = True
         try:
             return execute(*arguments)
+        except (DataError, IntegrityError) as error:
+            # Django raises these in a reference cycle, which would keep the cursor alive.
+            traceback.clear_frames(error.__traceback__)
+            raise
         finally:
+            self._last_used_at = time.perf_counter()
             with self._cancelling:
                 self._may_be_busy = False
 
@@ -140,20 +175,22 @@ class BorrowedConnection:
         return session
 
     def _close(self) -> None:
-        self._forget_session()  # Django's own pool may now lend it to another attempt.
+        # Django's own pool may now lend it to another attempt.
+        if (session := self._forget_session()) is not None:
+            self._churn.note_discard(session.obstacle or Obstacle.CLOSED, slots=self._slots)
         type(self.wrapper).close(self.wrapper)
 
     def end(self) -> None:
         """Return the raw connection to its pool, and borrow no more. Raises nothing."""
         # Other code may still refer to the wrapper. A session that it takes would never come back.
-        vars(self.wrapper).pop("get_new_connection", None)
-        vars(self.wrapper).pop("close", None)
+        for name in ("connect", "get_new_connection", "init_connection_state", "close"):
+            vars(self.wrapper).pop(name, None)
         with suppress(ValueError):  # A job function may have removed it.
             self.wrapper.execute_wrappers.remove(self._track_statement)
-        self.release_to_pool()
+        self.release_to_pool(may_be_in_transaction=True)
 
-    def release_to_pool(self) -> None:
-        """Return the raw connection to its pool if it can be reset, or else close it.
+    def release_to_pool(self, *, may_be_in_transaction: bool) -> None:
+        """Return the raw connection to its pool if it can be reused, or else close it.
 
         This never raises.
         """
@@ -161,32 +198,37 @@ class BorrowedConnection:
         if wrapper.connection is None:
             return
         try:
-            is_ours = session is not None and wrapper.connection is session.raw
-            if session is None or not is_ours or not self._try_reset_and_release(session):
-                _close_and_wait_for_server(wrapper)
+            if session is not None and wrapper.connection is session.raw:
+                obstacle = self._try_release(session, may_be_in_transaction=may_be_in_transaction)
+                if obstacle is not None:
+                    wrapper.connection = session.raw
+                    self._churn.note_discard(obstacle, slots=self._slots)
+            # Even without a raw connection: django-tenants then forgets that it has set its schema.
+            _close_and_wait_for_server(wrapper)
         except Exception:  # a broken connection raises here, and is dropped anyway
             logger.debug("a connection to %r did not close", wrapper.alias, exc_info=True)
 
-    def _try_reset_and_release(self, session: ServerSession) -> bool:
-        """Reset a raw connection and return it to its pool.
-
-        Returns false if it cannot be reused.
-        """
-        wrapper = self.wrapper
-        wrapper.connection = None
+    def _try_release(
+        self, session: ServerSession, *, may_be_in_transaction: bool
+    ) -> Obstacle | None:
+        """Return a raw connection to its pool, or else return what prevents that."""
+        wrapper: Any = self.wrapper
+        if session.obstacle or wrapper.errors_occurred or self._is_watched:
+            return session.obstacle or Obstacle.UNCLEAN
+        wrapper.connection = wrapper.rollback_exc = None  # That error refers to its cursor.
         try:
-            if (
-                not (wrapper.errors_occurred or self._is_watched)
-                and session.is_reusable
-                and session.reset_for_reuse()
-                and not session.has_other_references()
-            ):
-                self._source.take_back(wrapper, session)
-                return True
+            if may_be_in_transaction and session.is_in_transaction(wrapper, may_give_up=True):
+                return Obstacle.UNCLEAN
+            if obstacle := session.prepare_for_reuse():
+                return obstacle
+            if session.has_other_references():
+                return Obstacle.UNCLEAN
+            session.idle_since = self._last_used_at
+            self._source.take_back(wrapper, session)
         except Exception:  # any error means that it is not clean
             logger.debug("a session of %r is not kept", wrapper.alias, exc_info=True)
-        wrapper.connection = session.raw
-        return False
+            return Obstacle.UNCLEAN
+        return None
 
 
 class _ThreadConnectionState(threading.local):

@@ -1,24 +1,46 @@
-"""MySQL sessions, whose statements can be cancelled. They are never reused.
+"""MySQL sessions, whose statements can be cancelled. Only ``"persistent"`` reuses them.
 
 MySQL has no safe reset: ``change_user()`` of MariaDB's client library writes to freed memory if the
 connection is lost, and mysqlclient lacks the protocol's own command.
 """
 
-from contextlib import closing
-from typing import Any, Final
+import selectors
+from contextlib import closing, suppress
+from typing import Any, Final, NamedTuple
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.session import (
     CANCEL_TIMEOUT_SECONDS,
+    PING_TIMEOUT_SECONDS,
     Connect,
     Parameters,
     ServerSession,
+    may_be_replica,
 )
 from backwave_django.store.backends.mysql.database import SERVER_RUN_SQL
-from backwave_django.store.sql.connecting import connect_as_django
+from backwave_django.store.sql.connecting import connect_as_django, is_overridden_by_engine
 
 _TIMEOUTS: Final = dict.fromkeys(("connect_timeout", "read_timeout"), CANCEL_TIMEOUT_SECONDS)
+# Each of the two servers reads one of these comments.
+_SELECT_STATE: Final = (
+    "SELECT DATABASE(), CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only OR"
+    " /*!80000 @@transaction_read_only, @@transaction_isolation, NULL */"
+    " /*M! @@tx_read_only, @@tx_isolation, @@in_transaction */ LIMIT 1"
+)
+#: Where Django caches what it has asked the server, and what it has concluded from that.
+_SERVER_ATTRIBUTES: Final = ("mysql_server_data", "mysql_version", "mysql_is_mariadb")
+#: ``select()`` fails for large file descriptors, but Windows has nothing else.
+_Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
+
+class _State(NamedTuple):
+    database: str | None
+    is_read_only: int
+    isolation_level: str
+    #: Only MariaDB tells this.
+    is_in_transaction: int | None
 
 
 class MySQLSession(ServerSession):
@@ -42,6 +64,77 @@ class MySQLSession(ServerSession):
             if _identify_server(other) != self._server:
                 raise ConnectionError("a new connection has reached another server")
             other.query(f"KILL QUERY {self._thread_id:d}")
+
+
+class PersistentMySQLSession(MySQLSession):
+    """A session that is kept as Django keeps it, and examined with one query after each use."""
+
+    def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
+        super().__init__(raw, wrapper, parameters)
+        self._selector: selectors.BaseSelector | None = None
+        if hasattr(raw, "send_query"):  # PyMySQL hides its socket.
+            self._selector = _Selector()
+            self._selector.register(raw.fileno(), selectors.EVENT_READ)
+        self._has_custom_setup = is_overridden_by_engine(wrapper, "init_connection_state")
+        self._may_be_replica = may_be_replica(wrapper)
+        self._client_state = raw.cursorclass, raw.encoding
+        self._initial_state = self._state = self._read_state(may_give_up=False)
+
+    def is_healthy(self) -> bool:
+        """Return false if this idle connection has broken, or its server has become read-only."""
+        # An idle connection becomes readable when the server closes it.
+        if self._selector is None or self.is_due_for_ping() or self._selector.select(0):
+            self._state = self._read_state(may_give_up=True)
+        return self._is_state_usable()
+
+    def is_in_transaction(self, wrapper: Any, *, may_give_up: bool = False) -> bool:
+        """Return whether a transaction is open. The same query reads all that reuse depends on."""
+        state = self._state = self._read_state(may_give_up=may_give_up)
+        if state is None:
+            return may_give_up or super().is_in_transaction(wrapper)
+        has_level = wrapper.isolation_level == state.isolation_level.replace("-", " ").lower()
+        self.is_initialized = has_level and not self._has_custom_setup
+        for name in vars(wrapper).keys() & _SERVER_ATTRIBUTES:
+            self.engine_attributes[name] = vars(wrapper)[name]
+        if state.is_in_transaction is None:
+            return super().is_in_transaction(wrapper)
+        return bool(state.is_in_transaction)
+
+    def prepare_for_reuse(self) -> Obstacle | None:
+        """Return an obstacle if the attempt has made the connection unusable for the next."""
+        is_unchanged = (self.raw.cursorclass, self.raw.encoding) == self._client_state
+        return None if is_unchanged and self._is_state_usable() else Obstacle.UNCLEAN
+
+    def _is_state_usable(self) -> bool:
+        state, initial = self._state, self._initial_state
+        if state is None or initial is None or state.database != initial.database:
+            return False
+        return not state.is_read_only or bool(initial.is_read_only and self._may_be_replica)
+
+    def _read_state(self, *, may_give_up: bool) -> _State | None:
+        """Return the session's state, or ``None`` after an error or a timeout."""
+        raw = self.raw
+        with suppress(raw.Error):
+            if self._selector is None:
+                with raw.cursor() as cursor:
+                    cursor.execute(_SELECT_STATE)
+                    return _State(*cursor.fetchone())
+            if may_give_up:
+                raw.send_query(_SELECT_STATE)
+                if not self._selector.select(PING_TIMEOUT_SECONDS):
+                    return None
+                raw.read_query_result()
+            else:
+                raw.query(_SELECT_STATE)
+            return _State(*raw.store_result().fetch_row()[0])
+        return None
+
+
+def open_persistent_mysql(
+    wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+) -> ServerSession:
+    """Open a connection for reuse. Raises what ``connect`` raises."""
+    return PersistentMySQLSession(connect(parameters), wrapper, parameters)
 
 
 def open_mysql(

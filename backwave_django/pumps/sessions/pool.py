@@ -4,18 +4,28 @@ import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final, Protocol, TypeAlias
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from backwave_django.pumps.sessions.mysql import open_mysql
-from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSession
+from backwave_django.pumps.sessions.churn import ChurnWarning, Obstacle
+from backwave_django.pumps.sessions.mysql import open_mysql, open_persistent_mysql
+from backwave_django.pumps.sessions.session import (
+    Connect,
+    Parameters,
+    ServerSession,
+    identify_parameters,
+)
 from backwave_django.pumps.sessions.sqlite import open_sqlite
+from backwave_django.store.sql.connecting import is_overridden_by_engine
 
 OpenSession: TypeAlias = "Callable[[BaseDatabaseWrapper, Connect, Parameters], ServerSession]"
 
 #: How long a session waits for the next attempt.
 MAX_IDLE_SECONDS: Final = 5.0
+_SQLITE_DRIVER: Final = "sqlite3.dbapi2"
+_MYSQL_DRIVERS: Final = ("MySQLdb", "pymysql")
 
 
 class SessionSource(Protocol):
@@ -27,21 +37,22 @@ class SessionSource(Protocol):
         """Return a raw connection for Django's ``wrapper``. Raises what ``connect`` raises."""
 
     def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
-        """Accept a raw connection that an attempt no longer needs, and that has been reset."""
+        """Accept a raw connection that an attempt no longer needs, and that is ready for reuse."""
 
 
 class UnpooledSessionSource:
-    """A supplier of raw database connections that always opens a new one, and reuses none."""
+    """A supplier of raw database connections that reuses none, because of ``obstacle``."""
 
-    def __init__(self, open_session: OpenSession) -> None:
+    def __init__(self, open_session: OpenSession, obstacle: Obstacle) -> None:
         self._open_session = open_session
+        self._obstacle = obstacle
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
         """Open a new raw connection for Django's ``wrapper``. Raises what ``connect`` raises."""
         session = self._open_session(wrapper, connect, parameters)
-        session.is_reusable = False
+        session.obstacle = self._obstacle
         return session
 
     def take_back(self, _wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
@@ -57,9 +68,12 @@ class SessionPool:
     for each thread.
     """
 
-    def __init__(self, open_session: OpenSession) -> None:
+    def __init__(self, open_session: OpenSession, churn: ChurnWarning) -> None:
         self._open_session = open_session
-        self._idle_sessions: deque[tuple[float, ServerSession]] = deque()
+        self._churn = churn
+        self._idle_sessions: deque[ServerSession] = deque()
+        #: The attributes that the engine sets on Django's connection object when it connects.
+        self._attribute_names: frozenset[str] = frozenset()
         self._pid = os.getpid()
         self._is_closed = False
 
@@ -69,23 +83,42 @@ class SessionPool:
         """Return the most recently used idle connection, or open a new one if none is usable."""
         while self._idle_sessions and os.getpid() == self._pid:  # a fork must not use its parent's
             try:
-                _, session = self._idle_sessions.pop()
+                session = self._idle_sessions.pop()
             except IndexError:
                 break
-            if session.is_usable_for(parameters) and session.is_alive():
-                session.lend(wrapper)
-                return session
+            if session.parameters != identify_parameters(parameters):
+                self._churn.note_discard(Obstacle.PARAMETERS, slots=len(self._idle_sessions))
+            elif not session.has_expired():
+                if session.is_healthy():
+                    vars(wrapper).update(session.engine_attributes)
+                    return session
+                # The others have probably met the same fate, and each ping could take seconds.
+                self._close_idle_sessions(before=float("inf"))
             session.raw.close()
-        return self._open_session(wrapper, connect, parameters)
+        return self._open(wrapper, connect, parameters)
+
+    def _open(
+        self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+    ) -> ServerSession:
+        attributes, before = vars(wrapper), vars(wrapper).copy()
+        session = self._open_session(wrapper, connect, parameters)
+        # An async job's connection object may already have the same values from an earlier call.
+        names = self._attribute_names = self._attribute_names.union(
+            name
+            for name in attributes
+            if name not in before or attributes[name] is not before[name]
+        )
+        session.engine_attributes = {name: attributes[name] for name in attributes.keys() & names}
+        return session
 
     def take_back(self, _wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
         """Keep a raw connection in the pool for the next attempt."""
-        self._idle_sessions.append((time.perf_counter(), session))
+        self._idle_sessions.append(session)
         if self._is_closed:
             self.close()
 
     def close_idle(self) -> None:
-        """Close the pooled connections that have been idle for 5 s."""
+        """Close the connections that have been idle for 5 s, or whose sessions others need."""
         self._close_idle_sessions(before=time.perf_counter() - MAX_IDLE_SECONDS)
 
     def close(self) -> None:
@@ -94,34 +127,33 @@ class SessionPool:
         self._close_idle_sessions(before=float("inf"))
 
     def _close_idle_sessions(self, *, before: float) -> None:
-        try:
-            while True:
-                idle_since, session = self._idle_sessions.popleft()
-                if idle_since > before:
-                    self._idle_sessions.appendleft((idle_since, session))
-                    return
-                session.raw.close()
-        except IndexError:
-            return
+        for session in self._idle_sessions.copy():
+            if (session.idle_since or 0.0) <= before or session.is_needed_by_others():
+                with suppress(ValueError):  # An attempt has just taken it.
+                    self._idle_sessions.remove(session)
+                    session.raw.close()
 
 
 class SessionPools:
     """The thread-safe pools of raw connections, one per alias, that a process's pumps share.
 
-    Without ``reuses``, each attempt gets new connections.
+    ``mode`` is their groups' ``CONNECTIONS`` setting.
     """
 
-    def __init__(self, *, reuses: bool = True) -> None:
-        self._reuses = reuses
-        self._sources: dict[str, SessionSource] = {}
+    def __init__(self, mode: str = "fresh") -> None:
+        self._mode = mode
+        self._sources: dict[str, tuple[SessionSource, ChurnWarning]] = {}
 
-    def get_session_source(self, wrapper: BaseDatabaseWrapper) -> SessionSource:
-        """Return the pool or other source of raw connections for Django's ``wrapper``."""
+    def get_session_source(
+        self, wrapper: BaseDatabaseWrapper
+    ) -> tuple[SessionSource, ChurnWarning]:
+        """Return the source of raw connections for Django's ``wrapper``, and its warning."""
         try:
             return self._sources[wrapper.alias]
         except KeyError:
-            source = _create_session_source(wrapper, reuses=self._reuses)
-            return self._sources.setdefault(wrapper.alias, source)
+            churn = ChurnWarning(wrapper.alias)
+            source = _create_session_source(wrapper, churn, mode=self._mode)
+            return self._sources.setdefault(wrapper.alias, (source, churn))
 
     def close_idle(self) -> None:
         """Close the connections of all pools that have been idle for 5 s."""
@@ -135,43 +167,62 @@ class SessionPools:
 
     def _pools(self) -> Iterator[SessionPool]:
         return (
-            source for source in tuple(self._sources.values()) if isinstance(source, SessionPool)
+            source for source, _ in tuple(self._sources.values()) if isinstance(source, SessionPool)
         )
 
 
-def _create_session_source(wrapper: Any, *, reuses: bool) -> SessionSource:
-    can_pool = reuses and _is_opened_by_django(wrapper)
-    # Sessions are connections of a driver, on any of the project's databases.
-    driver = getattr(getattr(wrapper, "Database", None), "__name__", "")
-    if driver == "sqlite3.dbapi2" and not wrapper.is_in_memory_db():
-        return SessionPool(open_sqlite) if can_pool else UnpooledSessionSource(open_sqlite)
-    if driver in {"MySQLdb", "pymysql"}:
-        return UnpooledSessionSource(open_mysql)
-    if driver != "psycopg":
-        return UnpooledSessionSource(_open_plain_session)
-    # This import is late, because a project on SQLite has no psycopg.
-    from backwave_django.pumps.sessions.postgresql import (  # noqa: PLC0415
-        DjangoPoolSessionSource,
-        PostgresSessionOpener,
-    )
+def find_configured_obstacle(wrapper: Any, *, mode: str) -> Obstacle | None:
+    """Return what prevents any reuse of an alias's connections, as far as its settings show."""
+    driver = _get_driver_name(wrapper)
+    if mode == "new_session" or (driver == _SQLITE_DRIVER and wrapper.is_in_memory_db()):
+        return Obstacle.NEW_SESSION
+    if driver not in {"psycopg", _SQLITE_DRIVER, *_MYSQL_DRIVERS}:
+        return Obstacle.DRIVER
+    if mode == "persistent" or _uses_django_pool(wrapper):
+        return None
+    if driver in _MYSQL_DRIVERS:
+        return Obstacle.MYSQL
+    return Obstacle.ENGINE if is_overridden_by_engine(wrapper, "get_new_connection") else None
 
-    if reuses and wrapper.settings_dict["OPTIONS"].get("pool"):
-        return DjangoPoolSessionSource(wrapper.alias)
-    opener = PostgresSessionOpener(wrapper.alias)
-    return SessionPool(opener.open) if can_pool else UnpooledSessionSource(opener.open_for_one_use)
+
+def _create_session_source(wrapper: Any, churn: ChurnWarning, *, mode: str) -> SessionSource:
+    driver, obstacle = _get_driver_name(wrapper), find_configured_obstacle(wrapper, mode=mode)
+    open_session: OpenSession = _open_plain_session
+    if driver == _SQLITE_DRIVER and not wrapper.is_in_memory_db():
+        open_session = open_sqlite
+    elif driver in _MYSQL_DRIVERS:
+        open_session = open_mysql if obstacle else open_persistent_mysql
+    elif driver == "psycopg":
+        # This import is late, because a project on SQLite has no psycopg.
+        from backwave_django.pumps.sessions.postgresql_sources import (  # noqa: PLC0415
+            DjangoPoolSessionSource,
+            PostgresSessionOpener,
+        )
+
+        if _uses_django_pool(wrapper) and not obstacle:
+            return DjangoPoolSessionSource(wrapper.alias, is_persistent=mode == "persistent")
+        opener = PostgresSessionOpener(
+            wrapper.alias,
+            is_persistent=mode == "persistent",
+            may_reset=not is_overridden_by_engine(wrapper, "get_new_connection"),
+        )
+        open_session = opener.open_for_one_use if obstacle else opener.open
+    if obstacle:
+        return UnpooledSessionSource(open_session, obstacle)
+    return SessionPool(open_session, churn)
+
+
+def _get_driver_name(wrapper: BaseDatabaseWrapper) -> str:
+    return getattr(getattr(wrapper, "Database", None), "__name__", "")
+
+
+def _uses_django_pool(wrapper: BaseDatabaseWrapper) -> bool:
+    return _get_driver_name(wrapper) == "psycopg" and bool(
+        wrapper.settings_dict["OPTIONS"].get("pool")
+    )
 
 
 def _open_plain_session(
     wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
 ) -> ServerSession:
     return ServerSession(connect(parameters), wrapper, parameters)
-
-
-def _is_opened_by_django(wrapper: BaseDatabaseWrapper) -> bool:
-    """Return whether the engine opens connections with Django's own ``get_new_connection``.
-
-    A third-party engine may also configure the connection in that method. Resetting the connection
-    between attempts would lose that configuration.
-    """
-    defining_classes = (cls for cls in type(wrapper).__mro__ if "get_new_connection" in vars(cls))
-    return all(cls.__module__.startswith("django.") for cls in defining_classes)

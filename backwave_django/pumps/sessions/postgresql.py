@@ -1,28 +1,26 @@
-"""PostgreSQL sessions, which are reset between attempts."""
+"""PostgreSQL sessions, which are reset or examined between attempts."""
 
 from __future__ import annotations
 
 from collections import deque
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakSet
 
 import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
-from psycopg.errors import ConnectionTimeout
+from msgspec import Struct
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
-from backwave_django.pumps.sessions.server_settings import ServerSettings
+from backwave_django.pumps.sessions.churn import Obstacle
+from backwave_django.pumps.sessions.poolers import Pooler
 from backwave_django.pumps.sessions.session import (
     CANCEL_TIMEOUT_SECONDS,
-    Connect,
+    PING_TIMEOUT_SECONDS,
     Parameters,
     ServerSession,
-    parameters_without_password,
+    may_be_replica,
 )
-from backwave_django.store.backends.postgresql.connection import (
-    with_socket_timeout,
-)
+from backwave_django.store.backends.postgresql.connection import with_socket_timeout
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 if TYPE_CHECKING:
@@ -45,11 +43,59 @@ _REQUIRED_ATTRIBUTES: Final = _VOLATILE_ATTRIBUTES | {
     "cursor_factory",
     "_notice_handlers",
 }
-_NO_REUSE_MESSAGE: Final = "each attempt opens new connections"
+NO_REUSE_MESSAGE: Final = "each attempt opens new connections"
+#: The settings that the server reports to its clients, so that a pooler can keep them for each.
+#: The time zone is missing, because Django compares it whenever it connects.
+_REPORTED_SETTINGS: Final = (
+    b"application_name",
+    b"client_encoding",
+    b"DateStyle",
+    b"default_transaction_read_only",
+    b"IntervalStyle",
+    b"scram_iterations",
+    b"search_path",
+    b"session_authorization",
+    b"standard_conforming_strings",
+)
 
 
-class _CancellableSession(ServerSession):
-    """A psycopg connection whose statements can be cancelled."""
+class ReusePolicy(Struct, frozen=True, kw_only=True):
+    """Whether a connection passes from one attempt to the next, and how."""
+
+    obstacle: Obstacle | None = None
+    #: The statement that resets the session. It must never reach one that other clients share.
+    reset: bytes | None = None
+    #: Whether a connection that has been idle must answer a query before it is lent.
+    pings: bool = True
+    #: Whether a change to a reported setting rules out reuse.
+    needs_same_settings: bool = False
+    pooler: Pooler | None = None
+    #: Whether the pooler may reserve a server session for the connection, even while it is idle.
+    occupies_session: bool = False
+
+
+def build_reset(raw: Any, *, restore: bytes = b"") -> bytes:
+    """Return the statements that reset a session and then run ``restore``, in one round trip."""
+    if raw.prepare_threshold is not None:
+        return b"; ".join([_DISCARD_ALL_EXCEPT_PREPARED, restore])
+    if restore:  # DISCARD ALL cannot share a round trip with another statement.
+        return b"; ".join([_DISCARD_ALL_EXCEPT_PREPARED, b"DEALLOCATE ALL", restore])
+    return b"DISCARD ALL"
+
+
+class PostgresSession(ServerSession):
+    """A psycopg connection, which is reused as ``policy`` says."""
+
+    def __init__(
+        self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters, policy: ReusePolicy
+    ) -> None:
+        super().__init__(raw, wrapper, parameters)
+        self.obstacle = policy.obstacle
+        self._policy = policy
+        if policy.obstacle is None:
+            self._initial_state = _snapshot_client_state(raw)
+            self._initial_settings = self._get_reported_settings()
+            self._is_replica = self._reports_read_only() and may_be_replica(wrapper)
 
     def is_busy(self) -> bool:
         """Return whether the server is running a statement."""
@@ -59,43 +105,49 @@ class _CancellableSession(ServerSession):
         """Cancel the running statement. A pooler passes that on only to this client's session."""
         self.raw.cancel_safe(timeout=CANCEL_TIMEOUT_SECONDS)
 
-
-class PostgresSession(_CancellableSession):
-    """A psycopg connection that can be reset and reused."""
-
-    def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
-        super().__init__(raw, wrapper, parameters)
-        self._isolation_level = getattr(wrapper, "isolation_level", None)
-        self._initial_state = _snapshot_client_state(raw)
-
-    def lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        """Set this connection's isolation level on ``wrapper``, as Django does when it connects."""
-        wrapper.isolation_level = self._isolation_level  # type: ignore[attr-defined]  # PostgreSQL's
-
-    def is_alive(self) -> bool:
-        """Return false if unread input shows that the server has closed this connection."""
+    def is_healthy(self) -> bool:
+        """Return false if this idle connection has broken, or its server has become read-only."""
         pgconn = self.raw.pgconn
         try:
             pgconn.consume_input()
             pgconn.consume_input()  # the first one reads the reason, the second one the end
+            if not (self._policy.pings and self.is_due_for_ping()):
+                return True
+            result = self._execute(b"SHOW transaction_read_only", PING_TIMEOUT_SECONDS)
         except psycopg.Error:
             return False
-        return True
+        return self._is_replica or result.get_value(0, 0) == b"off"
 
-    def reset_for_reuse(self) -> bool:
-        """Discard the state that an attempt left on the server.
-
-        Returns whether the connection is safe to reuse.
-        """
-        if not self._can_reset():
+    def is_needed_by_others(self) -> bool:
+        """Return whether this connection must close to give a pooler's other clients a turn."""
+        if (pooler := self._policy.pooler) is None:
             return False
-        self.execute_raw(self._build_reset(keeps_prepared=self.raw.prepare_threshold is not None))
-        return _snapshot_client_state(self.raw) == self._initial_state
+        # A session pooler that never resets its sessions looks like a transaction pooler.
+        return pooler.needs_session_back() if self._policy.occupies_session else pooler.is_full()
 
-    def _build_reset(self, *, keeps_prepared: bool) -> bytes:
-        return _DISCARD_ALL_EXCEPT_PREPARED if keeps_prepared else b"DISCARD ALL"
+    def prepare_for_reuse(self) -> Obstacle | None:
+        """Reset the session if its policy allows that, and return what prevents its reuse."""
+        policy = self._policy
+        if not self._is_idle():
+            return Obstacle.UNCLEAN
+        if self.is_needed_by_others():
+            return Obstacle.FULL_POOLER
+        if policy.reset is not None:
+            self._execute(policy.reset, _RESET_TIMEOUT_SECONDS)
+        if policy.needs_same_settings and self._get_reported_settings() != self._initial_settings:
+            return Obstacle.SETTINGS
+        if self._reports_read_only() and not self._is_replica:
+            return Obstacle.UNCLEAN
+        return None if _snapshot_client_state(self.raw) == self._initial_state else Obstacle.UNCLEAN
 
-    def execute_raw(self, statement: bytes) -> PGresult:
+    def _get_reported_settings(self) -> list[bytes | None]:
+        return list(map(self.raw.pgconn.parameter_status, _REPORTED_SETTINGS))
+
+    def _reports_read_only(self) -> bool:
+        status = self.raw.pgconn.parameter_status
+        return b"on" in (status(b"default_transaction_read_only"), status(b"in_hot_standby"))
+
+    def _execute(self, statement: bytes, timeout_seconds: float) -> PGresult:
         """Run one SQL statement directly through libpq, and return its result.
 
         Raises ``psycopg.Error``. If the server does not answer in time, this also closes the
@@ -105,7 +157,7 @@ class PostgresSession(_CancellableSession):
         pgconn.send_query(statement)
         try:
             results = self.raw.wait(
-                with_socket_timeout(psycopg.generators.execute(pgconn), _RESET_TIMEOUT_SECONDS)
+                with_socket_timeout(psycopg.generators.execute(pgconn), timeout_seconds)
             )
         except psycopg.Error:
             pgconn.finish()
@@ -115,7 +167,7 @@ class PostgresSession(_CancellableSession):
             raise psycopg.DatabaseError(result.error_message.decode(errors="replace"))
         return result
 
-    def _can_reset(self) -> bool:
+    def _is_idle(self) -> bool:
         pgconn = self.raw.pgconn
         return bool(
             _has_expected_internals(self.raw)
@@ -124,109 +176,12 @@ class PostgresSession(_CancellableSession):
         )
 
 
-class PostgresSessionOpener:
-    """Opens the raw connections to one alias, and remembers whether attempts can reuse them.
-
-    Behind a pooler that shares server sessions, they cannot: ``DISCARD ALL`` would reach another
-    client's session, and release its locks. Each attempt then gets a new connection to the pooler.
-
-    Reused connections get our settings as startup options, because those survive ``DISCARD ALL``. A
-    pooler would refuse such options. So the first connection opens without them, to detect one.
-    """
-
-    def __init__(self, alias: str) -> None:
-        self._settings = ServerSettings(alias)
-        #: The parameters of the first session, and the options for kept sessions (``None`` behind a
-        #: pooler). They are one value, because many threads read it.
-        self._startup_options: tuple[Parameters, str | None] | None = None
-
-    def open_for_one_use(
-        self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
-    ) -> ServerSession:
-        """Open a raw connection without startup options. Raises whatever ``connect`` raises."""
-        session = _CancellableSession(connect(parameters), wrapper, parameters)
-        is_direct = self._settings.apply(session.raw)
-        if is_direct is not None:
-            ours = {**self._settings.values, "TimeZone": wrapper.timezone_name}
-            options = [f"-c {name}={value}" for name, value in ours.items()]
-            options.append(session.raw.info.options)  # the project's options come last, and win
-            self._startup_options = session.parameters, " ".join(options) if is_direct else None
-        return session
-
-    def open(
-        self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
-    ) -> ServerSession:
-        """Open a raw connection, which is reusable unless it goes through a pooler.
-
-        Raises whatever ``connect`` raises.
-        """
-        known_parameters, options = self._startup_options or (None, None)
-        if options is None or known_parameters != parameters_without_password(parameters):
-            return self.open_for_one_use(wrapper, connect, parameters)
-        try:
-            raw = connect({**parameters, "options": options})
-        except ConnectionTimeout:
-            raise
-        except psycopg.OperationalError:
-            self._startup_options = None  # a pooler may have come in between, which refuses options
-            return self.open(wrapper, connect, parameters)
-        return PostgresSession(raw, wrapper, parameters)
-
-
-class _DjangoPoolSession(PostgresSession):
-    """A direct connection from Django's own pool, which got no startup options from us."""
-
-    settings: ServerSettings
-
-    def _build_reset(self, *, keeps_prepared: bool) -> bytes:
-        # DISCARD ALL cannot share a round trip with another statement.
-        deallocation = [] if keeps_prepared else [b"DEALLOCATE ALL"]
-        return b"; ".join(
-            [_DISCARD_ALL_EXCEPT_PREPARED, *deallocation, self.settings.build_statement(self.raw)]
-        )
-
-
-class DjangoPoolSessionSource:
-    """Lends connections from Django's own pool, and resets them, which that pool does not do.
-
-    Behind a pooler, they are closed instead, because a reset could reach another client's session.
-    """
-
-    def __init__(self, alias: str) -> None:
-        self._settings = ServerSettings(alias)
-        #: The raw connections that lead straight to the server, and have our settings.
-        self._direct_connections: WeakSet[Any] = WeakSet()
-
-    def lend(
-        self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
-    ) -> ServerSession:
-        """Return a connection from Django's own pool. Raises what ``connect`` raises."""
-        raw = connect(parameters)
-        if raw not in self._direct_connections and not self._settings.apply(raw):
-            return _CancellableSession(raw, wrapper, parameters)
-        self._direct_connections.add(raw)
-        session = _DjangoPoolSession(raw, wrapper, parameters)
-        session.settings = self._settings
-        return session
-
-    def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
-        """Return a reset connection to Django's pool, after repeating Django's one-time setup."""
-        session.raw.autocommit = True
-        if configure := getattr(wrapper, "_configure_connection", None):
-            configure(session.raw)
-        else:
-            warn_once_of_library_api_change("Django's _configure_connection", _NO_REUSE_MESSAGE)
-            session.raw.close()
-        wrapper.connection = session.raw
-        wrapper.close()
-
-
 def _has_expected_internals(raw: Any) -> bool:
     """Return whether psycopg has the private attributes that a reset needs."""
     if not getattr(raw, "__dict__", {}).keys() >= _REQUIRED_ATTRIBUTES:
-        warn_once_of_library_api_change("psycopg's vars(connection)", _NO_REUSE_MESSAGE)
+        warn_once_of_library_api_change("psycopg's vars(connection)", NO_REUSE_MESSAGE)
     elif not (hasattr(raw, "wait") and hasattr(getattr(psycopg, "generators", None), "execute")):
-        warn_once_of_library_api_change("psycopg's generators.execute", _NO_REUSE_MESSAGE)
+        warn_once_of_library_api_change("psycopg's generators.execute", NO_REUSE_MESSAGE)
     else:
         return True
     return False

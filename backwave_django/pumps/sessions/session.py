@@ -8,6 +8,10 @@ from typing import Any, Final, TypeAlias
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from backwave_django.conf import get_config
+from backwave_django.pumps.sessions.churn import Obstacle
+from backwave_django.store.backends import backend_for_connection
+
 #: The driver's connection parameters, as Django builds them.
 Parameters: TypeAlias = "Mapping[str, Any]"
 #: Django's function that opens a driver's connection.
@@ -17,6 +21,9 @@ Connect: TypeAlias = "Callable[[Parameters], Any]"
 #: ``ALTER ROLE ... SET`` and the like reach them at some time.
 _DEFAULT_MAX_AGE_SECONDS: Final = 300.0
 CANCEL_TIMEOUT_SECONDS: Final = 5
+#: A busy worker saves the ping. A fault within this time is like one during the attempt itself.
+_PING_AFTER_SECONDS: Final = 0.05
+PING_TIMEOUT_SECONDS: Final = 2.0
 
 
 def count_raw_connection_references(holder: Any) -> int:
@@ -25,7 +32,7 @@ def count_raw_connection_references(holder: Any) -> int:
 
 
 class ServerSession:
-    """A raw database connection. Later attempts can reuse it if a subclass can reset it."""
+    """A raw database connection. Later attempts can reuse it if a subclass allows that."""
 
     #: The reference count of a connection that only its session refers to.
     baseline_refcount = count_raw_connection_references(SimpleNamespace(raw=object()))
@@ -34,8 +41,15 @@ class ServerSession:
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         self.raw = raw
-        self.is_reusable = True
-        self.parameters = parameters_without_password(parameters)
+        #: What is already known to prevent reuse.
+        self.obstacle: Obstacle | None = None
+        #: When the previous attempt last used it, or ``None`` during its first use.
+        self.idle_since: float | None = None
+        #: What the engine has stored about this connection on Django's connection object.
+        self.engine_attributes: dict[str, Any] = {}
+        #: Whether the effects of Django's ``init_connection_state()`` are known to be in place.
+        self.is_initialized = False
+        self.parameters = identify_parameters(parameters)
         max_age = wrapper.settings_dict["CONN_MAX_AGE"]
         self._expires_at = (
             float("inf")
@@ -43,19 +57,21 @@ class ServerSession:
             else time.perf_counter() + (max_age or _DEFAULT_MAX_AGE_SECONDS)
         )
 
-    def is_usable_for(self, parameters: Parameters) -> bool:
-        """Return whether this connection is below its maximum age, and matches ``parameters``."""
-        return (
-            time.perf_counter() < self._expires_at
-            and parameters_without_password(parameters) == self.parameters
-        )
+    def has_expired(self) -> bool:
+        """Return whether this connection has reached its maximum age."""
+        return time.perf_counter() >= self._expires_at
 
-    def lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        """Set the attributes on ``wrapper`` that Django would set if it opened this connection."""
-
-    def is_alive(self) -> bool:
-        """Return false if the server is known to have closed this connection. Sends no query."""
+    def is_healthy(self) -> bool:
+        """Return false if this idle connection has broken, or its server has become read-only."""
         return True
+
+    def is_due_for_ping(self) -> bool:
+        """Return whether this connection has been idle for too long to be trusted."""
+        return time.perf_counter() - (self.idle_since or 0.0) > _PING_AFTER_SECONDS
+
+    def is_needed_by_others(self) -> bool:
+        """Return whether this connection must close to give a pooler's other clients a turn."""
+        return False
 
     def is_busy(self) -> bool | None:
         """Return whether the server is running a statement, or ``None`` if the driver hides it."""
@@ -64,12 +80,23 @@ class ServerSession:
     def cancel_statement(self) -> None:
         """Cancel the statement that another thread runs, if the driver can. May block and raise."""
 
-    def reset_for_reuse(self) -> bool:
-        """Reset this connection, and return whether it is safe to reuse.
+    def is_in_transaction(self, wrapper: Any, *, may_give_up: bool = False) -> bool:  # noqa: ARG002 - for subclasses
+        """Return whether a transaction is open, even one that began without Django's knowledge.
 
-        May raise any database error.
+        With ``may_give_up``, a server that does not answer in time counts as an open transaction.
         """
-        return False
+        database = backend_for_connection(wrapper)
+        try:
+            return database is not None and database.is_raw_in_transaction(self.raw)
+        except wrapper.Database.Error:  # the job function has closed it
+            return False
+
+    def prepare_for_reuse(self) -> Obstacle | None:
+        """Reset this connection if that is safe, and return what prevents its reuse.
+
+        ``is_in_transaction`` must just have returned false. May raise any database error.
+        """
+        return Obstacle.DRIVER
 
     def has_other_references(self) -> bool:
         """Return whether any other object still refers to the raw connection.
@@ -80,6 +107,17 @@ class ServerSession:
         return count_raw_connection_references(self) > self.baseline_refcount
 
 
-def parameters_without_password(parameters: Parameters) -> dict[str, Any]:
-    """Return the parameters without the password, which some projects change each time."""
-    return {name: value for name, value in parameters.items() if name != "password"}
+def identify_parameters(parameters: Parameters) -> dict[str, Any]:
+    """Return the parameters in a form that is equal for interchangeable connections.
+
+    Some projects change the password each time, and django-prometheus redefines its cursor class.
+    """
+    identity = dict(parameters, password=None, passwd=None)
+    if isinstance(factory := identity.get("cursor_factory"), type):
+        identity["cursor_factory"] = factory.__qualname__, factory.__bases__
+    return identity
+
+
+def may_be_replica(wrapper: BaseDatabaseWrapper) -> bool:
+    """Return whether an alias can be read-only on purpose."""
+    return wrapper.alias != get_config().database

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.session import (
     Connect,
     Parameters,
@@ -61,15 +62,10 @@ class SqliteSession(ServerSession):
         with suppress(sqlite3.ProgrammingError):  # the job function has closed it
             self.raw.interrupt()
 
-    def reset_for_reuse(self) -> bool:
-        """Return whether the connection is unchanged, and so reusable.
-
-        SQLite cannot reset a connection.
-        """
-        return (
-            not self.raw.in_transaction
-            and _snapshot_connection_state(self.raw) == self._initial_state
-        )
+    def prepare_for_reuse(self) -> Obstacle | None:
+        """Return an obstacle unless the connection is unchanged. SQLite cannot reset it."""
+        is_unchanged = _snapshot_connection_state(self.raw) == self._initial_state
+        return None if is_unchanged else Obstacle.UNCLEAN
 
 
 def open_sqlite(

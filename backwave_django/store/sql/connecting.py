@@ -62,6 +62,12 @@ def connect_as_django(
         connections[using] = original
 
 
+def is_overridden_by_engine(wrapper: object, method: str) -> bool:
+    """Return whether a third-party engine overrides a method of Django's connection object."""
+    defining_classes = (cls for cls in type(wrapper).__mro__ if method in vars(cls))
+    return not all(cls.__module__.startswith("django.") for cls in defining_classes)
+
+
 @cache
 def warn_once_of_library_api_change(interface: str, consequence: str) -> None:
     """Log, once for each process, that a library has changed a private interface."""

@@ -1,0 +1,105 @@
+"""What a worker can find out about a pooler in front of PostgreSQL, which does not tell its mode.
+
+**Would a new connection be cleaner?** New connections look for a harmless setting, the *marker*,
+and make it if it is missing. If one finds the marker of another client, or loses its own, the
+pooler does not tie a session's state to a client, so closing that connection would clean nothing.
+Each connection needs its own evidence, because the pooler may have been replaced since the last.
+
+**Is anybody waiting for a session?** In session mode, a kept connection occupies one. So a worker
+gives up one such connection each second. That gives other clients a turn, and the connection that
+replaces it shows how long they wait. If that is long, the worker keeps none for a while.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import psycopg
+from psycopg.rows import tuple_row
+
+from backwave_django.logs import SafeLogger
+
+logger = SafeLogger("backwave.pump")
+
+_HAS_MARKER: Final = b"SELECT current_setting('backwave.marker', true) = 'on'"
+#: Not ``set_config()``, which a pooler that follows its clients' settings may overlook.
+_SET_MARKER: Final = b"SET backwave.marker = 'on'"
+#: A ``SET`` makes RDS Proxy pin the session. After the first tries, few connections try again.
+_FIRST_TRIES: Final = 10
+_RETRY_EVERY: Final = 100
+
+_TURN_SECONDS: Final = 1.0
+_LONG_WAIT_SECONDS: Final = 1.0
+_PAUSE_SECONDS: Final = 30.0
+
+
+class Pooler:
+    """The pooler in front of one alias. Threads share it, and a race costs only a connection."""
+
+    def __init__(self, alias: str) -> None:
+        self._alias = alias
+        self._misses = 0
+        self._waiting_since: dict[object, float] = {}
+        self._next_turn_at: float | None = None
+        self._paused_until = 0.0
+
+    def shares_session_state(self, raw: Any) -> bool:
+        """Return whether a new connection shows that the pooler ties no session state to it.
+
+        Raises ``psycopg.Error`` if the connection breaks.
+        """
+        raw.autocommit = True
+        is_shared = False
+        try:
+            with psycopg.Cursor(raw, row_factory=tuple_row) as cursor:
+                with self.waiting_for_session():
+                    is_shared = _has_marker(cursor)
+                is_worth_trying = self._misses < _FIRST_TRIES or self._misses % _RETRY_EVERY == 0
+                if not is_shared and is_worth_trying:
+                    cursor.execute(_SET_MARKER, prepare=False)
+                    is_shared = not _has_marker(cursor)
+        except psycopg.Error:  # Not every server that speaks this protocol has custom settings.
+            if raw.closed:
+                raise
+        self._misses = 0 if is_shared else self._misses + 1
+        return is_shared
+
+    @contextmanager
+    def waiting_for_session(self) -> Iterator[None]:
+        """Time a connection's first statement, for which a pooler must find a free session."""
+        waiter = object()
+        self._waiting_since[waiter] = time.perf_counter()
+        try:
+            yield
+        finally:
+            del self._waiting_since[waiter]
+
+    def is_full(self) -> bool:
+        """Return whether one of this worker's connections has long been waiting for a session."""
+        starts = self._waiting_since.copy().values()
+        return bool(starts) and time.perf_counter() - min(starts) > _LONG_WAIT_SECONDS
+
+    def needs_session_back(self) -> bool:
+        """Return whether the caller must close a connection that may occupy a session."""
+        now = time.perf_counter()
+        if self.is_full():
+            was_paused_before = bool(self._paused_until)
+            self._paused_until = now + _PAUSE_SECONDS
+            if not was_paused_before:
+                logger.warning(
+                    "jobs are waiting for the pooler of database %r, so this worker stops keeping "
+                    "connections whenever that happens; in session mode, make the pool larger "
+                    "than the number of concurrent jobs and requests, or lower POOL_SIZE",
+                    self._alias,
+                )
+        if self._next_turn_at is None:
+            self._next_turn_at = now + _TURN_SECONDS
+        elif now > self._next_turn_at:
+            self._next_turn_at = None
+            return True
+        return now < self._paused_until
+
+
+def _has_marker(cursor: psycopg.Cursor[Any]) -> bool:
+    return bool(cursor.execute(_HAS_MARKER, prepare=False).fetchone() == (True,))

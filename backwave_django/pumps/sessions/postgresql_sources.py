@@ -1,0 +1,185 @@
+"""Opens PostgreSQL sessions, and decides for each whether and how attempts reuse it."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+import psycopg
+from django.db.backends.base.base import BaseDatabaseWrapper
+from msgspec.structs import replace
+from psycopg.errors import ConnectionTimeout
+from psycopg.rows import tuple_row
+
+from backwave_django.pumps.sessions.churn import Obstacle
+from backwave_django.pumps.sessions.poolers import Pooler
+from backwave_django.pumps.sessions.postgresql import (
+    NO_REUSE_MESSAGE,
+    PostgresSession,
+    ReusePolicy,
+    build_reset,
+)
+from backwave_django.pumps.sessions.server_settings import ServerSettings
+from backwave_django.pumps.sessions.session import (
+    Connect,
+    Parameters,
+    ServerSession,
+    identify_parameters,
+)
+from backwave_django.store.backends.postgresql.connection import has_verified_session_pooler
+from backwave_django.store.sql.connecting import warn_once_of_library_api_change
+
+#: Builds the statement that restores a session's present settings, and sets Django's time zone.
+_BUILD_RESTORE: Final = b"""
+    SELECT 'SELECT ' || string_agg(format('set_config(%%L, %%L, false)', name,
+        CASE name WHEN 'TimeZone' THEN coalesce(%s, setting) ELSE setting END), ', ')
+    FROM pg_settings WHERE source = 'session' OR name = 'TimeZone'
+"""
+
+
+class _PolicyChooser:
+    """Examines new connections to one alias.
+
+    ``may_reset`` is false if the engine may have set up something that a reset would undo.
+    """
+
+    def __init__(self, alias: str, *, is_persistent: bool, may_reset: bool) -> None:
+        self.settings = ServerSettings(alias)
+        self._pooler = Pooler(alias)
+        self._is_persistent = is_persistent
+        self._may_reset = may_reset
+
+    def choose(self, raw: Any, wrapper: BaseDatabaseWrapper) -> ReusePolicy:
+        """Make our settings if that is safe, and return how to reuse the connection.
+
+        Raises ``psycopg.Error`` if it breaks.
+        """
+        with self._pooler.waiting_for_session():
+            is_direct = self.settings.apply(raw)
+        if raw.closed:
+            raise psycopg.OperationalError(raw.pgconn.error_message.decode(errors="replace"))
+        if is_direct is None:
+            return ReusePolicy(obstacle=Obstacle.UNCLEAN)
+        if is_direct:
+            reset = build_reset(raw, restore=self.settings.build_statement(raw))
+            return ReusePolicy(reset=reset if self._may_reset else None, pings=self._is_persistent)
+        if self._is_persistent:
+            return self._choose_for_persistence(raw, wrapper)
+        if raw.prepare_threshold is not None:  # Only a reused connection may reach the threshold.
+            return ReusePolicy(obstacle=Obstacle.PREPARED)
+        if has_verified_session_pooler(wrapper.alias) or not self._pooler.shares_session_state(raw):
+            return ReusePolicy(obstacle=Obstacle.POOLER)
+        return ReusePolicy(pooler=self._pooler, needs_same_settings=True)
+
+    def _choose_for_persistence(self, raw: Any, wrapper: BaseDatabaseWrapper) -> ReusePolicy:
+        is_shared = self._pooler.shares_session_state(raw)
+        is_session_mode = has_verified_session_pooler(wrapper.alias)
+        policy = ReusePolicy(pooler=self._pooler, occupies_session=is_session_mode or not is_shared)
+        if is_shared or not (is_session_mode and self._may_reset):
+            return policy
+        # A pooler applies its client's startup parameters with SET, which a reset would undo.
+        with psycopg.Cursor(raw, row_factory=tuple_row) as cursor:
+            ((restore,),) = cursor.execute(_BUILD_RESTORE, [wrapper.timezone_name], prepare=False)
+        return replace(policy, reset=build_reset(raw, restore=restore.encode()))
+
+
+class PostgresSessionOpener:
+    """Opens the raw connections to one alias.
+
+    Direct connections get our settings as startup options, which survive a reset and so make it
+    cheaper. A pooler may refuse such options, so the first connection opens without them.
+    """
+
+    def __init__(self, alias: str, *, is_persistent: bool, may_reset: bool) -> None:
+        self._chooser = _PolicyChooser(alias, is_persistent=is_persistent, may_reset=may_reset)
+        #: The parameters of a direct session, and the options for further ones. They are one value,
+        #: because many threads read it.
+        self._startup_options: tuple[Parameters, str] | None = None
+
+    def open_for_one_use(
+        self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+    ) -> ServerSession:
+        """Open a raw connection that will not be reused. Raises whatever ``connect`` raises."""
+        raw = connect(parameters)
+        self._chooser.settings.apply(raw)
+        return PostgresSession(raw, wrapper, parameters, ReusePolicy(obstacle=Obstacle.NEW_SESSION))
+
+    def open(
+        self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+    ) -> ServerSession:
+        """Open a raw connection. Raises ``psycopg.Error``, and whatever ``connect`` raises."""
+        raw_with_options = self._connect_with_options(connect, parameters)
+        raw = raw_with_options or connect(parameters)
+        try:
+            policy = self._chooser.choose(raw, wrapper)
+        except BaseException:
+            raw.close()
+            raise
+        if policy.pooler is not None or policy.reset is None:
+            self._startup_options = None
+        elif raw_with_options:
+            policy = replace(policy, reset=build_reset(raw))
+        else:
+            ours = {**self._chooser.settings.values, "TimeZone": wrapper.timezone_name}
+            options = [f"-c {name}={value}" for name, value in ours.items()]
+            options.append(raw.info.options)  # the project's options come last, and win
+            self._startup_options = identify_parameters(parameters), " ".join(options)
+            policy = ReusePolicy(obstacle=Obstacle.PARAMETERS)
+        return PostgresSession(raw, wrapper, parameters, policy)
+
+    def _connect_with_options(self, connect: Connect, parameters: Parameters) -> Any:
+        """Return a connection with our startup options, or ``None`` if a pooler may be there."""
+        known_parameters, options = self._startup_options or (None, None)
+        if known_parameters != identify_parameters(parameters):
+            return None
+        try:
+            return connect({**parameters, "options": options})
+        except ConnectionTimeout:
+            raise
+        except psycopg.OperationalError:
+            self._startup_options = None
+            return None
+
+
+class DjangoPoolSessionSource:
+    """Lends connections from Django's own pool, which neither resets nor examines them."""
+
+    def __init__(self, alias: str, *, is_persistent: bool) -> None:
+        self._chooser = _PolicyChooser(alias, is_persistent=is_persistent, may_reset=True)
+        self._policies: WeakKeyDictionary[Any, ReusePolicy] = WeakKeyDictionary()
+        self._idle_since: WeakKeyDictionary[Any, float | None] = WeakKeyDictionary()
+
+    def lend(self, wrapper: Any, connect: Connect, parameters: Parameters) -> ServerSession:
+        """Return a working connection from Django's own pool. Raises what ``connect`` raises."""
+        while True:
+            raw, session = connect(parameters), None
+            try:
+                session = self._examine(raw, wrapper, parameters)
+            finally:
+                if session is None:
+                    raw.close()
+                    wrapper.pool.putconn(raw)
+            if session is not None:
+                return session
+
+    def _examine(
+        self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters
+    ) -> ServerSession | None:
+        """Return the session of a connection, or ``None`` if that has become unusable."""
+        if raw not in self._policies:
+            self._policies[raw] = self._chooser.choose(raw, wrapper)
+        session = PostgresSession(raw, wrapper, parameters, self._policies[raw])
+        session.idle_since = self._idle_since.get(raw)
+        return session if session.idle_since is None or session.is_healthy() else None
+
+    def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
+        """Return a connection to Django's pool, after repeating Django's one-time setup."""
+        session.raw.autocommit = True
+        if configure := getattr(wrapper, "_configure_connection", None):
+            configure(session.raw)
+        else:
+            warn_once_of_library_api_change("Django's _configure_connection", NO_REUSE_MESSAGE)
+            session.raw.close()
+        self._idle_since[session.raw] = session.idle_since
+        wrapper.connection = session.raw
+        wrapper.close()
