@@ -126,6 +126,10 @@ PRIVATE_NAMES: Final = (
         "django.db.backends.base.base:BaseDatabaseWrapper._thread_ident",
     ),
     *_apis_from_paths(
+        "a job that catches an IntegrityError may cost a connection",
+        "django.db.backends.base.base:BaseDatabaseWrapper.rollback_exc",
+    ),
+    *_apis_from_paths(
         "runpumps behaves as it does under call_command()",
         "django.core.management:BaseCommand._called_from_command_line",
     ),

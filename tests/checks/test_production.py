@@ -1,4 +1,6 @@
+import pytest
 from django.core import checks
+from django.db import connection
 
 import backwave_django as backwave
 
@@ -29,3 +31,26 @@ def test_recommended_settings_close_all_points(settings):
         "ENVIRONMENT": "production",
     }
     assert checklist() == {}
+
+
+def reuse_messages():
+    messages = checks.run_checks(tags=["backwave"], include_deployment_checks=True)
+    return [message for message in messages if message.id == "backwave.I097"]
+
+
+@pytest.mark.django_db
+@pytest.mark.database(each=True)
+def test_only_mysql_opens_a_connection_per_attempt_by_default(settings):
+    settings.BACKWAVE = {}
+    assert bool(reuse_messages()) == (connection.vendor == "mysql")
+
+
+@pytest.mark.django_db
+@pytest.mark.database("postgresql")
+def test_session_pooler_is_mentioned_only_for_groups_that_have_not_chosen(settings):
+    groups = {"a": {"CONNECTIONS": "persistent"}, "b": {"CONNECTIONS": "new_session"}}
+    settings.BACKWAVE = {"DIRECT_DATABASE": "default", "GROUPS": groups}
+    assert reuse_messages() == []
+    settings.BACKWAVE = {"DIRECT_DATABASE": "default", "GROUPS": {**groups, "c": {}}}
+    (message,) = reuse_messages()
+    assert (message.level, message.msg.rpartition(": ")[2]) == (checks.INFO, "c.")

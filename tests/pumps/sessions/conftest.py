@@ -3,15 +3,19 @@
 import json
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
 from threading import Barrier
 from typing import Any
 
 import pytest
+from django.db import connection, connections
+from django.db.backends.signals import connection_created
 
 import backwave_django as backwave
 from backwave_django.core.driver import events as e
 from backwave_django.pumps.sessions.pool import SessionPools
 from tests.support.pumps.attempts import AttemptHarness
+from tests.support.store.poolers import start_pooler  # noqa: F401 - a fixture
 
 JobFunction = Callable[[], object]
 _JOB_FUNCTIONS: dict[int, JobFunction] = {}
@@ -61,16 +65,22 @@ def long_reset_timeout() -> Iterator[pytest.MonkeyPatch]:
 
 
 @pytest.fixture
-def sessions() -> Iterator[SessionPools]:
+def mode() -> str:
+    """The ``CONNECTIONS`` setting of the slots."""
+    return "fresh"
+
+
+@pytest.fixture
+def sessions(mode: str) -> Iterator[SessionPools]:
     """Yield the session pools of a process."""
-    sessions = SessionPools()
+    sessions = SessionPools(mode)
     yield sessions
     sessions.close()
 
 
 @pytest.fixture
 def slots(transactional_db: None, sessions: SessionPools) -> Iterator[list[Slot]]:
-    """The slots of a pump with ``CONNECTIONS = "fresh"``."""
+    """The slots of a pump."""
     slots = [Slot(sessions) for _ in range(10)]
     yield slots
     for slot in slots:
@@ -79,10 +89,63 @@ def slots(transactional_db: None, sessions: SessionPools) -> Iterator[list[Slot]
 
 @pytest.fixture
 def slot(transactional_db: None, sessions: SessionPools) -> Iterator[Slot]:
-    """The only slot of a pump with ``CONNECTIONS = "fresh"``."""
+    """The only slot of a pump."""
     slot = Slot(sessions)
     yield slot
     slot.close()
+
+
+def setting(name: str) -> object:
+    """Return a setting of the session as it is now."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT current_setting(%s, true)", [name])
+        return cursor.fetchone()[0]
+
+
+@pytest.fixture
+def set_up(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Change the database settings that threads find from now on."""
+
+    def change(**values: object) -> None:
+        now = connections.settings["default"]
+        monkeypatch.setitem(connections.settings, "default", {**now, **values})
+
+    return change
+
+
+@pytest.fixture
+def use_pooler(start_pooler, set_up):  # noqa: F811 - the fixture
+    """Start a PgBouncer, through which threads connect from now on."""
+
+    def start(**options):
+        pooler = start_pooler(**options)
+        set_up(HOST="127.0.0.1", PORT=pooler.port)
+        return pooler
+
+    return start
+
+
+@pytest.fixture
+def on_connect():
+    """Connect a receiver of ``connection_created`` for the duration of the test."""
+    with ExitStack() as stack:
+
+        def register(function):
+            def receiver(**_):
+                function()
+
+            connection_created.connect(receiver)
+            stack.callback(connection_created.disconnect, receiver)
+
+        yield register
+
+
+def client_id() -> int:
+    """Return a number that identifies the attempt's own connection, even behind a pooler."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT 1")
+    raw = connection.connection
+    return raw.thread_id() if connection.vendor == "mysql" else raw.info.backend_pid
 
 
 def run_in_all_slots(slots: Sequence[Slot], function: JobFunction) -> list[Any]:

@@ -1,9 +1,11 @@
 """What an attempt leaves in its PostgreSQL session does not reach the next one."""
 
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
-from django.db import connection, connections
+from django.contrib.auth.models import Group
+from django.db import IntegrityError, connection, connections, transaction
 
 from tests.pumps.sessions.conftest import run_in_all_slots
 from tests.support.pumps.dirty_postgresql import STATE_LEAKS, pid, snapshot_session
@@ -63,3 +65,14 @@ def test_first_attempts_succeed_after_all_sessions_were_cut(slots):
         assert cursor.fetchone() == (len(slots),)
     for slot in slots:
         slot.output(pid)
+
+
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_caught_integrity_error_costs_no_connection(slot, block):
+    def create_duplicate():
+        with suppress(IntegrityError), block():
+            Group.objects.create(name="twice")
+        return pid()
+
+    slot.output(create_duplicate)
+    assert len({slot.output(create_duplicate) for _ in range(5)}) == 1

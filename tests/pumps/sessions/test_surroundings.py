@@ -1,44 +1,19 @@
 """Kept PostgreSQL sessions among servers that hang and restart, poolers, receivers and forks."""
 
 import os
-import shutil
-import tempfile
 import warnings
-from collections.abc import Callable
 from functools import partial
-from pathlib import Path
-from urllib.parse import urlsplit
 
-import psycopg
 import pytest
 from django.contrib.auth.models import Group
-from django.db import connection, connections
 from django.db.backends.signals import connection_created
 
 from backwave_django.core.driver import events as e
 from backwave_django.pumps.sessions import pool
-from testproject.devpgbouncer import PgBouncer
+from tests.pumps.sessions.conftest import setting
 from tests.support.pumps.dirty_postgresql import job_running_sql, pid
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
-
-
-def setting(name: str) -> object:
-    """Return a setting of the session as it is now."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT current_setting(%s, true)", [name])
-        return cursor.fetchone()[0]
-
-
-@pytest.fixture
-def set_up(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Change the database settings that threads find from now on."""
-
-    def change(**values: object) -> None:
-        now = connections.settings["default"]
-        monkeypatch.setitem(connections.settings, "default", {**now, **values})
-
-    return change
 
 
 @pytest.fixture
@@ -136,31 +111,3 @@ def test_server_has_keepalives_from_the_first_attempt_on(slot, set_up, options, 
     set_up(OPTIONS={"options": options})
     found = [slot.output(partial(setting, "tcp_keepalives_idle")) for _ in range(3)]
     assert found == [seconds] * 3
-
-
-@pytest.fixture(params=["transaction", "session"])
-def pooler(request, set_up, database_url, need_program):
-    program = need_program("pgbouncer")
-    # Not under pytest's directory: nobody but root may look into that.
-    directory = Path(tempfile.mkdtemp(prefix="pooler-"))
-    with PgBouncer(program, url=database_url, directory=directory, mode=request.param) as pooler:
-        set_up(HOST="127.0.0.1", PORT=urlsplit(pooler.url).port)
-        yield pooler
-    shutil.rmtree(directory)
-
-
-def test_keepalives_are_not_set_on_a_poolers_sessions(pooler, slot):
-    assert slot.output(partial(setting, "tcp_keepalives_idle")) != "30"
-
-
-def test_pooler_is_noticed_and_other_clients_keep_their_locks(pooler, slot):
-    with psycopg.connect(pooler.url, autocommit=True) as other:
-        other.execute("SELECT pg_advisory_lock(4711)")
-        for _ in range(4):
-            slot.output(pid)
-        with connection.cursor() as cursor:
-            cursor.execute(
-                "SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database "
-                "WHERE l.objid = 4711 AND d.datname = current_database()"
-            )
-            assert cursor.fetchone() == (1,)

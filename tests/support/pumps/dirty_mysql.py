@@ -145,3 +145,8 @@ STATE_LEAKS: dict[str, Callable[[], None]] = {
     "execute_wrappers": execute_wrapper,
     "its own session cut": kill_own_session,
 }
+#: The state that stays in a persistent session, as it does between Django's requests.
+KEPT_IF_PERSISTENT = {
+    *("user variable", "session variables", "foreign_key_checks", "temporary table"),
+    *("named lock", "LOCK TABLES", "PREPARE", "SET NAMES", "atomic() not left"),
+}

@@ -30,6 +30,7 @@ def parent(name):
 
 
 async def on_loop(name):
+    await Group.objects.acount()  # The next call gets a session that has been reset.
     await asyncio.sleep(0.05)
     await Group.objects.acreate(name=name)
     await child.aenqueue(f"{name} child")

@@ -42,6 +42,7 @@ ALLOWED_HOSTS = [".test"]
 ROOT_URLCONF = "tests.system.processes.tenants.urls"
 STATIC_URL = "/static/"
 TENANT_DOMAIN_MODEL = "tenants.Domain"
+TENANT_LIMIT_SET_CALLS = True
 TENANT_MODEL = "tenants.Tenant"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 3}}}
