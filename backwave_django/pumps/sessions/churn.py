@@ -26,6 +26,10 @@ class Obstacle(Enum):
     PREPARED = "its pooler may lose prepared statements", f"if it keeps them, {_SET_PERSISTENT}"
     SETTINGS = "jobs change settings that its pooler may keep for each client", _SET_PERSISTENT
     FULL_POOLER = "its pooler is short of sessions", "enlarge that pool"
+    UNVERIFIED_POOLER = (
+        "the pump could not verify that its pooler is in session mode",
+        "restart the worker when that pool has a spare session",
+    )
     DRIVER = "Backwave cannot reuse its driver's connections", "use psycopg 3 or mysqlclient"
     CLOSED = "jobs close their connections", "remove close() and close_old_connections() from them"
     PARAMETERS = "its connection parameters keep changing", "let only the password change"

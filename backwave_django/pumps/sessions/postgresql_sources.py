@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from psycopg.errors import ConnectionTimeout
 from psycopg.rows import tuple_row
 
+from backwave_django.conf import get_config
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.poolers import Pooler
 from backwave_django.pumps.sessions.postgresql import (
@@ -73,10 +74,14 @@ class _PolicyChooser:
 
     def _choose_for_persistence(self, raw: Any, wrapper: BaseDatabaseWrapper) -> ReusePolicy:
         is_shared = self._pooler.shares_session_state(raw)
-        is_session_mode = has_verified_session_pooler(wrapper.alias)
-        policy = ReusePolicy(pooler=self._pooler, occupies_session=is_session_mode or not is_shared)
-        if is_shared or not (is_session_mode and self._may_reset):
+        is_verified = has_verified_session_pooler(wrapper.alias)
+        policy = ReusePolicy(pooler=self._pooler, occupies_session=is_verified or not is_shared)
+        config = get_config()
+        is_named_direct = wrapper.alias == config.database == config.direct_database
+        if is_shared or not (is_named_direct and self._may_reset):
             return policy
+        if not is_verified:  # The project relies on a reset, which might reach other clients.
+            return ReusePolicy(obstacle=Obstacle.UNVERIFIED_POOLER)
         # A pooler applies its client's startup parameters with SET, which a reset would undo.
         with psycopg.Cursor(raw, row_factory=tuple_row) as cursor:
             ((restore,),) = cursor.execute(_BUILD_RESTORE, [wrapper.timezone_name], prepare=False)

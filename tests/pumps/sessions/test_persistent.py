@@ -127,6 +127,6 @@ def test_connection_to_a_mysql_that_became_read_only_is_replaced(slot, set_up):
 @on_mysql
 def test_mysql_keeps_only_what_django_keeps_between_requests(slot):
     clean = slot.output(dirty_mysql.snapshot_session)
-    for name in dirty_mysql.STATE_LEAKS.keys() - dirty_mysql.KEPT_IF_PERSISTENT:
+    for name in dirty_mysql.STATE_LEAKS.keys() - dirty_mysql.KEPT_WITHOUT_RESET:
         slot.run_attempt(dirty_mysql.STATE_LEAKS[name])
         assert slot.output(dirty_mysql.snapshot_session) == clean, name

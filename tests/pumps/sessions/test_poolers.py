@@ -14,7 +14,12 @@ from backwave_django.pumps.sessions import poolers
 from backwave_django.store.backends.postgresql import connection as pump_connection
 from testproject.devpgbouncer import POOL_SIZE
 from tests.pumps.sessions.conftest import client_id, output_of, run_in_all_slots, setting
-from tests.support.pumps.dirty_postgresql import STATE_LEAKS, job_running_sql, snapshot_session
+from tests.support.pumps.dirty_postgresql import (
+    KEPT_WITHOUT_RESET,
+    STATE_LEAKS,
+    job_running_sql,
+    snapshot_session,
+)
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 from tests.system.processes.faults.pausing import sleep_for
@@ -22,13 +27,6 @@ from tests.system.processes.faults.pausing import sleep_for
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
 in_both_modes = pytest.mark.parametrize("mode", ["fresh", "persistent"])
 persistent = pytest.mark.parametrize("mode", ["persistent"])
-
-#: What stays in the server's session, which a transaction pooler hands to any next client.
-SERVER_STATE = {
-    *("temporary table", "search path", "role", "statement timeout", "advisory lock", "LISTEN"),
-    *("read-only transactions", "session authorization", "waiting notification", "PREPARE"),
-    "cursor WITH HOLD",
-}
 
 
 def count_connections(slot):
@@ -80,7 +78,7 @@ def test_nothing_that_belongs_to_a_client_reaches_the_next_attempt(use_pooler, s
     use_pooler()
     set_up(OPTIONS={"application_name": "shop"})  # Without one, even new clients inherit another's.
     tracked = ("application_name = 'a'", "DateStyle = 'ISO, DMY'", "client_encoding = 'LATIN1'")
-    leaks = {name: leak for name, leak in STATE_LEAKS.items() if name not in SERVER_STATE}
+    leaks = {name: leak for name, leak in STATE_LEAKS.items() if name not in KEPT_WITHOUT_RESET}
     clean = slot.output(snapshot_session)
     for name, leak in (leaks | {each: job_running_sql(f"SET {each}") for each in tracked}).items():
         assert count_connections(slot) == 1

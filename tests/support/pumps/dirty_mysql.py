@@ -146,7 +146,7 @@ STATE_LEAKS: dict[str, Callable[[], None]] = {
     "its own session cut": kill_own_session,
 }
 #: The state that stays in a persistent session, as it does between Django's requests.
-KEPT_IF_PERSISTENT = {
+KEPT_WITHOUT_RESET = {
     *("user variable", "session variables", "foreign_key_checks", "temporary table"),
     *("named lock", "LOCK TABLES", "PREPARE", "SET NAMES", "atomic() not left"),
 }

@@ -173,3 +173,9 @@ STATE_LEAKS: dict[str, Callable[[], None]] = {
     "tenant on the connection": set_tenant_attribute,
     "its own session cut": job_running_sql("SELECT pg_terminate_backend(pg_backend_pid())"),
 }
+#: What stays in the server's session, which a transaction pooler hands to any next client.
+KEPT_WITHOUT_RESET = {
+    *("temporary table", "search path", "role", "statement timeout", "advisory lock", "LISTEN"),
+    *("read-only transactions", "session authorization", "waiting notification", "PREPARE"),
+    "cursor WITH HOLD",
+}

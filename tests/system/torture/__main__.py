@@ -47,7 +47,11 @@ def main(arguments: Sequence[str]) -> int:
         default=PREVIOUS_RELEASE,
         help="half of the pumps are of this release (default: %(default)s)",
     )
+    parser.add_argument("--pooler", choices=["transaction", "session"], help="PgBouncer's mode")
+    parser.add_argument("--connections", choices=["fresh", "persistent"], default="fresh")
     options = parser.parse_args(arguments)
+    if options.pooler and (options.database, options.other_release) != ("postgresql", "none"):
+        parser.error("--pooler needs --database postgresql --other-release none")
     remaining_seconds = options.seconds or 60 * options.minutes
     seed = int(time.time()) if options.seed is None else options.seed  # noqa: TID251 - any number
     failures = 0
@@ -77,15 +81,21 @@ def _run_in_fork(options: argparse.Namespace, *, seed: int, seconds: float) -> i
 
 
 def _run_and_audit(options: argparse.Namespace, *, seed: int, seconds: float) -> int:
-    os.environ["TORTURE_OTHER_RELEASE"] = options.other_release
+    os.environ.update(
+        TORTURE_OTHER_RELEASE=options.other_release,
+        TORTURE_POOLER=options.pooler or "",
+        TORTURE_CONNECTIONS=options.connections,
+    )
     # The settings name the database and are read on import. So the modules of a run can be imported
     # only after the database is known.
     databases = importlib.import_module("tests.system.torture.databases")
     files = importlib.import_module("tests.system.torture.artifacts")
     directory = files.create_run_directory(options.database)
-    with databases.open_database(options.database, directory=directory) as database:
+    with databases.open_database(
+        options.database, directory=directory, pooler=options.pooler
+    ) as database:
         _set_up_django(database.url, directory)
-        if options.database != "sqlite" and database.host is None:
+        if options.database != "sqlite" and database.host is None and not options.pooler:
             _print_line(
                 "no network is cut: that needs ip, nsenter and the right to create namespaces"
             )
@@ -98,6 +108,7 @@ def _run_and_audit(options: argparse.Namespace, *, seed: int, seconds: float) ->
             enqueuers=options.enqueuers,
             operators=options.operators,
             with_faults=not options.no_faults,
+            with_restarts=bool(options.pooler) or options.connections == "persistent",
             other_pumps=_prepare_other_release(options.other_release, directory),
         )
         report = runs.TortureRun(plan, database, directory=directory).execute()

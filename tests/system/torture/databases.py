@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from testproject.devmysql import WITHOUT_SYNC, PrivateMySQL
+from testproject.devpgbouncer import PgBouncer
 from testproject.devpostgres import PrivatePostgres
 from tests.support.pumps.forged_notifications import FORGED_PAYLOADS
 from tests.system.processes.faults.networks import RemoteHost, host_if_permitted, remote_host_for
@@ -84,7 +85,7 @@ class PostgresServer:
     def __init__(self, server: PrivatePostgres, host: RemoteHost | None) -> None:
         self.host = host
         self._server = server
-        self.url = server.create_database("torture")
+        self.url = self._direct_url = server.create_database("torture")
         self._alter_count = 0
 
     def faults(self) -> tuple[str, ...]:
@@ -148,11 +149,30 @@ class PostgresServer:
         # Here, because a run on SQLite needs no psycopg.
         import psycopg  # noqa: PLC0415
 
-        with suppress(psycopg.OperationalError), psycopg.connect(self.url) as session:
+        with suppress(psycopg.OperationalError), psycopg.connect(self._direct_url) as session:
             session.execute(statement)
             if hold_seconds:
                 StopCondition().pause(hold_seconds)
             session.rollback()
+
+
+class PooledPostgresServer(PostgresServer):
+    """A private PostgreSQL server, which all processes reach through PgBouncer."""
+
+    def __init__(self, server: PrivatePostgres, *, mode: str, directory: Path) -> None:
+        super().__init__(server, None)
+        settings = "default_pool_size = 80\nmax_client_conn = 200\nserver_login_retry = 0.2"
+        self.pooler = PgBouncer(
+            "pgbouncer", url=self.url, directory=directory, mode=mode, settings=settings
+        )
+        self.url = self.pooler.url
+
+    def faults(self) -> tuple[str, ...]:
+        return (*super().faults(), "restart_pooler")
+
+    def restart_pooler(self, _rng: Random) -> None:
+        """Kill the pooler, and start it again."""
+        self.pooler.restart()
 
 
 class MySQLServer:
@@ -258,10 +278,15 @@ def _open_mysql(kind: str, directory: Path) -> Iterator[MySQLServer]:
 
 
 @contextmanager
-def open_database(vendor: str, *, directory: Path) -> Iterator[Database]:
+def open_database(vendor: str, *, directory: Path, pooler: str | None = None) -> Iterator[Database]:
     """Provide a fresh database for the duration of the block."""
     if vendor == "sqlite":
         yield SqliteFile(directory / "torture.sqlite3")
+    elif pooler:
+        with PrivatePostgres(settings=POSTGRES_SETTINGS) as server:
+            pooled = PooledPostgresServer(server, mode=pooler, directory=directory)
+            with pooled.pooler:
+                yield pooled
     elif vendor == "postgresql":
         with PrivatePostgres(settings=POSTGRES_SETTINGS) as server, remote_host_for(server) as host:
             yield PostgresServer(server, host)

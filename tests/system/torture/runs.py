@@ -60,6 +60,8 @@ class RunPlan:
     operators: int = 1
     backlog: int = 400
     with_faults: bool = True
+    #: Whether the server and its pooler restart at least once, whatever the seed.
+    with_restarts: bool = False
     max_wait_seconds: float = 60.0
     other_pumps: Callable[[str], int] | None = None
 
@@ -167,10 +169,14 @@ class TortureRun:
     def _run_with_faults(self) -> None:
         began = self._clock.monotonic()
         next_at = 1.0
+        restarts = [name for name in self._database.faults() if name.startswith("restart")]
         while (at := self._clock.monotonic() - began) < self._plan.seconds:
             self._supervisor.restart_and_resume(at=at)
             if self._plan.with_faults and at >= next_at:
-                self._fault_injector.inject_random_fault(at=at)
+                if self._plan.with_restarts and at > self._plan.seconds / (len(restarts) + 1):
+                    self._fault_injector.inject_fault(restarts.pop().replace("_", " "), at=at)
+                else:
+                    self._fault_injector.inject_random_fault(at=at)
                 next_at = at + self._rng.uniform(0.1, 1.0)
             if not self._stop.pause(0.05):
                 break

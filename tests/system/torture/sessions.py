@@ -1,5 +1,6 @@
 """Job functions leave state in their database sessions, which must not reach another attempt."""
 
+import os
 from importlib import import_module
 from typing import Any
 
@@ -21,6 +22,14 @@ def check_and_dirty_session(number: int) -> None:
         state["settings"] = [row for row in state["settings"] if not row[0].startswith("tcp_")]
     if state != _baseline.setdefault("session", state):
         Journal.current().write("watch.broke", id="session-is-clean", detail=str(state))
-    method = list(vendor_module.STATE_LEAKS)[number % len(vendor_module.STATE_LEAKS)]
+    spared = vendor_module.KEPT_WITHOUT_RESET if _are_sessions_kept_without_reset() else ()
+    methods = [name for name in vendor_module.STATE_LEAKS if name not in spared]
+    method = methods[number % len(methods)]
     Journal.current().write("session.dirtied", way=method)
     vendor_module.STATE_LEAKS[method]()
+
+
+def _are_sessions_kept_without_reset() -> bool:
+    if connection.vendor == "mysql":
+        return os.environ.get("TORTURE_CONNECTIONS") == "persistent"
+    return os.environ.get("TORTURE_POOLER") == "transaction"

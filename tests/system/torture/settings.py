@@ -1,5 +1,6 @@
 """The shop's settings with worker groups that differ in how they serve the same queues."""
 
+import os
 from typing import Any
 
 from testproject.settings import *  # noqa: F403 - the shop's settings, but for what follows
@@ -38,4 +39,11 @@ if DATABASES["default"]["ENGINE"].endswith("postgresql"):
     _GROUPS["twin"]["QUEUES"] += [f"empty-{number}" for number in range(200)]
 
 _TOP: dict[str, Any] = {"GROUPS": _GROUPS, "UNROUTABLE_GRACE": 1}
+for _group in _GROUPS.values():
+    _group.setdefault("CONNECTIONS", os.environ.get("TORTURE_CONNECTIONS", "fresh"))
+if os.environ.get("TORTURE_POOLER") == "session":
+    _TOP["DIRECT_DATABASE"] = "default"
+elif os.environ.get("TORTURE_POOLER") == "transaction":
+    DATABASES["default"]["DISABLE_SERVER_SIDE_CURSORS"] = True
+    _TOP["HINTS"] = False
 BACKWAVE = _TOP

@@ -56,6 +56,30 @@ def test_no_invariant_breaks_under_torture(seed, other):
     assert (_counted(done.stdout, "in the other release") > 0) == (other != "none")
 
 
+@pytest.mark.timeout(float(SECONDS) + 150)
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param("--pooler=transaction", marks=pytest.mark.database("postgresql")),
+        pytest.param(
+            "--pooler=session --connections=persistent", marks=pytest.mark.database("postgresql")
+        ),
+        pytest.param("--connections=persistent", marks=pytest.mark.database("mysql")),
+    ],
+)
+@pytest.mark.cost("long", sensitive=True)
+def test_no_invariant_breaks_with_reused_connections(seed, options, need_program):
+    if "pooler" in options:
+        need_program("pgbouncer")
+    done = torture(
+        f"--seconds={SECONDS}", f"--seed={seed}", "--other-release=none", *options.split()
+    )
+    assert done.returncode == 0, done.stdout
+    assert re.search(r"restart \d", done.stdout)
+    assert ("restart pooler" in done.stdout) == ("pooler" in options)
+
+
 def _counted(printed: str, what: str) -> int:
     found = re.search(rf", {what} ([\d,]+)", printed)
     assert found is not None, printed

@@ -71,7 +71,7 @@ class FaultInjector:
                 for name, weight in (
                     *(("hold_locks", 4), ("cut_some", 3), ("cut_all", 2)),
                     *(("restart", 1), ("crash", 1), ("alter_table", 3)),
-                    ("forge_notifications", 3),
+                    *(("forge_notifications", 3), ("restart_pooler", 1)),
                 )
                 if name in database.faults()
             },
@@ -85,6 +85,10 @@ class FaultInjector:
         kind = choose_weighted(
             self._rng, {name: weight for name, (weight, _) in self._faults.items()}
         )
+        self.inject_fault(kind, at=at)
+
+    def inject_fault(self, kind: str, *, at: float) -> None:
+        """Inject a fault of one kind."""
         target = self._faults[kind][1](at)
         if target is not None:
             self.counts[kind] = self.counts.get(kind, 0) + 1
