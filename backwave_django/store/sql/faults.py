@@ -166,7 +166,10 @@ def is_transient(error: BaseException) -> bool:
     if state is not None:
         return state[:2] in _TRANSIENT_SQLSTATE_CLASSES or state in _TRANSIENT_SQLSTATES
     # Without a SQLSTATE it was the driver that noticed: the connection is gone or never came.
-    connection_errors = _psycopg_error_classes("OperationalError", "InterfaceError")
+    # psycopg calls it an internal error if both the server and its pooler report that.
+    connection_errors = _psycopg_error_classes(
+        "OperationalError", "InterfaceError", "InternalError"
+    )
     return isinstance(origin, (OperationalError, InterfaceError, *connection_errors))
 
 

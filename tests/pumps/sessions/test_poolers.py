@@ -12,6 +12,7 @@ from django.db import connection, connections
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.pumps.sessions import poolers
 from backwave_django.store.backends.postgresql import connection as pump_connection
+from backwave_django.store.sql.faults import is_transient
 from testproject.devpgbouncer import POOL_SIZE
 from tests.pumps.sessions.conftest import client_id, output_of, run_in_all_slots, setting
 from tests.support.pumps.dirty_postgresql import (
@@ -168,3 +169,13 @@ def test_website_gets_a_turn_when_busy_jobs_fill_a_session_pool(use_pooler, slot
         response = thread.submit(request)
         until(lambda: run_in_all_slots(slots[:POOL_SIZE], client_id) and response.done())
     assert response.result() == (1,)
+
+
+def test_session_that_the_server_ends_behind_a_pooler_is_a_temporary_fault(use_pooler):
+    with closing(psycopg.connect(use_pooler().url)) as client:
+        ((backend,),) = client.execute("SELECT pg_backend_pid()")
+        job_running_sql(f"SELECT pg_terminate_backend({backend}, 5000)")()
+        sleep_for(0.1)  # The pooler adds an error of its own to the server's.
+        with pytest.raises(psycopg.Error) as caught:
+            client.commit()
+    assert is_transient(caught.value)
