@@ -97,10 +97,14 @@ class PrivatePostgres:
 
     ``settings`` go into ``postgresql.conf``, over ``DEFAULT_SETTINGS``. ``port``, ``data_dir`` and
     ``log_path`` mean something once it has been started, and stay the same over restarts.
+    ``programs``, or else ``POSTGRES_BIN``, is the folder of another build than the wheel's.
     Not safe to call from several threads at once.
     """
 
-    def __init__(self, *, settings: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, *, settings: Mapping[str, str] | None = None, programs: Path | None = None
+    ) -> None:
+        self._programs = programs
         self._settings = {**DEFAULT_SETTINGS, **(settings or {})}
         self._account = _Account.current()
         self._base: Path | None = None
@@ -201,7 +205,7 @@ class PrivatePostgres:
                 os.kill(pid, number)
 
     def _create(self) -> None:
-        chosen = os.environ.get("POSTGRES_BIN")
+        chosen = self._programs or os.environ.get("POSTGRES_BIN")
         installed = None if chosen else _wheel_root()
         base = Path(tempfile.mkdtemp(prefix="pg-", dir=self._temporary_root()))
         self._base = base

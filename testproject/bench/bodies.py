@@ -146,5 +146,17 @@ async def amail(number: int) -> None:
     ledger().write(END, number)
 
 
+async def async_queries(number: int) -> None:
+    """Read and update a row twice, which makes four queries through Django's async ORM."""
+    from testproject.bench.models import Row
+
+    ledger().write(START, number)
+    for _ in range(2):
+        row = await Row.objects.aget(pk=number % ROWS + 1)
+        row.n += 1
+        await row.asave(update_fields=["n"])
+    ledger().write(END, number)
+
+
 ASYNC_BODIES = {"noop": anoop, "sleep": asleep, "orm": aorm, "mail": amail, "await": await_answer}
 BODIES = {"noop": noop, "sleep": sleep, "orm": orm, "mail": mail, "nap": nap, "limited": limited}

@@ -59,6 +59,9 @@ def environment() -> dict[str, Any]:
         "python": platform.python_version(),
         "django": django.get_version(),
         "database": _database(),
+        "engine": connection.settings_dict["ENGINE"],
+        "tls": _uses_tls(),
+        "pooler": os.environ.get("BENCH_POOLER"),
         "cpu": _cpu(),
         "cores": os.cpu_count(),
         "gil": getattr(sys, "_is_gil_enabled", lambda: True)(),
@@ -79,6 +82,14 @@ def _database() -> dict[str, str]:
             cursor.execute(f"SHOW {name}")
             found[name] = str(cursor.fetchone()[0])
         return found
+
+
+def _uses_tls() -> bool:
+    with connection.cursor() as cursor:
+        if connection.vendor == "mysql":
+            cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
+            return bool(cursor.fetchone()[1])
+        return connection.vendor == "postgresql" and connection.connection.pgconn.ssl_in_use
 
 
 def _cpu() -> str:

@@ -6,10 +6,12 @@ the situation to measure.
 """
 
 import argparse
+import itertools
 import json
 import os
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,7 @@ from django.core.management import call_command
 from django.db import connection
 from django.utils.module_loading import import_string
 
+from testproject.bench.durations import rounds_lasting
 from testproject.bench.releases.situations import SITUATIONS
 
 DRAINS = ("noop", "sleep", "orm", "mail", "mixed", "own_process")
@@ -38,8 +41,9 @@ WORKLOADS = (
 UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
 KEYS = ("keys-insert", "keys-many", "keys-idle", "keys-full", "paused-type")
 OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", "compute")
+ASYNC_QUERIES = "async-queries"
 #: What queues have that run async functions on an event loop.
-ASYNC = ("await",)
+ASYNC = ("await", ASYNC_QUERIES)
 #: Not among ``all``, because they take minutes, and need PostgreSQL.
 STATEMENT_COSTS = ("fleet", "snapshot")
 #: Not among ``all`` either: at its full size, it takes an hour.
@@ -71,6 +75,7 @@ def main() -> None:
         choices=(*WORKLOADS, *OURS, *ASYNC, *STATEMENT_COSTS, *ENDURANCE, *FLAT, RELEASES),
     )
     parser.add_argument("--jobs", type=int, required=True)
+    parser.add_argument("--seconds", type=float)
     parser.add_argument("--slots", type=int, required=True)
     parser.add_argument("--processes", type=int, required=True)
     parser.add_argument("--rows", type=int, required=True)
@@ -107,16 +112,26 @@ def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
         log=Path(os.environ["BENCH_LEDGER"]).with_suffix(".log"),
     )
     facts = {**environment(), "debug": settings.DEBUG}
+    rounds = _rounds(workloads, bench, options)
     try:
         with bench.cleanup:
             for line in sys.stdin:
                 if options.workload == RELEASES:
                     yield {"figure": _run_situation(bench, line.strip())}
                 else:
-                    yield {**_run(workloads, bench, options), "environment": facts}
+                    yield {**next(rounds), "environment": facts}
     except workloads.TooSlow as error:
         tail = bench.log.read_text(errors="replace")[-4000:]
         raise SystemExit(f"{error}\n{tail}") from error
+
+
+def _rounds(workloads: Any, bench: Any, options: argparse.Namespace) -> Iterator[dict[str, Any]]:
+    def measure(jobs: int) -> dict[str, Any]:
+        return _run(workloads, replace(bench, jobs=jobs), options)
+
+    if options.seconds:
+        return rounds_lasting(options.seconds, measure)
+    return map(measure, itertools.repeat(options.jobs))
 
 
 def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, Any]:
@@ -131,7 +146,7 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         from testproject.bench.contestants.limit import measure
 
         found = measure(bench, workload)
-    elif workload in (*DRAINS, *UNDER_LIMITS, "compute"):
+    elif workload in (*DRAINS, *UNDER_LIMITS, ASYNC_QUERIES, "compute"):
         found = workloads.drain(bench, workload)
     else:
         default = f"testproject.bench.workloads.{workload}"

@@ -9,6 +9,7 @@ HEADLINE = {
     "noop": "rate_to_body",
     "sleep": "rate_to_body",
     "orm": "rate_to_body",
+    "async-queries": "rate_to_body",
     "mail": "rate_to_body",
     "mixed": "rate_to_body",
     "own_process": "worker_cpu_s_per_1000",

@@ -28,6 +28,13 @@ if "sqlite" in DATABASES["default"]["ENGINE"]:
 if os.environ.get("BENCH_DJANGO_POOL"):
     DATABASES["default"]["CONN_MAX_AGE"] = 0
     DATABASES["default"].setdefault("OPTIONS", {})["pool"] = {"min_size": 4, "max_size": 120}
+if os.environ.get("BENCH_CERTIFICATE") and "mysql" in DATABASES["default"]["ENGINE"]:
+    DATABASES["default"].setdefault("OPTIONS", {})["ssl"] = {"ca": os.environ["BENCH_CERTIFICATE"]}
+if os.environ.get("BENCH_POOLER") == "transaction":
+    DATABASES["default"]["DISABLE_SERVER_SIDE_CURSORS"] = True
+if os.environ.get("BENCH_PROMETHEUS"):
+    _backend = DATABASES["default"]["ENGINE"].rpartition(".")[2]
+    DATABASES["default"]["ENGINE"] = f"django_prometheus.db.backends.{_backend}"
 INSTALLED_APPS.remove("testproject.shop")
 INSTALLED_APPS.remove("backwave_django")
 TASKS = {}
@@ -64,6 +71,8 @@ BACKWAVE = {
         }
     },
 }
+if os.environ.get("BENCH_POOLER") == "session":
+    BACKWAVE["DIRECT_DATABASE"] = "default"  # as the manual says
 if os.environ.get("BENCH_SECRET_KEY"):
     BACKWAVE["SECRET_KEYS"] = [os.environ["BENCH_SECRET_KEY"]]
     INSTALLED_APPS.append("testproject.bench.releases")

@@ -19,6 +19,7 @@ from django.test import Client
 from testproject.bench.bodies import AWAIT_SECONDS
 from testproject.bench.contestants.protocol import Contestant
 from testproject.bench.ledger import END, START, Ledger
+from testproject.bench.logins import Logins
 from testproject.bench.machine import cpu_seconds, memory_mib, server_pid
 from testproject.bench.workers import TooSlow, Workers, running, wait_until
 
@@ -100,10 +101,16 @@ def drain(bench: Bench, body: str) -> dict[str, Any]:
     bench.ledger.clear()
     bench.fill(body, bench.jobs)
     _analyse()
+    logins = Logins()
     workers, postgres = bench.standing_workers(), server_pid()
     before = workers.cpu(), cpu_seconds(postgres) if postgres else 0.0, workers.switches()
+
+    def is_drained() -> bool:
+        workers.check()
+        return bench.drained(bench.jobs)()
+
     with workers.awake():
-        wait_until(bench.drained(bench.jobs), seconds=bench.seconds, what="last end")
+        wait_until(is_drained, seconds=bench.seconds, what="last end")
         committed = wait_until(
             lambda: bench.contestant.unfinished() == 0, seconds=60, what="last commit"
         )
@@ -120,6 +127,7 @@ def drain(bench: Bench, body: str) -> dict[str, Any]:
         "rate_to_commit": bench.jobs / (committed - first),
         "worker_cpu_s_per_1000": (after[0] - before[0]) * per_thousand,
         "server_cpu_s_per_1000": (after[1] - before[1]) * per_thousand if postgres else None,
+        "connections_per_job": logins.per_job(bench.jobs),
         "switches_per_job": (after[2] - before[2]) / bench.jobs,
         "ran_once": bench.ledger.has_each_run_once(bench.jobs),
     }

@@ -75,6 +75,7 @@ def settings_of(name: str) -> dict[str, Any]:
                     "dramatiq.middleware.TimeLimit",
                     "dramatiq.middleware.Callbacks",
                     "dramatiq.middleware.Retries",
+                    "dramatiq.middleware.AsyncIO",
                     "django_dramatiq.middleware.DbConnectionsMiddleware",
                 ],
             },

@@ -14,7 +14,7 @@ from testproject.bench.contestants import protocol
 URL = os.environ["BENCH_REDIS_URL"]
 ACTORS = {
     name: dramatiq.actor(body, actor_name=f"bench.{name}", queue_name="bench")
-    for name, body in bodies.BODIES.items()
+    for name, body in {**bodies.BODIES, "async-queries": bodies.async_queries}.items()
 }
 
 

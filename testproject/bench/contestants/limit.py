@@ -10,6 +10,7 @@ from django.db import connection
 
 from testproject.bench.bodies import BODIES
 from testproject.bench.contestants.backwave import Contestant
+from testproject.bench.logins import Logins
 from testproject.bench.states import CLAIM_SIZE, time_claims
 from testproject.bench.workloads import Bench
 
@@ -33,6 +34,7 @@ def measure(bench: Bench, body: str) -> dict[str, Any]:
         connection.close()
 
     bench.ledger.clear()
+    logins = Logins()
     began = time.perf_counter()
     with ThreadPoolExecutor(threads) as pool:
         list(pool.map(loop, range(threads)))
@@ -45,6 +47,7 @@ def measure(bench: Bench, body: str) -> dict[str, Any]:
         "rate_to_body": min(functions, statements),
         "functions_alone": functions,
         "statements_alone": statements,
+        "connections_per_job": logins.per_job(bench.jobs),
     }
 
 

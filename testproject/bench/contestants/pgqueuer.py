@@ -46,6 +46,7 @@ class Contestant(protocol.Contestant):
             "PGHOST": values["HOST"],
             "PGPORT": str(values["PORT"]),
             "PGUSER": values["USER"],
+            "PGPASSWORD": values["PASSWORD"],
             "PGDATABASE": values["NAME"],
         }
         for step in ("install", "autovac"):

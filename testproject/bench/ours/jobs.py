@@ -11,6 +11,7 @@ from testproject.bench.ours import mix  # noqa: F401 - declares its job types
 NOOP = backwave.job("bench.noop", queue="bench")(bodies.noop)
 SLEEP = backwave.job("bench.sleep", queue="bench")(bodies.sleep)
 AWAIT = backwave.job("bench.await", queue="bench")(bodies.await_answer)
+ASYNC_QUERIES = backwave.job("bench.async_queries", queue="bench")(bodies.async_queries)
 COMPUTE = backwave.job("bench.compute", queue="bench")(bodies.compute)
 ORM = backwave.job("bench.orm", queue="bench")(bodies.orm)
 INSERT = backwave.job("bench.insert", queue="bench")(bodies.insert)
@@ -121,6 +122,7 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "sleep": SLEEP,
     "sleep_in_turns": SLEEP_IN_TURNS,
     "await": AWAIT,
+    "async-queries": ASYNC_QUERIES,
     "compute": COMPUTE,
     "orm": ORM,
     "own_process": OWN_PROCESS,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from base64 import urlsafe_b64encode
 from contextlib import ExitStack, suppress
 from fnmatch import fnmatch
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import IO, Any, cast
 
@@ -19,8 +21,10 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from testproject import bench
 from testproject.bench.contestants.catalogue import ON_REDIS, PEERS
+from testproject.bench.hosting import Hosting, add_hosting_options
 from testproject.bench.one import (
     ASYNC,
+    ASYNC_QUERIES,
     DRAINS,
     ENDURANCE,
     FLAT,
@@ -38,20 +42,11 @@ from testproject.bench.releases.situations import (
 )
 from testproject.bench.releases.versions import export
 from testproject.bench.report import HEADLINE, medians, ratio, table
-from testproject.devmysql import add_options, chosen_mysql
-from testproject.devpostgres import PrivatePostgres
 
 ROOT = Path(__file__).resolve().parents[4]
 #: The first round of these does not count: it starts the workers, or compiles modules.
-_WARMED = (*DRAINS, "keys-insert", "start", "setup")
+_WARMED = (*DRAINS, ASYNC_QUERIES, "keys-insert", "start", "setup")
 _GROUPS = {"all": WORKLOADS, "flat": FLAT}
-SERVER_SETTINGS = {
-    "shared_preload_libraries": "pg_stat_statements",
-    "shared_buffers": "512MB",
-    "max_connections": "400",
-    "fsync": "on",
-    "synchronous_commit": "on",
-}
 
 
 class Command(BaseCommand):
@@ -66,7 +61,7 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
-        add_options(parser)
+        add_hosting_options(parser)
         parser.add_argument(
             "--workload",
             action="append",
@@ -95,12 +90,15 @@ class Command(BaseCommand):
             default="backwave",
             help="whose figures the ratios compare with the peers' (default: backwave)",
         )
-        parser.add_argument(
-            "--delay", type=float, default=0, metavar="MS", help="delay each answer of the server"
-        )
         parser.add_argument("--json", action="store_true", help="print the JSON lines only")
         parser.add_argument("--repeat", type=int, default=9, help="rounds (default: 9)")
-        parser.add_argument("--jobs", type=int, default=2_000, help="jobs a round (default: 2000)")
+        size = parser.add_mutually_exclusive_group()
+        size.add_argument("--jobs", type=int, default=2_000, help="jobs a round (default: 2000)")
+        size.add_argument(
+            "--seconds",
+            type=float,
+            help="give each contestant enough jobs for rounds of at least this length",
+        )
         parser.add_argument("--slots", type=int, default=20, help="POOL_SIZE (default: 20)")
         parser.add_argument(
             "--pumps", type=int, default=1, help="PUMPS; peers get as many slots (default: 1)"
@@ -110,11 +108,13 @@ class Command(BaseCommand):
         )
         parser.add_argument(
             "--connections",
-            choices=["fresh", "new_session", "pool"],
+            choices=["fresh", "persistent", "new_session", "pool"],
             default="fresh",
             help="CONNECTIONS of ours; pool is fresh over Django's psycopg pool (default: fresh)",
         )
-
+        parser.add_argument(
+            "--prometheus", action="store_true", help="use django-prometheus's ENGINE for all"
+        )
         parser.add_argument(
             "--conn-max-age",
             type=int,
@@ -133,10 +133,11 @@ class Command(BaseCommand):
         chosen = options["workload"] or ["noop"]
         workloads = [name for one in chosen for name in _GROUPS.get(one, (one,))]
         contestants = list(dict.fromkeys([options["ours"], *options["peer"]]))
+        for workload in workloads:
+            _check_workload(workload, contestants, seconds=options["seconds"])
         rows: list[dict[str, Any]] = []
         with ExitStack() as stack:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench")))
-            environments = _environments(stack, contestants, directory, options)
+            environments = _environments(stack, contestants, options)
             for workload in workloads:
                 rows += map(medians, self._rounds(workload, environments, options))
         if not options["json"]:
@@ -149,6 +150,8 @@ class Command(BaseCommand):
         """Print a row for each situation, and fail if the working tree is slower in any."""
         if options["workload"] or options["peer"]:
             raise CommandError("--compare takes --situation instead of --workload or --peer.")
+        if options["seconds"] is not None:
+            raise CommandError("--compare takes BENCH_WINDOW_SECONDS instead of --seconds.")
         rows = _choose_rows(options["situation"], is_postgresql=options["postgres"])
         with ExitStack() as stack:
             processes = _start_versions(stack, [WORKING_TREE, *commits], options)
@@ -174,7 +177,8 @@ class Command(BaseCommand):
                 name: _start_contestant(stack, workload, each, options)
                 for name, each in environments.items()
             }
-            for repeat in range(-1 if workload in _WARMED else 0, options["repeat"]):
+            is_warmed = workload in _WARMED or options["seconds"]
+            for repeat in range(-1 if is_warmed else 0, options["repeat"]):
                 for name, process in processes.items():
                     line = _round(process, name, workload, plans_to=options["explain"])
                     if repeat < 0:
@@ -206,6 +210,17 @@ def _add_comparison_options(parser: ArgumentParser) -> None:
     )
 
 
+def _check_workload(workload: str, contestants: list[str], *, seconds: float | None) -> None:
+    if workload == ASYNC_QUERIES and not {"backwave", "dramatiq"}.issuperset(contestants):
+        raise CommandError(f"Only backwave and dramatiq have the workload {workload}.")
+    if seconds is None:
+        return
+    if not 0 < seconds < math.inf:
+        raise CommandError("--seconds must be a positive number.")
+    if HEADLINE[workload] != "rate_to_body":
+        raise CommandError(f"--seconds does not apply to the workload {workload}. Use --jobs.")
+
+
 def _choose_rows(patterns: list[str] | None, *, is_postgresql: bool) -> list[Row]:
     known = [name for name in SITUATIONS if is_postgresql or name not in POSTGRESQL_SITUATIONS]
     names = [] if patterns else [name for name in known if name not in ON_REQUEST]
@@ -224,7 +239,7 @@ def _start_versions(
     names = {version: f"v{number}-backwave" for number, version in enumerate(versions)}
     for version, name in names.items():
         export(version, directory / name)
-    environments = _environments(stack, list(names.values()), directory, options)
+    environments = _environments(stack, list(names.values()), options)
     processes = {}
     for version, name in names.items():
         own = {
@@ -240,19 +255,16 @@ def _start_versions(
 def _start_contestant(
     stack: ExitStack, workload: str, environ: dict[str, str], options: dict[str, Any]
 ) -> subprocess.Popen[str]:
+    """Start a process that ends when its input does."""
     # With -P, only PYTHONPATH decides which version is imported.
     command = [sys.executable, "-P", "-m", "testproject.bench.one", workload]
     for option in ("jobs", "processes", "rows"):
         command += [f"--{option}", str(options[option])]
     if options["explain"]:
         command.append("--explain")
-    return _start(stack, [*command, "--slots", environ["BENCH_SLOTS"]], environ)
-
-
-def _start(
-    stack: ExitStack, command: list[str], environ: dict[str, str] | None = None
-) -> subprocess.Popen[str]:
-    """Start a process that ends when its input does."""
+    if options["seconds"]:
+        command += ["--seconds", str(options["seconds"])]
+    command += ["--slots", environ["BENCH_SLOTS"]]
     pipe = subprocess.PIPE
     return stack.enter_context(
         subprocess.Popen(command, cwd=ROOT, env=environ, stdin=pipe, stdout=pipe, text=True)
@@ -276,25 +288,13 @@ def _round(
     return {"contestant": name, **found}
 
 
-def _delayed_port(stack: ExitStack, port: int, milliseconds: float) -> int:
-    command = [sys.executable, "-m", "testproject.bench.delay", str(port), str(milliseconds)]
-    return int(cast("IO[str]", _start(stack, command).stdout).readline())
-
-
 def _environments(
-    stack: ExitStack, contestants: list[str], directory: Path, options: dict[str, Any]
+    stack: ExitStack, contestants: list[str], options: dict[str, Any]
 ) -> dict[str, dict[str, str]]:
     """Give each contestant a database and a ledger of its own."""
-    server: Any = chosen_mysql(options, settings={"innodb-buffer-pool-size": "512M"})
-    if options["postgres"]:
-        server = PrivatePostgres(settings=SERVER_SETTINGS)
-    if server is not None:
-        stack.enter_context(server)
-    if options["delay"] and not (server and server.pid):
-        raise CommandError("--delay needs --postgres, --mariadb or --mysql.")
-    port = server and server.port
-    if port and options["delay"]:
-        port = _delayed_port(stack, port, options["delay"])
+    if options["prometheus"] and not find_spec("django_prometheus"):
+        raise CommandError("--prometheus needs django-prometheus, which is in the bench extra.")
+    hosting = Hosting(stack, options)
     memory = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
     ledgers = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench", dir=memory))
     # Celery prefers its variables to the settings, and the benchmark empties its broker.
@@ -306,6 +306,7 @@ def _environments(
         slots = options["slots"] * (1 if name.endswith("backwave") else options["pumps"])
         found[name] = {
             **inherited,
+            **hosting.create_database(f"bench_{slug}"),
             "BENCH_CONTESTANT": name,
             "BENCH_LEDGER": str(Path(ledgers) / f"{slug}.ledger"),
             "BENCH_SLOTS": str(slots),
@@ -313,17 +314,13 @@ def _environments(
             "BENCH_CONNECTIONS": options["connections"].replace("pool", "fresh"),
             "BENCH_CONN_MAX_AGE": str(options["conn_max_age"]),
             "BENCH_DJANGO_POOL": "1" if options["connections"] == "pool" else "",
-            "DATABASE_URL": f"sqlite:///{directory / f'{slug}.sqlite3'}",
+            "BENCH_PROMETHEUS": "1" if options["prometheus"] else "",
             "DJANGO_SETTINGS_MODULE": "testproject.bench.settings",
             "PYTHONPATH": str(ROOT),
             "PYTHONDONTWRITEBYTECODE": "",  # as pip leaves what it installs
         }
         if name in ON_REDIS:
             found[name]["BENCH_REDIS_URL"] = stack.enter_context(private_redis())
-        if server is not None:
-            url = server.create_database(f"bench_{slug}")
-            found[name]["DATABASE_URL"] = url.replace(f":{server.port}/", f":{port}/")
-            found[name]["BENCH_SERVER_PID"] = str(server.pid or "")
     return found
 
 
