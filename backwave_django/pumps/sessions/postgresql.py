@@ -138,7 +138,7 @@ class PostgresSession(ServerSession):
             return Obstacle.SETTINGS
         if self._reports_read_only() and not self._is_replica:
             return Obstacle.UNCLEAN
-        return None if _snapshot_client_state(self.raw) == self._initial_state else Obstacle.UNCLEAN
+        return None if _get_client_state(self.raw) == self._initial_state else Obstacle.UNCLEAN
 
     def _get_reported_settings(self) -> list[bytes | None]:
         return list(map(self.raw.pgconn.parameter_status, _REPORTED_SETTINGS))
@@ -187,11 +187,18 @@ def _has_expected_internals(raw: Any) -> bool:
     return False
 
 
-def _snapshot_client_state(raw: Any) -> dict[str, Any]:
+def _get_client_state(raw: Any) -> dict[str, Any]:
     """Return the client-side state of a connection: factories, handlers and attributes."""
-    state = {
-        name: copy(value) if isinstance(value, list | deque) else value
-        for name, value in getattr(raw, "__dict__", {}).items()
-        if name not in _VOLATILE_ATTRIBUTES
+    return {
+        **getattr(raw, "__dict__", {}),
+        **dict.fromkeys(_VOLATILE_ATTRIBUTES),
+        "prepares": (raw.prepare_threshold, raw.prepared_max),
     }
-    return {**state, "prepares": (raw.prepare_threshold, raw.prepared_max)}
+
+
+def _snapshot_client_state(raw: Any) -> dict[str, Any]:
+    """Return the client-side state in a form that later changes to the connection do not affect."""
+    return {
+        name: copy(value) if isinstance(value, list | deque) else value
+        for name, value in _get_client_state(raw).items()
+    }
