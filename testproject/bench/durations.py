@@ -4,7 +4,8 @@ import math
 from collections.abc import Callable, Iterator
 from typing import Any
 
-FIRST_JOBS = 200
+#: These run before each round, to reopen connections that idled out during the others' turns.
+WARM_UP_JOBS = 100
 #: Dropping a round for its speed lowers the median, so this leaves enough room to make that rare.
 MARGIN = 1.4
 
@@ -16,10 +17,11 @@ def rounds_lasting(
 
     The best rate so far decides the number of jobs. A round that ends too soon is run again.
     """
-    jobs = FIRST_JOBS
+    jobs = WARM_UP_JOBS
     while True:
-        figures = measure(jobs)
+        measure(WARM_UP_JOBS)
+        figures = {"jobs": jobs, **measure(jobs)}
         rate = figures["rate_to_body"]
         if jobs / rate >= seconds:
-            yield {"jobs": jobs, "seconds": jobs / rate, **figures}
+            yield {**figures, "seconds": jobs / rate}
         jobs = max(jobs, math.ceil(rate * seconds * MARGIN))
