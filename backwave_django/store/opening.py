@@ -222,17 +222,19 @@ def open_pump_store(
     *,
     application_name: str,
     lease_duration: timedelta,
+    assume_pooler: bool = False,
 ) -> PumpStore:
     """Return a store on a connection of its own.
 
-    Nothing is opened before the first call.
+    Nothing is opened before the first call. ``assume_pooler`` suits a short-lived connection, which
+    then neither looks for a pooler nor warns of one.
     """
     config = get_config()
     executor = load_database_backend(using).open_pump_connection(
         using,
         application_name=application_name,
         lease_duration=lease_duration,
-        pooler=config.is_pooled,
+        pooler=assume_pooler or config.is_pooled,
         is_named_direct=config.direct_database == using,
     )
     return _create_store(executor, settings, hints=config.hints)

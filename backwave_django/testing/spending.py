@@ -4,8 +4,9 @@ from datetime import datetime
 
 from django.db import transaction
 
-from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.pumps.attempts.spending import TokenSpender, charge_key
+from backwave_django.core.limits.spending import Expense
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
+from backwave_django.pumps.attempts.spending import TokenSpender, spend_on_job_connection
 from backwave_django.store.opening import default_store
 
 
@@ -16,18 +17,18 @@ class DeferredSpender(TokenSpender):
     """
 
     def __init__(self) -> None:
-        self._charges: list[tuple[LeasedJob, str, int, datetime]] = []
+        self._charges: list[tuple[Expense, datetime]] = []
 
-    def _commit(self, job: LeasedJob, key: str, amount: int) -> None:
+    def _commit(self, expense: Expense, _signals: AttemptSignals, /) -> None:
         store = default_store()
         # A dry run raises what a worker would.
         with store.executor.transaction():
-            charge_key(store, job, key, amount)
+            spend_on_job_connection(expense)
             transaction.set_rollback(True, using=store.executor.using)
-        self._charges.append((job, key, amount, store.clock()))
+        self._charges.append((expense, store.clock()))
 
     def flush(self) -> None:
         """Store the charges of the attempt that has just ended."""
         charges, self._charges = self._charges, []
-        for job, key, amount, at in charges:
-            charge_key(default_store(), job, key, amount, at=at)
+        for expense, at in charges:
+            spend_on_job_connection(expense, at=at)

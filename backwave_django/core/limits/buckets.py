@@ -16,6 +16,7 @@ start, so that their pumps find the bucket empty for as long as any counter is l
 
 from bisect import bisect_left
 from datetime import UTC, datetime, timedelta
+from fractions import Fraction
 from hashlib import blake2b
 from math import ceil
 from operator import attrgetter
@@ -76,7 +77,7 @@ def next_allowed_start(
     rate: Rate | UnreadableRate, bucket: RateBucket | None, *, now: datetime
 ) -> datetime:
     """Return when the rate allows the next start, at the earliest ``now``."""
-    if bucket and isinstance(rate, Rate) and count_debt(rate, bucket, now=now):
+    if bucket and isinstance(rate, Rate) and _time_in_debt(rate, bucket, now):
         return bucket.full_at - (rate.number - 1) * rate.interval
     if not is_strict(rate):
         return rate.next_token_at(bucket and bucket.full_at, now=now)
@@ -114,14 +115,27 @@ def spend_tokens(
     rate: Rate, bucket: RateBucket | None, amount: int, *, queue: str, now: datetime
 ) -> RateBucket:
     """Return the bucket of a normal rate without ``amount`` tokens, even if that means debt."""
-    refill_time = max(bucket.full_at - now, ZERO) if bucket else ZERO
-    full_at = now + min(refill_time + amount * rate.interval, MAX_DURATION)
+    # Claims of every release take a bucket to hold ``number`` intervals, which are rounded up.
+    # Spent tokens cost their exact time, so the surplus would let them exceed one period's budget.
+    surplus = rate.number * rate.interval - rate.period
+    refill_time = max(bucket.full_at - now, surplus) if bucket else surplus
+    full_at = now + min(refill_time + _time_to_repay(rate, amount), MAX_DURATION)
     return RateBucket(full_at, str(rate), now, bucket.queue if bucket else queue)
 
 
 def count_debt(rate: Rate, bucket: RateBucket | None, *, now: datetime) -> int:
     """Return how many tokens a bucket that was written under ``rate`` still owes."""
-    return ceil(_time_in_debt(rate, bucket, now) / rate.interval)
+    return ceil(tokens_repaid_in(rate, _time_in_debt(rate, bucket, now)))
+
+
+def tokens_repaid_in(rate: Rate, duration: timedelta) -> Fraction:
+    """Return exactly how many tokens ``rate`` repays in ``duration``."""
+    return Fraction(duration // _MICROSECOND * rate.number, rate.period // _MICROSECOND)
+
+
+def _time_to_repay(rate: Rate, tokens: Fraction | int) -> timedelta:
+    microseconds = ceil(tokens / tokens_repaid_in(rate, _MICROSECOND))
+    return min(microseconds, MAX_DURATION // _MICROSECOND) * _MICROSECOND
 
 
 def _time_in_debt(rate: Rate, bucket: RateBucket | None, now: datetime) -> timedelta:
@@ -236,8 +250,8 @@ def _carry_debt_over(
     assert bucket.taken_at is not None
     if rate == previous and bucket.taken_at <= now + MAX_RATE_CLOCK_SKEW:
         return bucket, False
-    debt = _time_in_debt(previous, bucket, now) / previous.interval
-    refill_time = min(rate.number + debt, MAX_DURATION / rate.interval) * rate.interval
+    debt = tokens_repaid_in(previous, _time_in_debt(previous, bucket, now))
+    refill_time = min(rate.number * rate.interval + _time_to_repay(rate, debt), MAX_DURATION)
     return RateBucket(now + refill_time, str(rate), now, bucket.queue), True
 
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sized
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from datetime import datetime, timedelta
+from decimal import Decimal
 from functools import cached_property
 from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
@@ -246,30 +248,32 @@ class JobContext:
         if reason:
             raise Cancelled(reason)
 
-    def spend(self, limit: HasLimitKey | str, amount: int) -> None:
+    def spend(self, limit: HasLimitKey | str, amount: float | Decimal) -> None:
         """Count ``amount`` tokens against the rate of ``limit``, before or after you use them.
 
         ``limit`` is one of the job's own limits, or its key. The tokens are taken at once, even
         into debt, and even if the attempt then fails or rolls back. This job goes on, but no job
         with its key starts until the debt is repaid. Each start also takes one token.
 
-        A new rate repays the same debt at its own pace, except that a strict one waits for one
-        period instead. Inside a transaction, each call briefly opens another connection. If you
-        call the function outside any job, nothing is counted.
+        A fraction is rounded up. A new rate repays the same debt at its own pace. If an operator
+        makes it strict, tokens count for one period instead. If you call the function outside any
+        job, nothing is counted.
 
-        Raises ``InvalidOption`` if the limit has no rate or a strict one, or if ``amount`` is not
-        an integer of 0 or more. On SQLite, raises ``InsideTransaction`` in an atomic job or any
-        other transaction.
+        While its jobs spend, a worker process uses one more database connection. Like a step, the
+        call waits out a database outage, which may count its tokens twice.
+
+        Raises ``InvalidOption`` if the limit has no rate or declares a strict one, or if ``amount``
+        is not a number of 0 or more. On SQLite, raises ``InsideTransaction`` in an atomic job or
+        any other transaction.
         """
-        if isinstance(amount, bool) or not hasattr(amount, "__index__") or amount < 0:
-            raise InvalidOption("amount", amount, "must be an integer, 0 or more")
+        tokens = _round_up_tokens(amount)
         if self._spend is not None:
             with _suggest_async_method("aspend"):
-                self._spend(limit, int(amount))
-            if amount:
+                self._spend(limit, tokens)
+            if tokens:
                 self._note_effect("spent tokens")
 
-    async def aspend(self, limit: HasLimitKey | str, amount: int) -> None:
+    async def aspend(self, limit: HasLimitKey | str, amount: float | Decimal) -> None:
         """``spend`` for async job functions."""
         await sync_to_async(self.spend)(limit, amount)
 
@@ -616,6 +620,13 @@ def set_current_context(ctx: JobContext) -> Iterator[None]:
         yield
     finally:
         current_context.reset(token)
+
+
+def _round_up_tokens(amount: float | Decimal) -> int:
+    with suppress(TypeError, ValueError, OverflowError):
+        if not isinstance(amount, bool) and math.isfinite(amount) and amount >= 0:
+            return math.ceil(amount)
+    raise InvalidOption("amount", amount, "must be a finite number, 0 or more")
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     FailureCounts,
     StoredCheckpoint,
 )
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner, warn_on_other_database_writes
 from backwave_django.pumps.attempts.transaction_errors import name_likely_cause
@@ -89,16 +90,11 @@ class LeasedCheckpoints:
         Returns whether to retry.
         """
         wrapper = connections[self._store.executor.using]
-        is_transient = isinstance(error, StoreUnavailable) or is_outage(error)
-        # The database user may have been replaced, and then a new connection works.
-        is_transient |= tries == 1 and is_access_error(error)
-        if not is_transient or wrapper.in_atomic_block or tries > _MAX_SAVE_TRIES:
+        if wrapper.in_atomic_block or not is_worth_retrying(error, tries=tries):
             return False
         with suppress(DatabaseError):
             wrapper.close()
-        # A stop request ends the pauses. The first retry is immediate, because the server may only
-        # have closed an idle connection.
-        return tries == 1 or not self._assignment.signals.wait(min(0.1 * tries, 1.0))
+        return pause_before_retry(self._assignment.signals, tries=tries)
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[StoredCheckpoint]:
         """Return the named checkpoints, oldest first.
@@ -152,6 +148,20 @@ class LeasedCheckpoints:
         return self._store.save_checkpoints_after_lease(
             job.job_id, checkpoints, run=job.run, now=self._clock.now()
         )
+
+
+def is_worth_retrying(error: Exception, *, tries: int) -> bool:
+    """Return whether a write that has failed ``tries`` times may work on a new connection."""
+    is_transient = isinstance(error, StoreUnavailable) or is_outage(error)
+    # The database user may have been replaced, and then a new connection works.
+    is_transient |= tries == 1 and is_access_error(error)
+    return is_transient and tries <= _MAX_SAVE_TRIES
+
+
+def pause_before_retry(signals: AttemptSignals, *, tries: int) -> bool:
+    """Pause after a failed write. Return false if a stop request has ended the pause."""
+    # The first retry is immediate, because the server may only have closed an idle connection.
+    return tries == 1 or not signals.wait(min(0.1 * tries, 1.0))
 
 
 def is_in_transaction(wrapper: BaseDatabaseWrapper) -> bool:

@@ -491,7 +491,7 @@ class AttemptRunner:
             pump_id=assignment.pump_id,
             lease_left=lambda: self._get_remaining_lease_time(assignment),
             checkpoints=checkpoints,
-            spend=lambda limit, amount: self._spender.spend(job, limit, amount),
+            spend=lambda limit, amount: self._spender.spend(job, assignment.signals, limit, amount),
         )
 
     def _get_remaining_lease_time(self, assignment: Assignment) -> timedelta:

@@ -1,44 +1,47 @@
-"""``ctx.spend``: charges tokens to one of a running job's limit keys, and commits at once.
+"""``ctx.spend``: charges tokens to one of a running job's limit keys, and waits for the commit.
 
-Inside a transaction, this takes a second connection. On the job's own, a rollback would undo the
-charge, and the key would stay locked against all claims until the job has finished.
+An outage is retried, because an error would repeat the job's paid call. If only the response to a
+commit was lost, the tokens count twice, which errs on the side of the budget.
 """
 
 from __future__ import annotations
 
 import os
 import threading
-from contextlib import closing
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from itertools import count
+from typing import TYPE_CHECKING
 
+from django.db import Error as DatabaseError
 from django.db import connections
 from django.utils.asyncio import async_unsafe
 
 from backwave_django.conf import get_config
-from backwave_django.core.errors import InsideTransaction, InvalidOption, StoreUnavailable
+from backwave_django.core.errors import InsideTransaction, InvalidOption, StoreError
+from backwave_django.core.limits.spending import Expense
 from backwave_django.jobs.declare.registry import declared_limits
-from backwave_django.pumps.attempts.checkpoints import is_in_transaction
+from backwave_django.pumps.attempts.checkpoints import (
+    is_in_transaction,
+    is_worth_retrying,
+    pause_before_retry,
+)
+from backwave_django.pumps.attempts.expense_writer import KeyStaysLocked, get_writer, lock_pauses
 from backwave_django.pumps.attempts.permits import has_one_writer
 from backwave_django.pumps.retries import describe_valid_limits, map_limits_to_keys
-from backwave_django.store.opening import default_store, open_pump_store
+from backwave_django.store.opening import default_store
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.store.store import DatabaseStore
-
-#: Claims lock a key for milliseconds, unless their process is frozen.
-_MAX_LOCK_WAIT: Final = timedelta(seconds=60)
-_LOCK_RETRY_INTERVAL: Final = timedelta(milliseconds=10)
+    from backwave_django.jobs.runtime.cancellation import AttemptSignals
 
 
 class TokenSpender:
     """Charges the tokens that jobs spend. Any number of threads may use it."""
 
     @async_unsafe
-    def spend(self, job: LeasedJob, limit: object, amount: int) -> None:
+    def spend(self, job: LeasedJob, signals: AttemptSignals, limit: object, amount: int) -> None:
         """Take ``amount`` from the job's key under ``limit``; see ``JobContext.spend``."""
         name, keys = getattr(limit, "key", limit), map_limits_to_keys(job)
         if not isinstance(name, str) or name not in keys:
@@ -49,33 +52,49 @@ class TokenSpender:
                 "transaction.atomic() and checkpoints, and not in a job with atomic=True"
             )
         if key := keys[name]:
-            self._commit(job, key, amount)
+            limits = declared_limits()
+            declared = limits.with_job_type_limits(
+                {key: job.wire_name} if job.wire_name in limits.by_job_type else {}
+            )
+            expense = Expense(key=key, amount=amount, queue=job.queue, declared=declared)
+            self._commit(expense, signals)
 
-    def _commit(self, job: LeasedJob, key: str, amount: int) -> None:
-        store = default_store()
-        if not store.executor.in_transaction:
-            charge_key(store, job, key, amount)
-            return
-        separate_store = open_pump_store(
-            store.executor.using,
-            store.settings,
-            application_name=f"backwave:spend:{os.getpid()}",
-            lease_duration=_MAX_LOCK_WAIT,
-        )
-        with closing(separate_store):
-            charge_key(separate_store, job, key, amount)
+    def _commit(self, expense: Expense, signals: AttemptSignals, /) -> None:
+        for tries in count(1):
+            try:
+                # The jobs that wait here may hold all connections that the server or pooler allows.
+                if tries > 1 and _check_job_connection():
+                    spend_on_job_connection(expense)
+                    return
+                get_writer(os.getpid()).commit(expense)
+                break
+            except KeyStaysLocked:
+                raise
+            except StoreError as error:
+                if not (
+                    is_worth_retrying(error, tries=tries)
+                    and pause_before_retry(signals, tries=tries)
+                ):
+                    raise
+        _check_job_connection()  # It may have idled out during the paid call.
 
 
-def charge_key(
-    store: DatabaseStore, job: LeasedJob, key: str, amount: int, *, at: datetime | None = None
-) -> None:
-    """Take ``amount`` tokens from one of the job's keys, as soon as that key is not locked."""
-    limits, never_set = declared_limits(), threading.Event()
-    declared = limits.with_job_type_limits(
-        {key: job.wire_name} if job.wire_name in limits.by_job_type else {}
-    )
-    for _ in range(_MAX_LOCK_WAIT // _LOCK_RETRY_INTERVAL):
-        if store.try_spend(key, amount, declared=declared, queue=job.queue, at=at):
-            return
-        never_set.wait(_LOCK_RETRY_INTERVAL.total_seconds())
-    raise StoreUnavailable(f"could not spend from {key!r}: another transaction keeps it locked")
+def _check_job_connection() -> bool:
+    """Return whether the job has a working connection outside a transaction. Close a broken one."""
+    wrapper = connections[get_config().database]
+    if wrapper.connection is None or is_in_transaction(wrapper):
+        return False
+    if wrapper.is_usable():
+        return True
+    with suppress(DatabaseError):
+        wrapper.close()
+    return False
+
+
+def spend_on_job_connection(expense: Expense, *, at: datetime | None = None) -> None:
+    """Count an expense on this thread's Django connection, as soon as its key is not locked."""
+    store, pauses = default_store(), lock_pauses(expense.key)
+    while not (results := store.try_spend(lambda: [expense], at=at)):
+        threading.Event().wait(next(pauses))
+    if error := results[expense]:
+        raise error

@@ -1,49 +1,67 @@
 """Takes the tokens that running jobs spend out of their keys' buckets."""
 
+from collections.abc import Callable, Sequence
 from datetime import datetime
+from typing import TypeAlias
 
-from backwave_django.core.bounds import MAX_RATE_PERIOD
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.buckets import spend_tokens
+from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.keys import LimitTable
-from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.spending import Expense, apply_expense
 from backwave_django.store.claim.buckets import save_buckets
 from backwave_django.store.claim.capacity import LimitUsage
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
+from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
+
+#: For each expense, why it was refused, or ``None`` if it was counted.
+_Results: TypeAlias = dict[Expense, InvalidOption | None]
 
 
 @retry_after_deadlock
 def try_spend(
-    session: Session,
-    key: str,
-    amount: int,
-    *,
-    declared: LimitTable,
-    queue: str,
-    at: datetime | None = None,
-) -> bool:
-    """Take ``amount`` tokens from a key, or return false if another transaction has locked it.
+    session: Session, list_expenses: Callable[[], Sequence[Expense]], *, at: datetime | None = None
+) -> _Results:
+    """Count expenses in one commit. The result omits those whose keys others have locked.
 
-    ``at`` defaults to the database's time once the key is locked.
-    Raises ``InvalidOption`` if the rate that applies to the key cannot count them.
+    Expenses are listed again after a wait for a lock, so that later ones need not wait once more.
+    ``at`` defaults to the database's time once the keys are locked.
     """
-    with session.executor.transaction():
-        if not session.database.try_lock_limit_keys(session.executor, [key]):
-            return False
-        now = at or session.clock()
-        usage = LimitUsage(session, [key])
-        capacity = usage.build_capacities(usage.resolve_limits(declared), now=now)[key]
-        rate = capacity.cap.rate
-        if not isinstance(rate, Rate):
-            raise InvalidOption("limit", key, "has no valid rate to spend from: give it a rate=")
-        if rate.strict:
-            hint = "has a strict rate, which counts only starts: spend from one that is not strict"
-            raise InvalidOption("limit", key, hint)
-        if amount > MAX_RATE_PERIOD / rate.interval:
-            hint = f"would take over {MAX_RATE_PERIOD.days} days to repay at {rate}: check its unit"
-            raise InvalidOption("amount", amount, hint)
-        capacity.evaluate(clock=now)
-        bucket = spend_tokens(rate, capacity.bucket, amount, queue=queue, now=now)
-        save_buckets(session, {key: bucket})
-    return True
+    executor, database = session.executor, session.database
+    # Claims queue for a busy key, so it may never be free for a transaction that does not queue.
+    # The statement sets a timeout, which must not stay behind in a test's transaction.
+    if database.lock_limit_key_with_timeout and not executor.in_transaction:
+        try:
+            with executor.transaction():
+                first = list_expenses()[0].key
+                executor.fetch(database.lock_limit_key_with_timeout, {"key": first})
+                expenses = list_expenses()
+                others = sorted({expense.key for expense in expenses} - {first})
+                locked = database.try_lock_limit_keys(executor, others) if others else set()
+                return _spend(session, expenses, {first, *locked}, at)
+        except database_errors() as error:
+            if not is_lock_timeout(error):
+                raise
+    with executor.transaction():
+        expenses = list_expenses()
+        locked = database.try_lock_limit_keys(executor, sorted({each.key for each in expenses}))
+        return _spend(session, expenses, locked, at) if locked else {}
+
+
+def _spend(
+    session: Session, expenses: Sequence[Expense], locked: set[str], at: datetime | None
+) -> _Results:
+    now = at or session.clock()
+    usage = LimitUsage(session, locked)
+    stored = usage.build_capacities(usage.resolve_limits(LimitTable()), now=now)
+    changed: dict[str, RateBucket] = {}
+    results: _Results = {expense: None for expense in expenses if expense.key in locked}
+    for expense in results:
+        before = changed.get(expense.key, stored[expense.key].bucket)
+        try:
+            if after := apply_expense(expense, before, chosen=usage.operator_limits, now=now):
+                changed[expense.key] = after
+        except InvalidOption as error:
+            results[expense] = error
+    save_buckets(session, changed)
+    return results

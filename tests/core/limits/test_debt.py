@@ -35,3 +35,23 @@ def test_debt_survives_a_clock_step_and_a_new_rate(text, elapsed, debt, must_sto
     assert (opens_at, is_unsaved) == (now + (debt + 1) * rate.interval, must_store)
     assert buckets.allowed_starts(rate, bucket, now=opens_at - timedelta.resolution) == 0
     assert buckets.allowed_starts(rate, bucket, now=opens_at) == 1
+
+
+@pytest.mark.parametrize("calls", [1, 10])
+@pytest.mark.parametrize("text", ["666666/second", "999999/second", "700000/minute", "7/minute"])
+def test_rate_with_a_rounded_interval_repays_at_its_exact_pace(text, calls):
+    rate, bucket = Rate.parse(text), None
+    for _ in range(calls):
+        bucket = buckets.spend_tokens(rate, bucket, 100 // calls * rate.number, queue="q", now=T0)
+    repaid_at = T0 + 99 * rate.period
+    assert buckets.count_debt(rate, bucket, now=T0) == 99 * rate.number
+    assert buckets.next_allowed_start(rate, bucket, now=T0) == repaid_at + rate.interval
+    assert buckets.allowed_starts(rate, bucket, now=repaid_at) == 0
+    assert buckets.allowed_starts(rate, bucket, now=repaid_at + rate.interval) == 1
+
+
+def test_debt_keeps_its_size_between_rates_with_rounded_intervals():
+    old, new = Rate.parse("666666/second"), Rate.parse("333333/second")
+    owing = buckets.spend_tokens(old, None, 11 * old.number, queue="q", now=T0)
+    bucket, _ = buckets.adapt_bucket_to_rate(new, owing, now=T0)
+    assert buckets.next_allowed_start(new, bucket, now=T0) == T0 + 20 * SECOND + new.interval

@@ -1,6 +1,8 @@
 """``ctx.spend`` in the harness and in a real pump."""
 
 import threading
+from decimal import Decimal
+from fractions import Fraction
 
 import pytest
 from django.db import connection
@@ -11,6 +13,7 @@ from backwave_django import monitor
 from backwave_django.monitor.limits import read_limit_views
 from backwave_django.testing import Harness
 from tests.support.pumps.running import RunningNode
+from tests.support.pumps.spending import wait_for_idle_writer  # noqa: F401 - a fixture
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 TOKENS = backwave.Limit("tokens:*", rate="24/day", by="customer")
@@ -68,7 +71,7 @@ def test_atomic_job_spends_despite_its_rollback_except_on_sqlite(harness):
 @pytest.mark.parametrize(
     ("options", "amount", "message"),
     [
-        *(({}, amount, "must be an integer, 0 or more") for amount in (-1, 1.5, "9", None, True)),
+        *(({}, amount, "must be a finite number, 0 or more") for amount in (-1, "9", None, True)),
         ({}, 10**15, "days to repay"),
         ({"spends_from": "other"}, 1, "must be the key of a limit of spending.ask ('tokens:*')"),
         ({"limit": backwave.Limit("tokens", 1)}, 1, "give it a rate="),
@@ -77,6 +80,33 @@ def test_atomic_job_spends_despite_its_rollback_except_on_sqlite(harness):
 )
 def test_mistake_is_refused(harness, options, amount, message):
     assert message in error_of(declare(**options).enqueue("a", amount))
+
+
+@pytest.mark.parametrize("amount", [30.0, 29.01, Decimal("29.5"), Fraction(59, 2)])
+def test_fraction_is_rounded_up(harness, amount):
+    @backwave.job("spending.fraction", limit=TOKENS, retry=backwave.Retry(1))
+    def ask(customer, ctx=backwave.context()):
+        ctx.spend(TOKENS, amount)
+
+    assert (ask.enqueue("a").wait(1).state, debt()) == ("succeeded", 7)
+
+
+@pytest.mark.parametrize(
+    "amount", [-0.5, float("nan"), float("inf"), Decimal("sNaN"), Decimal("1e999999"), 1j]
+)
+def test_number_that_counts_nothing_is_refused(amount):
+    with pytest.raises(backwave.InvalidOption, match="0 or more"):
+        declare()("a", amount)
+
+
+@pytest.mark.parametrize("declared", ["100,000/minute", None])
+@pytest.mark.parametrize("rate", ["100000/minute strict", "1/hour", "1/366 days"])
+def test_operators_rate_counts_the_tokens_and_refuses_no_call(harness, declared, rate):
+    ask = declare(limit=backwave.Limit("tokens", 9, rate=declared))
+    backwave.operations.set_limit("tokens", rate=rate, actor="maria")
+    assert ask.enqueue("a", 10**7).wait(1).state == "succeeded"
+    ask.enqueue("a", 0)
+    assert (harness.advance(seconds=59), harness.advance(hours=2)) == (0, "strict" in rate)
 
 
 def test_async_job_must_await_its_spending(harness):

@@ -1,0 +1,157 @@
+"""The thread that commits what all jobs of a process spend, in one transaction for all who wait.
+
+Each transaction locks its keys against claims for several round trips. With one per call, jobs that
+share a key would do little but compete for it.
+
+The thread has its own connection. On a job's, a rollback would undo the expenses, and the job's
+timeout would cancel the statements of all others. A timeout can also raise an exception in a caller
+at any instruction, so callers hold no lock, and nothing waits for them.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from copy import copy
+from datetime import timedelta
+from functools import cache
+from queue import Empty, SimpleQueue
+from typing import Final
+
+from django.db import connections
+from msgspec import Struct, field
+
+from backwave_django.conf import get_config
+from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.limits.spending import Expense
+from backwave_django.logs import SafeLogger
+from backwave_django.store.opening import PumpStore, open_pump_store
+
+logger = SafeLogger("backwave.pump")
+
+#: Claims lock a key for milliseconds, unless their process is frozen.
+_MAX_LOCK_WAIT: Final = timedelta(seconds=60)
+_MIN_LOCK_PAUSE_SECONDS: Final = 0.01
+_MAX_LOCK_PAUSE_SECONDS: Final = 0.25
+#: After this long without a call, the thread ends and closes its connection.
+_IDLE_SECONDS: Final = 1.0
+#: A thread raises its timeout's exception only when it wakes.
+_WAKE_SECONDS: Final = 0.2
+
+
+class KeyStaysLocked(StoreUnavailable):
+    """Another transaction has held a limit key for too long."""
+
+
+def lock_pauses(key: str) -> Iterator[float]:
+    """Yield the seconds to wait after each try to lock ``key``, then raise ``KeyStaysLocked``."""
+    began = time.perf_counter()
+    while (waited := time.perf_counter() - began) < _MAX_LOCK_WAIT.total_seconds():
+        yield min(_MIN_LOCK_PAUSE_SECONDS + waited / 4, _MAX_LOCK_PAUSE_SECONDS)
+    raise KeyStaysLocked(f"could not spend from {key!r}: another transaction keeps it locked")
+
+
+class _Call(Struct, frozen=True):
+    expense: Expense
+    pauses: Iterator[float]
+    result: SimpleQueue[Exception | None] = field(default_factory=SimpleQueue)
+
+
+class ExpenseWriter:
+    """Commits expenses for any number of threads."""
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[_Call] = SimpleQueue()
+        self._running = threading.Lock()
+        self._is_failing = False
+
+    def commit(self, expense: Expense) -> None:
+        """Return once ``expense`` is committed. It still counts if the caller is interrupted.
+
+        Raises ``InvalidOption`` and ``StoreError``.
+        """
+        call = _Call(expense, lock_pauses(expense.key))
+        self._calls.put(call)
+        while True:
+            if not self._running.locked():
+                threading.Thread(target=self._run, name="backwave-spend", daemon=True).start()
+            with suppress(Empty):
+                if error := call.result.get(timeout=_WAKE_SECONDS):
+                    raise error
+                return
+
+    def _run(self) -> None:
+        # A call that arrives while this thread is closing its connection starts no other thread.
+        while not self._calls.empty() and self._running.acquire(blocking=False):
+            try:
+                self._serve_until_idle()
+            finally:
+                self._running.release()
+                connections.close_all()
+
+    def _serve_until_idle(self) -> None:
+        calls = self._take_calls(timeout=0)
+        try:
+            with closing(_open_store()) as store:
+                while calls:
+                    calls = self._write(store, calls)
+                    self._is_failing = False
+                    calls = calls or self._take_calls(timeout=_IDLE_SECONDS)
+        except Exception as error:  # The callers raise it.
+            if not self._is_failing:
+                logger.warning("ctx.spend() could not commit on its own connection: %s", error)
+            self._is_failing = True
+            for call in calls:
+                # A shared exception would collect the tracebacks of all these jobs.
+                own_error = copy(error)
+                own_error.__cause__ = error
+                call.result.put(own_error)
+
+    def _take_calls(self, *, timeout: float) -> list[_Call]:
+        calls: list[_Call] = []
+        with suppress(Empty):
+            while True:
+                calls.append(self._calls.get(timeout=0 if calls else timeout))
+        return calls
+
+    def _write(self, store: PumpStore, calls: list[_Call]) -> list[_Call]:
+        """Add new calls to ``calls``, and answer those whose keys are free. Return the others."""
+
+        def list_expenses() -> list[Expense]:
+            calls.extend(self._take_calls(timeout=0))
+            return [call.expense for call in calls]
+
+        results = store.try_spend(list_expenses)
+        blocked, pauses = [], []
+        for call in calls:
+            if call.expense in results:
+                call.result.put(results[call.expense])
+                continue
+            try:
+                pauses.append(next(call.pauses))
+                blocked.append(call)
+            except KeyStaysLocked as error:
+                call.result.put(error)
+        if blocked and not results:
+            threading.Event().wait(min(pauses))
+        return blocked
+
+
+@cache
+def get_writer(_pid: int) -> ExpenseWriter:
+    """Return the writer of a process. A fork needs its own, because it inherits no thread."""
+    return ExpenseWriter()
+
+
+def _open_store() -> PumpStore:
+    config = get_config()
+    return open_pump_store(
+        config.database,
+        config.store_settings,
+        application_name=f"backwave:spend:{os.getpid()}",
+        lease_duration=_MAX_LOCK_WAIT,
+        assume_pooler=True,
+    )

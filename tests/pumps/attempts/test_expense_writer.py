@@ -1,0 +1,183 @@
+"""Jobs of a real pump that call ``ctx.spend`` together, or whose connections fail."""
+
+import asyncio
+import threading
+from contextlib import closing, contextmanager, suppress
+from datetime import timedelta
+from unittest import mock
+from urllib.parse import urlsplit
+
+import pytest
+from django.db import OperationalError, connection, connections
+from django.db.backends.signals import connection_created
+
+import backwave_django as backwave
+from backwave_django import monitor
+from backwave_django.monitor.limits import read_limit_views
+from backwave_django.store.claim import spending
+from backwave_django.store.opening import default_store, open_pump_store
+from tests.support.pumps.running import RunningNode
+from tests.support.pumps.spending import wait_for_idle_writer  # noqa: F401 - a fixture
+from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - fixtures
+from tests.support.waiting import PATIENCE_SECONDS, until
+
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
+on_servers = pytest.mark.database("postgresql", "mysql")
+
+TOKENS = backwave.Limit("tokens:*", rate="24/day", by="customer")
+
+
+class Callers:
+    """A job type whose jobs wait at a gate, and then spend."""
+
+    def __init__(self, *, is_async=False, **options):
+        self.gate, self.started, self.calling, self.returned = threading.Event(), [], [], []
+
+        def ask(customer, amount, ctx=backwave.context()):
+            self.started.append(customer)
+            self.gate.wait(PATIENCE_SECONDS)
+            self.calling.append(customer)
+            ctx.spend(TOKENS, amount)
+            self.returned.append(customer)
+
+        async def aask(customer, amount, ctx=backwave.context()):
+            self.started.append(customer)
+            while not self.gate.is_set():
+                await asyncio.sleep(0.01)
+            self.calling.append(customer)
+            await ctx.aspend(TOKENS, amount)
+            self.returned.append(customer)
+
+        self.job = declare(aask if is_async else ask, **options)
+
+    @contextmanager
+    def blocked(self, count):
+        """Let ``count`` jobs call while the key of customer "a" is locked."""
+        until(lambda: len(self.started) == count)
+        store = open_pump_store(
+            "default",
+            default_store().settings,
+            application_name="test",
+            lease_duration=timedelta(hours=1),
+        )
+        with closing(store), store.executor.transaction():
+            until(lambda: store.database.try_lock_limit_keys(store.executor, ["tokens:a"]))
+            self.gate.set()
+            until(lambda: len(self.calling) == count)
+            yield
+            assert "a" not in self.returned
+
+
+def declare(function, **options):
+    return backwave.job("spending.ask", limit=TOKENS, retry=backwave.Retry(1), **options)(function)
+
+
+def used_tokens():
+    return 24 + read_limit_views(["tokens:a"], clock=monitor.database_clock())["tokens:a"].debt
+
+
+def states(*handles):
+    return [each.wait(PATIENCE_SECONDS).state for each in handles]
+
+
+def session_id(wrapper):
+    with wrapper.cursor() as cursor:
+        is_mysql = wrapper.vendor == "mysql"
+        cursor.execute("SELECT connection_id()" if is_mysql else "SELECT pg_backend_pid()")
+        return cursor.fetchone()[0]
+
+
+@contextmanager
+def on_writer_connection(act):
+    def receive(connection, **_):
+        if threading.current_thread().name == "backwave-spend":
+            act(connection)
+
+    connection_created.connect(receive)
+    try:
+        yield
+    finally:
+        connection_created.disconnect(receive)
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize(
+    "options", [{}, {"is_async": True}, pytest.param({"atomic": True}, marks=on_servers)], ids=str
+)
+def test_waiting_calls_share_a_commit_and_only_the_invalid_one_fails(options):
+    callers = Callers(**options)
+    handles = callers.job.enqueue_many([("a", 10**15), *[("a", 100)] * 11])
+    with (
+        mock.patch.object(spending, "save_buckets", wraps=spending.save_buckets) as writes,
+        RunningNode(POOL_SIZE=12),
+    ):
+        with callers.blocked(12):
+            pass
+        assert states(*handles) == ["dead_lettered", *["succeeded"] * 11]
+    assert used_tokens() == 12 + 1100
+    assert writes.call_count <= 6
+
+
+@on_servers
+@pytest.mark.parametrize("options", [{"timeout_mode": "raise"}, {"is_async": True}], ids=str)
+def test_timeout_and_locked_key_affect_no_other_call(options):
+    callers = Callers(timeout=600, **options)
+    hasty = callers.job.options(timeout=2).enqueue("a", 1000)
+    patient, other = callers.job.enqueue_many([("a", 100), ("b", 100)])
+    with RunningNode():
+        with callers.blocked(3):
+            assert states(other, hasty) == ["succeeded", "dead_lettered"]
+        assert states(patient) == ["succeeded"]
+    assert used_tokens() == 2 + 1100
+
+
+@on_servers
+def test_connections_that_ended_during_the_paid_call_are_replaced():
+    sessions, is_calling, has_answer = [], threading.Event(), threading.Event()
+
+    @declare
+    def ask(customer, ctx=backwave.context()):
+        ctx.spend(TOKENS, 100)
+        sessions.append(session_id(connection))
+        is_calling.set()
+        has_answer.wait(PATIENCE_SECONDS)
+        ctx.spend(TOKENS, 100)
+        session_id(connection)
+
+    handle = ask.enqueue("a")
+    kill = "KILL %s" if connection.vendor == "mysql" else "SELECT pg_terminate_backend(%s, 9000)"
+    with on_writer_connection(lambda new: sessions.append(session_id(new))), RunningNode():
+        until(is_calling.is_set)
+        for session in sessions:
+            # On a busy machine, the idle writer may have closed its session already.
+            with suppress(OperationalError), connection.cursor() as cursor:
+                cursor.execute(kill, [session])
+        has_answer.set()
+        assert states(handle) == ["succeeded"]
+    assert used_tokens() == 201
+
+
+@pytest.mark.database(each=True)
+def test_job_uses_its_own_connection_if_no_other_can_be_opened():
+    def refuse(_connection):
+        raise OperationalError("too many connections")
+
+    @declare
+    def ask(customer, ctx=backwave.context()):
+        connection.ensure_connection()
+        ctx.spend(TOKENS, 100)
+
+    with on_writer_connection(refuse), RunningNode():
+        assert states(ask.enqueue("a")) == ["succeeded"]
+    assert used_tokens() == 101
+
+
+@pytest.mark.database("postgresql")
+def test_atomic_jobs_behind_a_pooler_add_no_warning(pooler, monkeypatch, caplog):  # noqa: F811 - a fixture
+    address = {"HOST": "127.0.0.1", "PORT": urlsplit(pooler.url).port}
+    monkeypatch.setitem(connections.settings, "default", connections.settings["default"] | address)
+    callers = Callers(atomic=True)
+    callers.gate.set()
+    with RunningNode(POOL_SIZE=1):
+        assert states(*callers.job.enqueue_many([("a", 1)] * 3)) == ["succeeded"] * 3
+    assert caplog.text.count("a pooler that may share sessions") == 1
