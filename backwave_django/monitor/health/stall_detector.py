@@ -11,7 +11,6 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from functools import cache, cached_property
-from itertools import islice
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -45,8 +44,7 @@ from backwave_django.store.sql.statements import Statement
 DEFAULT_STALL_THRESHOLD: Final = timedelta(hours=1)
 #: A job may take this many times as long as the longest successes of its type.
 _HUNG_RUN_TIME_FACTOR: Final = 2
-#: The maximum number of limit keys that are read in each queue, the longest waiting first.
-#: Stopped keys do not count.
+#: How many limit keys of each queue the first statement reads, the longest waiting first.
 _MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
 #: The maximum number of running jobs that are read.
 _MAX_RUNNING_JOBS_READ: Final = 20_000
@@ -230,9 +228,11 @@ class StallDetector:
 
     def find_stalled_queues(self) -> Iterator[QueueStall]:
         """Yield a ``QueueStall`` for each queue that has pumps, but whose jobs wait too long."""
-        for view, job_groups in self._read_due_job_groups(
+        for view, first_groups in self._read_due_job_groups(
             [*filter(self._may_be_stalled, self._queues)]
         ):
+            due_by = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
+            job_groups = list(self._iter_all_groups(view, first_groups, due_by=due_by))
             if standstill := self._find_stall_from_hung_jobs(
                 view, job_groups
             ) or self._find_stall_from_other_causes(view, job_groups):
@@ -240,7 +240,13 @@ class StallDetector:
 
     def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
-        for view, job_groups in self._read_due_job_groups(views, include_resumed=True):
+        for view, first_groups in self._read_due_job_groups(views, include_resumed=True):
+            job_groups = first_groups
+            if any(each.is_stopped for each in first_groups):
+                groups = self._iter_all_groups(
+                    view, first_groups, due_by=self._clock, include_resumed=True
+                )
+                job_groups = list(_take_up_to_count_limit(groups))
             unread_count = max(
                 view.counts.due.number - sum(each.group.jobs for each in job_groups), 0
             )
@@ -249,7 +255,7 @@ class StallDetector:
     def _read_due_job_groups(
         self, views: Sequence[QueueView], *, include_resumed: bool = False
     ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
-        """Yield each queue with its due jobs, grouped by limit key.
+        """Yield each queue with its first due jobs, grouped by limit key.
 
         The jobs of paused types are left out, and by default those of recently resumed ones.
         """
@@ -265,37 +271,38 @@ class StallDetector:
         groups = default_store().executor.fetch(_build_due_job_groups_query(len(views)), parameters)
         all_due_jobs = self._add_limits_and_blockers(groups)
         for view in views:
-            due_jobs = [each for each in all_due_jobs if each.group.queue == view.name]
-            may_have_more = view.counts.due.more or len(due_jobs) >= _MAX_LIMIT_KEYS_PER_QUEUE
-            if may_have_more and any(each.is_stopped for each in due_jobs):
-                due_jobs = [each for each in due_jobs if each.group.limit_key is None]
-                due_jobs += self._read_past_stopped_keys(view, include_resumed=include_resumed)
-            yield view, due_jobs
+            yield view, [each for each in all_due_jobs if each.group.queue == view.name]
 
-    def _read_past_stopped_keys(
-        self, view: QueueView, *, include_resumed: bool
+    def _iter_all_groups(
+        self,
+        view: QueueView,
+        first_groups: Sequence[_DueJobs],
+        *,
+        due_by: datetime,
+        include_resumed: bool = False,
     ) -> Iterator[_DueJobs]:
-        """Yield a queue's due jobs with limit keys. Stopped keys don't count towards the maximum.
+        """Yield a queue's groups, without missing any key that has a job due by ``due_by``.
 
-        Nor do the jobs under a limit of 0 count towards ``COUNT_LIMIT``, because they can pile up
-        for weeks. So this takes longer the more such keys there are.
+        If ``first_groups`` may lack some, this reads up to ``COUNT_LIMIT`` such jobs of each key.
+        So the health check takes longer the more keys have overdue jobs.
         """
+        if not view.counts.due.more and len(first_groups) < _MAX_LIMIT_KEYS_PER_QUEUE:
+            yield from first_groups
+            return
+        yield from (each for each in first_groups if each.group.limit_key is None)
         parameters = self._build_parameters([view], include_resumed=include_resumed)
-        jobs_left, parameters["after"] = COUNT_LIMIT, ""
-        while jobs_left > 0 and (
+        parameters |= {"now": due_by, "after": ""}
+        has_more = True
+        while has_more and (
             page := default_store().executor.fetch(_SELECT_GROUPS_AFTER_KEY, parameters)
         ):
+            has_more = sum(group.jobs for group in page) >= COUNT_LIMIT
+            if has_more and len(page) > 1:
+                page.pop()  # The page may have ended before this key's oldest job.
             parameters["after"] = page[-1].limit_key
-            jobs_left -= sum(group.jobs for group in page)
-            keys_left = _MAX_LIMIT_KEYS_PER_QUEUE
-            unread = iter(sorted(page, key=lambda group: group.due_at))
-            while keys_left > 0 and (batch := list(islice(unread, MAX_BATCH))):
-                for due_jobs in self._add_limits_and_blockers(batch):
-                    if due_jobs.has_zero_limit:
-                        jobs_left += due_jobs.group.jobs
-                    if not due_jobs.is_stopped:
-                        keys_left -= 1
-                    yield due_jobs
+            page.sort(key=lambda group: group.due_at)
+            for start in range(0, len(page), MAX_BATCH):
+                yield from self._add_limits_and_blockers(page[start : start + MAX_BATCH])
 
     def _build_parameters(
         self, views: Sequence[QueueView], *, include_resumed: bool
@@ -542,8 +549,8 @@ class StallDetector:
         )
         return frozenset(
             limit.key
-            for _view, job_groups in active_queues
-            for due_jobs in job_groups
+            for view, first_groups in active_queues
+            for due_jobs in self._iter_all_groups(view, first_groups, due_by=self._clock)
             for limit in due_jobs.limits
         )
 
@@ -604,6 +611,16 @@ class StallDetector:
 
 def _is_concurrency_limit_reached(limit: LimitView | None, running: int) -> bool:
     return limit is not None and limit.cap.number is not None and running >= limit.cap.number
+
+
+def _take_up_to_count_limit(job_groups: Iterable[_DueJobs]) -> Iterator[_DueJobs]:
+    """Yield groups until they have ``COUNT_LIMIT`` jobs, besides those under a limit of 0."""
+    jobs_left = COUNT_LIMIT
+    for due_jobs in job_groups:
+        yield due_jobs
+        jobs_left -= 0 if due_jobs.has_zero_limit else due_jobs.group.jobs
+        if jobs_left <= 0:
+            return
 
 
 def _count_jobs_within_limits(job_groups: Iterable[_DueJobs]) -> int:
