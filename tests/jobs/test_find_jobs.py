@@ -142,8 +142,16 @@ def test_enum_member_as_a_unique_key_says_how_to_find_it(send, caplog):
     assert backwave.find_jobs(unique_key="Plan.FREE") == [handle]
 
 
-@pytest.mark.parametrize(("before", "after"), [("leased", "scheduled"), ("scheduled", "awaiting")])
-def test_job_that_changes_state_during_the_lookup_is_found(send, before, after):
+@pytest.mark.parametrize(
+    ("before", "after", "condition"),
+    [
+        ("leased", "scheduled", {"tag": "to=ada"}),
+        ("scheduled", "awaiting", {"tag": "to=ada"}),
+        ("leased", "scheduled", {"queue": "default"}),
+        ("leased", "scheduled", {"since": "1h"}),
+    ],
+)
+def test_job_that_changes_state_during_the_lookup_is_found(send, before, after, condition):
     handle = send.options(tags={"to": "ada"}).enqueue("hello")
     Job.objects.update(state=before)
 
@@ -153,4 +161,4 @@ def test_job_that_changes_state_during_the_lookup_is_found(send, before, after):
         return execute(sql, params, *rest)
 
     with connection.execute_wrapper(move_before_its_state_is_read):
-        assert [each.id for each in backwave.find_jobs(tag="to=ada")] == [handle.id]
+        assert [each.id for each in backwave.find_jobs(**condition)] == [handle.id]

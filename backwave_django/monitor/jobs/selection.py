@@ -470,6 +470,22 @@ class MatchingJobs:
             rest = candidates.filter(**{lookup: batch[-1].pk})
         return ids[: page.limit]
 
+    def current_ids(self) -> list[UUID]:
+        """Return the jobs that meet the conditions now, even those that are changing state."""
+        is_indexed_by_state = self.wanted.texts.keys() & {"queue", SINCE, UNTIL}
+        if (
+            not is_indexed_by_state
+            or self._search_filter
+            or self.wanted.segment_for_indexed_filter()
+        ):
+            return self.page_ids(PageRequest(limit=None, newest_first=False, after=None))
+        # Each part can use the index of its state, and one statement sees each job in one state.
+        first, *others = (
+            rows.filter(segment.condition).order_by().values_list("pk", flat=True)
+            for rows, segment in self._querysets_with_segments
+        )
+        return sorted(first.union(*others, all=True))
+
     def _alias_sort_key(self) -> QuerySet[Job]:
         """Return the jobs that meet the conditions, with their ID as ``sort_key``."""
         condition = self.wanted.to_q_for_state(self.wanted.state)
@@ -573,5 +589,5 @@ def find_jobs(
     ids = list(selection.ids())
     if selection.wanted.state is None:
         # That is the right order for actions, but it misses jobs that changed state meanwhile.
-        ids += selection.page_ids(PageRequest(limit=None, newest_first=False, after=None))
+        ids += selection.current_ids()
     return list(dict.fromkeys(ids))
