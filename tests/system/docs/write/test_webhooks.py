@@ -1,10 +1,12 @@
 import asyncio
+import io
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from decimal import Decimal
 from types import SimpleNamespace
 
+import environ
 import pytest
 from django.core.management import call_command
 from django.db import connection, transaction
@@ -17,13 +19,17 @@ import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Limit, Outcome
+from backwave_django.monitor.failures import read_failure_groups
 from backwave_django.monitor.health.incidents import find_problems
 from backwave_django.testing import Harness
+from tests.support.factories import PumpFactory
 from tests.support.recipes import Server
 from tests.support.waiting import PATIENCE_SECONDS
 from tests.system.docs.pages import Guide
 
 GUIDE = Guide("write/webhooks.md")
+PRODUCTION = Guide("operate/production.md")
+SETTINGS_OF_THE_TEST_RUN = ("DATABASES", "INSTALLED_APPS", "ROOT_URLCONF", "EMAIL_", "MAILERS")
 
 
 @pytest.fixture
@@ -34,9 +40,26 @@ def server(monkeypatch):
 
 
 @pytest.fixture
-def site(project, settings, transactional_db, server):
+def production(project, settings, monkeypatch, configure_logging):
+    """The manual's production settings, with the test run's own database, apps and mail outbox."""
+    with monkeypatch.context() as patch:
+        patch.setattr(environ.Env, "ENVIRON", {})
+        environ.Env.read_env(io.StringIO(PRODUCTION.block("SECRET_KEY", "ini")))
+        project.run(PRODUCTION.block("import environ"))
+        recommended = project.run(PRODUCTION.block("django.VERSION"))
+    for name, value in vars(recommended).items():
+        if name.isupper() and not name.startswith(SETTINGS_OF_THE_TEST_RUN):
+            setattr(settings, name, value)
+    for name in ("CONN_MAX_AGE", "CONN_HEALTH_CHECKS"):
+        monkeypatch.setitem(connection.settings_dict, name, recommended.DATABASES["default"][name])
+    with configure_logging(recommended.LOGGING):
+        yield recommended
+
+
+@pytest.fixture
+def site(project, settings, transactional_db, server, production):
     """The guide's code, with one endpoint on ``server``."""
-    settings.BACKWAVE = project.run(GUIDE.block("POOL_SIZE")).BACKWAVE
+    settings.BACKWAVE = project.run(GUIDE.block("POOL_SIZE"), BACKWAVE=production.BACKWAVE).BACKWAVE
     project.module("webhooks")
     with isolate_apps("webhooks"):
         model = project.run(GUIDE.block("class Endpoint")).Endpoint
@@ -208,8 +231,14 @@ def test_outages_of_customers_alert_nobody(site, server, harness, fault, monkeyp
     publish(site, 1)
     harness.advance(minutes=20)
     assert states() == ["scheduled"] * 2
-    problems = find_problems(clock=monitor.database_clock()).problems
+    now = monitor.database_clock()
+    # In production, the absence of workers is an alert.
+    for group in ("default", "webhooks"):
+        PumpFactory.create(group=group, queues=[group], started_at=now, seen_at=now)
+    problems = find_problems(clock=now).problems
     assert [problem.alert.code for problem in problems] == []
+    # A harness records no statistics, from which a worker would report failing jobs as no_success.
+    assert read_failure_groups(now=now) == []
 
 
 def test_cookies_are_not_passed_on_to_another_customer_on_the_same_host(site, server, harness):
