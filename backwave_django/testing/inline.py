@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from contextvars import copy_context
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -49,7 +49,7 @@ from backwave_django.pumps.retries import decide_retry
 from backwave_django.testing.commit_hooks import OnCommitEmulator, forbid_locks_outside_atomic
 from backwave_django.testing.deaths import DyingAtomicRunner, WorkerDeaths
 from backwave_django.testing.event_loop import InlineSyncCallRunner
-from backwave_django.testing.inline_pump import get_harness_worker_group
+from backwave_django.testing.inline_pump import find_worker_timeout, get_harness_worker_group
 from backwave_django.testing.mistakes import warn_if_timeout_has_passed
 from backwave_django.testing.replays import ReplayWatcher
 from backwave_django.testing.spending import DeferredSpender
@@ -101,6 +101,10 @@ class _VirtualTimeSignals(AttemptSignals):
         self._wait_count = 0
         self._waited_seconds = 0.0
 
+    @cached_property
+    def _timeout(self) -> timedelta | None:
+        return find_worker_timeout(self._job)
+
     def wait(self, seconds: float) -> str:
         reason = super().wait(0)
         if reason:
@@ -113,7 +117,9 @@ class _VirtualTimeSignals(AttemptSignals):
             )
         self._waited_seconds += seconds
         self._advance_time(timedelta(seconds=seconds))
-        warn_if_timeout_has_passed(self._job, waited_for=timedelta(seconds=self._waited_seconds))
+        warn_if_timeout_has_passed(
+            self._job, timeout=self._timeout, waited_for=timedelta(seconds=self._waited_seconds)
+        )
         return ""
 
     async def asleep(self, seconds: float) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import fields, replace
+from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
@@ -15,7 +15,6 @@ from backwave_django.conf import GroupSettings, get_config
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -67,11 +66,11 @@ def groups_by_retry_policy(queues: tuple[str, ...]) -> list[GroupSettings]:
     ]
 
 
-class _ConfigWithoutTimeouts(DriverConfig):
-    """The driver does not run beside a job function here, so it cannot interrupt one."""
-
-    def resolve_timeout(self, job: LeasedJob) -> None:
-        """Return ``None``, even for a job that was enqueued with a timeout."""
+def find_worker_timeout(job: LeasedJob) -> timedelta | None:
+    """Return the timeout that a real worker would give an attempt of ``job``."""
+    group = find_worker_group(job.queue)
+    config = build_driver_config(group, pump_id=UUID(int=0), stop=PumpStopConditions())
+    return config.resolve_timeout(job)
 
 
 class InlinePump:
@@ -94,11 +93,9 @@ class InlinePump:
         info = pump_info(group, get_process_identity(), now=clock.now())
         info = structs.replace(info, node="harness", boot_id="", pid_namespace="", settings={})
         config = build_driver_config(group, pump_id=info.id, stop=PumpStopConditions())
-        config = replace(
-            config, timeout=None, timeouts={}, progress_interval=None, runs_in_real_time=False
-        )
-        values = {field.name: getattr(config, field.name) for field in fields(config)}
-        self._driver = Driver(_ConfigWithoutTimeouts(**values), now=clock.now())
+        # As under a debugger, nothing times out: the driver does not run beside a job function.
+        config = replace(config, is_debugging=True, progress_interval=None, runs_in_real_time=False)
+        self._driver = Driver(config, now=clock.now())
         self._client = StoreClient(
             store=store,
             clock=clock,

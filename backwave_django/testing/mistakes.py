@@ -9,12 +9,10 @@ from typing import Final
 
 from django.core import mail
 
-from backwave_django.core.durations import clamp_seconds_to_duration, format_exact_duration
+from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.logs import mistake_listeners, warn_of_mistake
-from backwave_django.testing.inline_pump import find_worker_group
 from backwave_django.testing.schedules import HarnessStore
 
 _MAX_MISTAKES_SHOWN: Final = 5
@@ -67,12 +65,10 @@ def _locate_project_code() -> str:
     return ""
 
 
-def warn_if_timeout_has_passed(job: LeasedJob, *, waited_for: timedelta) -> None:
+def warn_if_timeout_has_passed(
+    job: LeasedJob, *, timeout: timedelta | None, waited_for: timedelta
+) -> None:
     """Warn if an attempt has spent more virtual time than a worker would allow it."""
-    job_type = registry.declared(job.wire_name)
-    timeout = (job_type.timeout if job_type else None) or find_worker_group(job.queue).timeout
-    if job.own_timeout_seconds is not None:
-        timeout = clamp_seconds_to_duration(job.own_timeout_seconds)
     if timeout is not None and waited_for >= timeout:
         warn_of_mistake(_TIMEOUT_WARNING, job.wire_name, format_exact_duration(timeout))
 
