@@ -270,9 +270,7 @@ def _cancel_before_delete(
     if dependents := set(chain(*find_dependents(waiting_ids, besides=waiting_ids).values())):
         others = format_job_count(len(dependents), "dependent job")
         command.stderr.write(f"Warning: cancelling the waiting jobs also cancels {others}.")
-    if (count := _count_selected_jobs(ended_jobs) + _count_selected_jobs(waiting_jobs)) != options[
-        "number"
-    ]:
+    if (count := _count_selected_jobs(ended_jobs) + len(waiting_ids)) != options["number"]:
         _print_skipped_arguments_note(command, ended_jobs, waiting_jobs)
         for note in _describe_parts("delete", chain(ended_jobs.ids(), waiting_jobs.ids()), options):
             command.stderr.write(note)
