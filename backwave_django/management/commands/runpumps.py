@@ -443,13 +443,15 @@ class Command(BaseCommand):
         settings = connections[config.database].settings_dict
         self.stdout.write(
             f"runpumps, pid {os.getpid()}, {connections[config.database].vendor} "
-            f"database {str(settings['NAME'])!r}, {processes * plan.slots} slots"
+            f"database {str(settings['NAME'])!r}, "
+            f"{processes * plan.slots} {'slot' if processes * plan.slots == 1 else 'slots'}"
         )
         for group in plan.groups:
             pumps = processes * group.pumps
             self.stdout.write(
                 f"  group {group.name}: {pumps} {'pump' if pumps == 1 else 'pumps'} of "
-                f"{group.pool_size} slots, queues {_format_queues(group.queues, group.weights)}"
+                f"{group.pool_size} {'slot' if group.pool_size == 1 else 'slots'}, "
+                f"queues {_format_queues(group.queues, group.weights)}"
             )
             if options["dry_run"]:
                 for key, value in sorted(group.formatted_values().items()):

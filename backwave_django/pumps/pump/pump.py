@@ -255,9 +255,10 @@ class Pump:
                 self.health_tracker.record_store_success(heartbeat)
                 queues = ", ".join(self.config.queues)
                 logger.info(
-                    "%s: started with %d slots, serving %s",
+                    "%s: started with %d %s, serving %s",
                     self.name,
                     self.config.pool_size,
+                    "slot" if self.config.pool_size == 1 else "slots",
                     queues,
                 )
                 return e.merge_events([registered, *deferred_events, *self.inbox.take()])

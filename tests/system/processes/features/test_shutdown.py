@@ -172,7 +172,7 @@ def test_a_dry_run_says_what_would_run_and_ends(runner):
     assert f"pid {process.pid}" in process.log
     assert "group field: 1 pump of 7 slots, queues default" in process.log
     assert "    LEASE_DURATION = 1 min\n" in process.log
-    assert "group other: 1 pump of 1 slots, queues other, critical, mail" in process.log
+    assert "group other: 1 pump of 1 slot, queues other, critical, mail" in process.log
 
 
 @pytest.mark.cost("long")
