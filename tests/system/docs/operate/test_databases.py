@@ -6,6 +6,7 @@ import pytest
 from django.db import connection
 from django.db.utils import ConnectionHandler
 
+from backwave_django import conf
 from backwave_django.checks.databases import check_database_settings
 from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - a fixture
 from tests.system.docs.pages import Guide, assert_shows
@@ -56,3 +57,12 @@ def test_pumps_run_through_pgbouncer_and_listen_past_it(site, pooler, database_u
     )
     (port,) = site("shell -v0 -c", connect, settings=settings).split()
     assert int(port) == urlsplit(database_url).port
+
+
+@pytest.mark.parametrize("groups", [None, {"default": {}, "mail": {"QUEUES": ["mail"]}}])
+def test_recipe_makes_the_connections_of_all_groups_persistent(project, groups):
+    values = {"GROUPS": groups} if groups else {}
+    project.run(GUIDE.block("persistent"), BACKWAVE=values)
+    config, _ = conf.read(values)
+    found = {name: group.connections for name, group in config.groups.items()}
+    assert found == dict.fromkeys(groups or ["default"], "persistent")
