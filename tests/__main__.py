@@ -62,10 +62,9 @@ def _worst(codes: Sequence[int]) -> int:
 
 
 def _pytest(arguments: Sequence[str], *, database: str, url: str, seed: int) -> int:
+    # Tests start hundreds of processes. None should compile what another one has compiled.
     unwanted = {"DATABASE_URL", "PYTHONDONTWRITEBYTECODE"}
     environ = {key: value for key, value in os.environ.items() if key not in unwanted}
-    # Tests start hundreds of processes. None should compile what another one has compiled.
-    environ["PYTHONPYCACHEPREFIX"] = str(ROOT / ".pytest_cache" / "bytecode")
     environ["PYTHONHASHSEED"] = str(seed)
     environ["TESTED_DATABASE"] = database  # Django has one vendor for MySQL and MariaDB.
     if url:

@@ -3,6 +3,8 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
+import atexit
+import gc
 import logging
 import os
 import shutil
@@ -45,6 +47,10 @@ _DECLARATIONS = pytest.StashKey[Declarations]()
 def pytest_configure() -> None:
     """Prepare the process that runs the tests."""
     _obey_signals()
+    # The collected tests are very many objects, which Python would search for garbage again and
+    # again. They are frozen only at the end, because some tests need ``gc.get_objects()``.
+    gc.set_threshold(20_000)
+    atexit.register(gc.freeze)
 
 
 def _obey_signals() -> None:

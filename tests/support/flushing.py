@@ -28,7 +28,7 @@ def empty_databases(case: TransactionTestCase) -> None:
 
 def empty_database(connection: BaseDatabaseWrapper) -> None:
     """Delete all rows, except those that migrations created."""
-    tables = _non_empty_tables(connection)
+    tables = non_empty_tables(connection)
     if connection.vendor == "mysql":
         # Deleted rows stay in unique indexes for a while. The next test has the same keys, and an
         # insert that meets such an entry locks the gap beside it.
@@ -57,7 +57,7 @@ def empty_database(connection: BaseDatabaseWrapper) -> None:
                 cursor.execute(f"DELETE FROM {name}")  # noqa: S608 - our own tables
 
 
-def _non_empty_tables(connection: BaseDatabaseWrapper) -> list[str]:
+def non_empty_tables(connection: BaseDatabaseWrapper) -> list[str]:
     query = " UNION ALL ".join(
         f"SELECT '{name}' WHERE EXISTS (SELECT 1 FROM {connection.ops.quote_name(name)})"  # noqa: S608 - our own tables
         for name in _model_tables(connection.alias)

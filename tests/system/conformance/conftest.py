@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from django.db import connection
+from django.test import TransactionTestCase
 
 from backwave_django.core.contract import Store
 from backwave_django.core.store_settings import StoreSettings
@@ -76,6 +77,15 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         )
         parameters.append(pytest.param("floors", marks=[ON_A_DATABASE, tier]))
     metafunc.parametrize("make_subject", parameters, indirect=True)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _one_connection() -> Iterator[None]:
+    """Keep Django's connection between tests, because a new one must read the schema again."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(TransactionTestCase, "_should_reload_connections", lambda _case: False)
+        yield
+    connection.close()
 
 
 @pytest.fixture

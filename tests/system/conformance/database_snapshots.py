@@ -7,6 +7,9 @@ from itertools import groupby
 from typing import Any
 from uuid import UUID
 
+from django.db import connections
+from django.db.models import Model
+
 from backwave_django import models
 from backwave_django.core.lifecycle.checkpoints import Checkpoint
 from backwave_django.core.lifecycle.job import EdgeMode
@@ -17,6 +20,7 @@ from backwave_django.core.limits.keys import LimitSpec, limit_source_for_key
 from backwave_django.core.limits.rates import parse_stored_rate
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
+from tests.support.flushing import non_empty_tables
 from tests.support.memory_store import Snapshot
 from tests.support.memory_store.rows import ActionRow, CheckpointRow, WorkflowRow
 
@@ -76,16 +80,22 @@ def _convert_job(row):
 
 def observe_database(using: str = "default") -> Snapshot:
     """Read every table."""
-    jobs = {row["id"]: row for row in models.Job.objects.using(using).values()}
-    edges = list(models.Dependency.objects.using(using).values())
-    waiting = set(models.SettleQueue.objects.using(using).values_list("parent_id", flat=True))
+    non_empty = non_empty_tables(connections[using])
+
+    def read(model: type[Model], *order: str) -> Iterable[Row]:
+        if model._meta.db_table not in non_empty:
+            return ()
+        rows = model._default_manager.using(using).values()
+        return rows.order_by(*order) if order else rows
+
+    jobs = {row["id"]: row for row in read(models.Job)}
+    edges = list(read(models.Dependency))
+    waiting = {row["parent_id"] for row in read(models.SettleQueue)}
     _check_live_keys(jobs, edges)
     return Snapshot(
         jobs={job_id: _convert_job(row) for job_id, row in jobs.items()},
-        leases={
-            row["job_id"]: _convert_lease(row) for row in models.Lease.objects.using(using).values()
-        },
-        outcomes=_read_outcomes(using),
+        leases={row["job_id"]: _convert_lease(row) for row in read(models.Lease)},
+        outcomes=_convert_outcomes(read(models.Outcome, "job_id", "id")),
         edges={
             (row["parent_id"], row["child_id"]): (EdgeMode(row["mode"]), row["settled"])
             for row in edges
@@ -100,34 +110,20 @@ def observe_database(using: str = "default") -> Snapshot:
                 or jobs[row["parent_id"]]["state"] in TERMINAL_JOB_STATES
             )
         },
-        queues={
-            row["name"]: _select_columns(row, _QUEUE_COLUMNS)
-            for row in models.Queue.objects.using(using).values()
-        },
-        limits={
-            row["key"]: _convert_limit(row) for row in models.Limit.objects.using(using).values()
-        },
-        buckets=dict(models.Bucket.objects.using(using).values_list("key", "full_at")),
-        pumps={row["id"]: _convert_pump(row) for row in models.Pump.objects.using(using).values()},
-        actions=tuple(
-            _convert_action(row)
-            for row in models.OperatorAction.objects.using(using).order_by("id").values()
-        ),
-        schedules={
-            row["name"]: _convert_schedule(row)
-            for row in models.Schedule.objects.using(using).values()
-        },
-        workflows={
-            row["id"]: _convert_workflow(row)
-            for row in models.Workflow.objects.using(using).values()
-        },
+        queues={row["name"]: _select_columns(row, _QUEUE_COLUMNS) for row in read(models.Queue)},
+        limits={row["key"]: _convert_limit(row) for row in read(models.Limit)},
+        buckets={row["key"]: row["full_at"] for row in read(models.Bucket)},
+        pumps={row["id"]: _convert_pump(row) for row in read(models.Pump)},
+        actions=tuple(_convert_action(row) for row in read(models.OperatorAction, "id")),
+        schedules={row["name"]: _convert_schedule(row) for row in read(models.Schedule)},
+        workflows={row["id"]: _convert_workflow(row) for row in read(models.Workflow)},
         checkpoints={
             (row["job_id"], row["name"]): CheckpointRow(
                 Checkpoint(row["name"], row["value"], row["version"], row["saves"]),
                 row["run"],
                 row["saved_at"],
             )
-            for row in models.Checkpoint.objects.using(using).values()
+            for row in read(models.Checkpoint)
         },
     )
 
@@ -160,8 +156,7 @@ def _convert_limit(row: Row) -> LimitSpec:
     return LimitSpec(row["limit"], parse_stored_rate(row["rate"]))
 
 
-def _read_outcomes(using: str) -> dict[UUID, tuple[dict[str, object], ...]]:
-    rows = models.Outcome.objects.using(using).order_by("job_id", "id").values()
+def _convert_outcomes(rows: Iterable[Row]) -> dict[UUID, tuple[dict[str, object], ...]]:
     return {
         job_id: tuple(
             _select_columns(row, _OUTCOME_COLUMNS) | {"failure": _convert_failure(row)}
