@@ -150,7 +150,7 @@ def types(session: nox.Session) -> None:
     session.run("python", "-m", "tests.tools.check_example_types")
 
 
-@nox.session(python=OLDEST, tags=["ci"])
+@nox.session(python=OLDEST, tags=["first"])
 def package(session: nox.Session) -> None:
     """Build the package, and check that no migration is missing."""
     install(session)
@@ -158,7 +158,7 @@ def package(session: nox.Session) -> None:
     session.run("python", ".ci/release.py")
 
 
-@nox.session(python=OLDEST, tags=["ci"])
+@nox.session(python=OLDEST, tags=["ci", "background"])
 def readme(session: nox.Session) -> None:
     """Run the README's two lines in a clean copy: the demo and the everyday tier."""
     machine.install_from_debian({"ensurepip": "python3-venv"})  # Debian's Python lacks it.
@@ -202,7 +202,7 @@ def long(session: nox.Session, database: str) -> None:
     run_process_tests(session, "--tier=long", f"--database={database}")
 
 
-@nox.session(python=NEWEST, tags=["ci"])
+@nox.session(python=NEWEST, tags=["first"])
 def coverage(session: nox.Session) -> None:
     """Check that the core's own tests take each of its branches."""
     install(session)
@@ -225,7 +225,8 @@ def oldest(session: nox.Session) -> None:
     else:
         session.warn("This is not PostgreSQL 14, because micromamba is not installed.")
     others = [f"tests/jobs/{name}" for name in ("payload", "runtime", "tasks", "typed_values")]
-    run_tests(session, "--database=postgresql", *STORE, "--quick", part="store")
+    store = (*STORE, "--ignore=tests/store/plans", "--quick")  # The matrix reads the plans.
+    run_tests(session, "--database=postgresql", *store, part="store")
     run_tests(session, "--database=sqlite", "--tier=everyday", "tests/core/test_cron.py", *others)
 
 

@@ -29,6 +29,12 @@ def _can_use_apt() -> bool:
     return os.geteuid() == 0 and bool(shutil.which("apt-get")) and _run("apt-get", "update", "-qq")
 
 
+def without_fsync() -> list[str]:
+    """Return the prefix of a command that never waits for the disk. No test cuts the power."""
+    install_from_debian({"eatmydata": "eatmydata"})
+    return ["eatmydata"] if shutil.which("eatmydata") else []
+
+
 def _own_folder() -> Path:
     """Return the folder for programs. Under root, servers run as nobody, who must reach it."""
     folder = Path(tempfile.gettempdir()) / "backwave-programs"

@@ -1,4 +1,7 @@
-"""Runs steps of ``noxfile.py`` one by one, keeps their logs, and ends with a table of their times.
+"""Runs steps of ``noxfile.py``, keeps their logs, and ends with a table of their times.
+
+The quick steps, tagged "first", leave a core idle, so the step tagged "background" runs beside
+them. If they pass, the other steps follow one by one.
 
 The results are saved after each step, so that ``.ci/run failed`` can resume the run.
 """
@@ -9,8 +12,10 @@ import re
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -21,6 +26,7 @@ RESULTS = LOGS / "steps.json"
 NOX = (sys.executable, "-m", "nox")
 #: The results after which a step need not run again.
 DONE = ("success", "skipped")
+_LOCK = threading.Lock()
 
 
 @dataclass
@@ -42,19 +48,27 @@ def folder_of(step: str) -> Path:
 def main(arguments: list[str]) -> int:
     """Run the chosen steps, and return the exit code. Options after ``--`` go to pytest."""
     end = arguments.index("--") if "--" in arguments else len(arguments)
-    steps = _choose(arguments[:end])
-    try:
-        for step in steps:
-            if step.result in DONE:
-                continue
+    steps, began = _choose(arguments[:end]), time.perf_counter()
+
+    def run(step: Step) -> bool:
+        if step.result not in DONE:
             is_rerun, step.result = step.result == "failed", "unfinished"
             _save(steps)
             _run(step, arguments[end + 1 :], is_rerun=is_rerun)
-            if step.result not in DONE and "first" in step.tags:
-                break
+        return step.result in DONE
+
+    try:
+        with ThreadPoolExecutor() as pool:
+            background = [pool.submit(run, step) for step in steps if "background" in step.tags]
+            may_continue = all(run(step) for step in steps if "first" in step.tags)
+        for future in background:
+            future.result()
+        for step in steps:
+            if may_continue and "background" not in step.tags:
+                run(step)
     finally:
         _save(steps)
-        _print_table(steps)
+        _print_table(steps, elapsed=time.perf_counter() - began)
     return 0 if all(step.result in DONE for step in steps) else 1
 
 
@@ -76,12 +90,15 @@ def _run(step: Step, options: Sequence[str], *, is_rerun: bool) -> None:
     if not is_rerun:
         shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True, exist_ok=True)
+    with _LOCK:  # These may install programs.
+        python = step.python and machine.find_python(step.python)
+        wrapper = machine.without_fsync() if "ci" in step.tags else []
     # nox looks for its Python on the PATH, and otherwise downloads it.
-    if step.python and (python := machine.find_python(step.python)):
+    if python:
         path = os.pathsep.join([str(Path(python).parent), path])
     report = folder / "nox.json"
     report.unlink(missing_ok=True)
-    command = [*NOX, "--report", str(report), "--session", step.name, "--", *options]
+    command = [*wrapper, *NOX, "--report", str(report), "--session", step.name, "--", *options]
     with subprocess.Popen(["tee", "-a", folder / "log.txt"], stdin=subprocess.PIPE) as tee:  # noqa: S607
         subprocess.run(
             [*command, "--last-failed"] if is_rerun else command,
@@ -97,12 +114,13 @@ def _run(step: Step, options: Sequence[str], *, is_rerun: bool) -> None:
 
 def _save(steps: list[Step]) -> None:
     LOGS.mkdir(parents=True, exist_ok=True)
-    RESULTS.write_text(json.dumps([asdict(step) for step in steps], indent=1))
+    with _LOCK:
+        RESULTS.write_text(json.dumps([asdict(step) for step in steps], indent=1))
 
 
-def _print_table(steps: list[Step]) -> None:
+def _print_table(steps: list[Step], *, elapsed: float) -> None:
     rows = [(step.name, step.result, step.seconds) for step in steps]
-    rows.append(("total", "", sum(step.seconds for step in steps)))
+    rows.append(("elapsed", "", elapsed))
     width = max(len(name) for name, _, _ in rows)
     sys.stdout.write("\n")
     for name, result, seconds in rows:

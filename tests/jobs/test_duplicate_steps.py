@@ -7,6 +7,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django.testing import Harness
 from tests.support.scale import SCALE
+from tests.support.variants import long_except
 
 pytestmark = pytest.mark.django_db
 
@@ -78,7 +79,7 @@ def draw_workflow(random):
     return steps, {key: random.choice(states) for key in random.sample("abc", random.randint(1, 3))}
 
 
-@pytest.mark.parametrize("seed", range(COUNT))
+@pytest.mark.parametrize("seed", long_except(range(COUNT), *range(COUNT // 3)))
 @pytest.mark.cost("slow")
 def test_no_step_starts_before_those_that_it_comes_after(seed):
     steps, holders = draw_workflow(Random(seed))  # noqa: S311 - no secret

@@ -28,12 +28,13 @@ from tests.support import factories as f
 from tests.support.monitor.incidents import FAULTS, build_system_state
 from tests.support.pumps.running import RunningNode
 from tests.support.scale import SCALE
+from tests.support.variants import long_except
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
 
-BATCH = 120
-INCIDENTS = BATCH * SCALE
+BATCH = 40
+BATCHES = range(0, 3 * BATCH * SCALE, BATCH)
 PAGE = reverse("admin:app_list", args=["backwave"])
 
 
@@ -58,10 +59,14 @@ def check(seed):
         assert not any("calm" in alert.text for alert in found), story
 
 
-@pytest.mark.parametrize("first", range(0, INCIDENTS, BATCH))
-def test_exactly_the_cause_is_named(first):
-    for seed in range(first, first + BATCH):
+def check_each(seeds):
+    for seed in seeds:
         check(seed)
+
+
+@pytest.mark.parametrize("first", long_except(BATCHES, *BATCHES[::3]))
+def test_exactly_the_cause_is_named(first):
+    check_each(range(first, first + BATCH))
 
 
 def exit_code_of_status():
@@ -72,7 +77,9 @@ def exit_code_of_status():
     return 0
 
 
-@pytest.mark.parametrize("seed", range(len(FAULTS) + 1))
+@pytest.mark.parametrize(
+    "seed", long_except(range(len(FAULTS) + 1), *range(0, len(FAULTS), 4), len(FAULTS))
+)
 def test_all_who_are_asked_agree(seed, rf, admin_client):
     with incident(seed) as (finding, _story):
         clock, codes = timezone.now(), [finding.code] if finding else []
@@ -137,7 +144,7 @@ BUGS = {
 def test_incidents_catch_a_known_bug(bug, monkeypatch):
     monkeypatch.setattr(*BUGS[bug])
     with pytest.raises(AssertionError, match="seed"):
-        test_exactly_the_cause_is_named(0)
+        check_each(range(3 * BATCH))
 
 
 def test_moving_backlog_and_lone_hung_job_are_shown_without_failing():

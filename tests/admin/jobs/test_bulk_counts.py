@@ -14,6 +14,7 @@ from backwave_django.models import Job, OperatorAction
 from tests.admin.conftest import flash_messages
 from tests.support.admin.job_list import LIST, many
 from tests.support.factories import PumpFactory
+from tests.support.variants import long_except
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
 
@@ -59,7 +60,7 @@ def changed_jobs():
 @pytest.mark.parametrize(
     ("cap", "counts", "query"), [(12, [12], ""), (5, [5, 5, 2], ""), (7, [7, 5], "?search=4711")]
 )
-@pytest.mark.parametrize("case", ACTIONS)
+@pytest.mark.parametrize("case", long_except(ACTIONS, "to a later queue", "requeue", "delete"))
 def test_each_job_is_changed_once_across_batches_queues_and_repeats(
     admin_client, monkeypatch, *, case, cap, counts, query
 ):

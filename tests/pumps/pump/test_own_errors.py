@@ -20,6 +20,7 @@ from backwave_django.pumps.pump.workers import Workers
 from backwave_django.store.switch_interval import short_switch_interval
 from tests.support.pumps.running import RunningNode
 from tests.support.scale import SCALE
+from tests.support.variants import long_except
 from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 
@@ -156,7 +157,7 @@ def _switch_interval_restored(monkeypatch):
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
 @pytest.mark.cost("slow")
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", long_except(KINDS, "failing", "pump"))
 def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog):
     tracer = Injector(kind)
     assert attempt(KINDS[kind], tracer, processes) == "ended"

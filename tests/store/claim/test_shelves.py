@@ -32,6 +32,7 @@ from tests.support.builders import (
 )
 from tests.support.factories import PumpFactory
 from tests.support.scale import IS_SCALED, SCALE
+from tests.support.variants import long_except
 
 pytestmark = pytest.mark.database(each=True)
 
@@ -142,7 +143,7 @@ class Shop:
 
 
 @pytest.mark.cost("slow")
-@pytest.mark.parametrize("number", range(4 * SCALE))
+@pytest.mark.parametrize("number", long_except(range(4 * SCALE), *range(2 * SCALE)))
 def test_poll_leaves_no_job_that_could_start(open_store, seed, number):
     shop = Shop(Random((seed if IS_SCALED else 0) + number), open_store)  # noqa: S311 - no secret
     steps = (

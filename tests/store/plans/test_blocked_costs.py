@@ -63,7 +63,6 @@ SIZES = (200, 600)
 #: Each kind of block, and each spread with one priority and with many.
 BACKLOGS_IN_CI = {
     ("full key", "one key", 100),
-    ("full key", "key per customer", 1),
     ("shared quota", "key per job", 100),
     ("rate per key", "key per job", 1),
     ("hold", "one key", 1),

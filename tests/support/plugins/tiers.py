@@ -52,6 +52,8 @@ ABOUT_SQL = _paths(
     "migrations monitor pumps/attempts/test_atomic.py pumps/sessions store system/conformance "
     "test_deletion.py"
 )
+#: CI's step ``oldest`` repeats the quick ones of these on PostgreSQL, so the ci tier need not.
+IN_OLDEST = _paths("system/conformance")
 #: The long tier repeats these on each database.
 ABOUT_RECOVERY = _paths(
     "system/processes/faults/database system/processes/faults/machines "
@@ -134,7 +136,10 @@ def tier_of(item: pytest.Item, vendor: str) -> Tier | None:
     if costs:
         return Tier.LONG if "long" in costs else Tier.CI
     is_everyday = is_in(EVERYDAY[vendor]) and not is_in(NOT_EVERYDAY)
-    return Tier.EVERYDAY if is_everyday and (vendor == "sqlite" or is_on_each) else Tier.CI
+    if is_everyday and (vendor == "sqlite" or is_on_each):
+        return Tier.EVERYDAY
+    is_repeated_anyway = vendor == "postgresql" and vendor != first and is_in(IN_OLDEST)
+    return Tier.MATRIX if is_repeated_anyway else Tier.CI
 
 
 def _costs_of(item: pytest.Item) -> set[str]:

@@ -85,6 +85,9 @@ def applies(actions, state):
     return state is not None
 
 
+KINDS_IN_CI = ("plain", "line", "workflow", "gathering")
+
+
 def cells():
     """Yield each single action in each way. Refusals and pairs take the ways in turn."""
     ways = cycle(WAYS)
@@ -96,7 +99,7 @@ def cells():
         cases += [(pair, next(ways)) for pair in pairs if applies(pair, state)]
         for actions, way in cases:
             is_quick = len(actions) == 1 and way == "handle" and state in EFFECTS[actions[0]]
-            marks = () if is_quick else pytest.mark.cost("long")
+            marks = () if is_quick and kind in KINDS_IN_CI else pytest.mark.cost("long")
             yield pytest.param(
                 kind,
                 state,

@@ -10,6 +10,7 @@ from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import OPTIONS, JobOptions
 from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.testing import Harness
+from tests.support.variants import long_except
 from tests.system.option_pairs.options import OPTION_CASES
 from tests.system.option_pairs.ways import (
     EXPECTED_MARKS,
@@ -43,7 +44,10 @@ def test_each_module_that_starts_jobs_has_a_way():
 
 @pytest.mark.cost("slow")
 @pytest.mark.django_db
-@pytest.mark.parametrize("way", [*WAYS, "stored", "without"])
+@pytest.mark.parametrize(
+    "way",
+    long_except([*WAYS, "stored", "without"], "decorator", "enqueue", "bulk", "saved", "without"),
+)
 def test_each_option_works_or_is_refused(way, admin_client):
     with Harness(raises=False) as harness:
         marks, expected = run_all_options(

@@ -8,6 +8,7 @@ from django.db import connection
 
 from backwave_django.models import Job, Lease, Outcome, Pump
 from tests.support.factories import JobFactory, ScheduleFactory
+from tests.support.variants import long_except
 from tests.system.processes.app import jobs
 from tests.system.processes.app.ledger import now
 from tests.system.processes.faults.pausing import freeze, thaw
@@ -34,7 +35,7 @@ def test_a_job_of_a_killed_process_runs_again_at_once_on_its_host(runner, ledger
     assert not Lease.objects.exists()
 
 
-@pytest.mark.parametrize("option", ["--once", "--drain"])
+@pytest.mark.parametrize("option", long_except(["--once", "--drain"], "--once"))
 def test_a_short_run_after_a_kill_enqueues_due_schedules_and_purges(runner, ledger, option):
     jobs.until.enqueue(str(runner.gate))
     first = runner.runpumps(LEASE_DURATION=600)

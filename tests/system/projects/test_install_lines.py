@@ -27,7 +27,7 @@ DJANGOS = [
     for version in SUPPORTED
 ]
 #: Each needs a compiler or a library of the system, or brings very many packages.
-LONG = re.compile(r"mysql|psycopg|bench|dev|demo|docs|test")
+LONG = re.compile(r"mysql|psycopg|bench|dev|demo|docs|test|otel")
 OURS = re.compile(r"(?:\.|backwave-django|\$BACKWAVE_CHECKOUT)(\[.*\])?")
 #: A command, or the two short forms of the prose.
 LINE = re.compile(

@@ -90,7 +90,12 @@ def test_tables_are_removed_and_created_again(project):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "tests"), [(["--parallel", "2"], 9), (["notes.serialized"], 2)], ids=str
+    ("arguments", "tests"),
+    [
+        (["--parallel", "2"], 9),
+        pytest.param(["notes.serialized"], 2, marks=pytest.mark.cost("long")),
+    ],
+    ids=str,
 )
 def test_users_tests_pass(project, need_program, arguments, tests):
     if connection.vendor == "mysql" and "--parallel" in arguments:

@@ -29,7 +29,10 @@ def check(workload, **options):
 
 
 @pytest.mark.parametrize("number", range(SCALE))
-@pytest.mark.parametrize(("customers", "seconds"), [(1, 4), (30, 4), (5_000, 1)])
+@pytest.mark.parametrize(
+    ("customers", "seconds"),
+    [pytest.param(1, 4, marks=pytest.mark.cost("long")), (30, 4), (5_000, 1)],
+)
 def test_short_workload_keeps_the_order(first_seed, number, customers, seconds):
     seed = first_seed + number + customers
     check(generate(seed, customers=customers, blocked=600, lasts_for=seconds * SECOND))

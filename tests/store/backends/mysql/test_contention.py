@@ -13,6 +13,7 @@ from backwave_django.store import default_store
 from backwave_django.store.backends.mysql.connection import hold_named_lock
 from tests.support.builders import new_job
 from tests.support.store.mysql_sessions import sql
+from tests.support.variants import long_except
 from tests.system.torture.races.concurrency import run_concurrently
 
 pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
@@ -21,7 +22,9 @@ RIVALS, ROUNDS = 12, 10
 
 
 @pytest.mark.parametrize("commits", [True, False], ids=["all commit", "half roll back"])
-@pytest.mark.parametrize("policy", IfDuplicate, ids=str)
+@pytest.mark.parametrize(
+    "policy", long_except(IfDuplicate, IfDuplicate.REJECT, IfDuplicate.WAIT), ids=str
+)
 def test_transactions_take_one_key_in_turn(policy, commits, monkeypatch):
     # As the manual says, enqueues that wait for over 3 s may deadlock. On a busy machine, they do.
     monkeypatch.setattr("backwave_django.store.backends.mysql.connection._LOCK_WAIT_SECONDS", 40)

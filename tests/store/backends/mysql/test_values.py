@@ -16,6 +16,7 @@ from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import ACTOR, T0, claim_request, edges_to, new_job, succeeded, uid
 from tests.support.store.mysql_sessions import sql
+from tests.support.variants import long_except
 
 pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 
@@ -72,7 +73,7 @@ def test_batches_larger_than_a_packet_are_cut(store):
 
 
 @pytest.mark.cost("slow")
-@pytest.mark.parametrize("policy", IfDuplicate)
+@pytest.mark.parametrize("policy", long_except(IfDuplicate, IfDuplicate.REPLACE, IfDuplicate.WAIT))
 def test_no_statement_of_an_enqueue_grows_with_its_batch(policy):
     def longest(numbers):
         sizes = []

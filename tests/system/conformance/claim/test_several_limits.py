@@ -27,6 +27,7 @@ from tests.support.builders import (
     new_job,
     succeeded,
 )
+from tests.support.variants import long_except
 from tests.system.conformance.summaries import numbers
 
 SECOND, HOUR = MINUTE / 60, 60 * MINUTE
@@ -179,7 +180,7 @@ def test_higher_priority_takes_a_reserved_place(
 
 
 @pytest.mark.parametrize("key", ["a", "fast"])
-@pytest.mark.parametrize("priority", [-50, 0, 50])
+@pytest.mark.parametrize("priority", long_except([-50, 0, 50], -50))
 def test_queues_that_share_a_key_both_make_progress(store: Store, key: str, priority: int) -> None:
     store.enqueue([job(number, key, due_at=LATER) for number in range(1, 31)])
     store.enqueue(

@@ -7,6 +7,7 @@ from django.contrib.auth.models import Group
 from django.db import connection
 
 from backwave_django.models import Job, Lease, Outcome
+from tests.support.variants import long_except
 from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.faults import jobs
@@ -23,7 +24,7 @@ def after(handle, *states):
     until(lambda: handle.refresh().state in states, what=f"it is {states}")
 
 
-@pytest.mark.parametrize("way", list(WAYS))
+@pytest.mark.parametrize("way", long_except(WAYS, "fresh"))
 def test_what_a_body_does_to_its_connection_ends_with_it(runner, ledger, assert_healthy, way):
     process = runner.start_pump_and_wait(POOL_SIZE=1, **WAYS[way])
     spoil: list[Any] = [jobs.swallow, jobs.leave_open, jobs.leave_broken]
