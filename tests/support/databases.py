@@ -47,7 +47,9 @@ def database_server(database: str) -> Iterator[DatabaseServer]:
     ):
         yield DatabaseServer(configured_url)
     elif database in PROGRAMS:
-        with PrivateMySQL(database, settings=WITHOUT_SYNC) as mysql:
+        # With a file for each table, each TRUNCATE after a test would make a new file.
+        settings = WITHOUT_SYNC | {"innodb-file-per-table": "OFF"}
+        with PrivateMySQL(database, settings=settings) as mysql:
             yield DatabaseServer(mysql.create_database("shop"), mysql.log_path)
     else:
         # Without autovacuum, a test's plans do not depend on when it runs.
