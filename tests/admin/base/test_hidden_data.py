@@ -15,7 +15,6 @@ from backwave_django.store.sql.faults import translate_errors
 from testproject.shop.models import Customer, Order
 from tests.admin.conftest import checked_html
 from tests.support import factories as f
-from tests.support.variants import long_except
 from tests.tools.admin_tour.pages import list_urls, url
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
@@ -147,9 +146,7 @@ def test_every_marker_is_shown_to_a_user_with_all_permissions(login_with, pages)
     }
 
 
-@pytest.mark.parametrize(
-    "permission", long_except(PROTECTED, "view_job_sensitive", "view_job", "view_operatoraction")
-)
+@pytest.mark.parametrize("permission", PROTECTED)
 def test_no_page_shows_what_a_missing_permission_protects(login_with, pages, permission):
     found = shown(without(login_with, permission), pages)
     assert {name: found[name] for name in PROTECTED[permission] if name in found} == {}
