@@ -259,8 +259,8 @@ class JobContext:
         makes it strict, tokens count for one period instead. If you call the function outside any
         job, nothing is counted.
 
-        While its jobs spend, a worker process uses one more database connection. Like a step, the
-        call waits out a database outage, which may count its tokens twice.
+        While its jobs spend, a worker process uses one more database connection. Outside a
+        transaction, the call waits out a database outage, which may count its tokens twice.
 
         Raises ``InvalidOption`` if the limit has no rate or declares a strict one, or if ``amount``
         is not a number of 0 or more. On SQLite, raises ``InsideTransaction`` in an atomic job or

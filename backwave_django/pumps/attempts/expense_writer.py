@@ -10,6 +10,7 @@ at any instruction, so callers hold no lock, and nothing waits for them.
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
@@ -29,6 +30,7 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.limits.spending import Expense
 from backwave_django.logs import SafeLogger
 from backwave_django.store.opening import PumpStore, open_pump_store
+from backwave_django.store.sql.faults import translate_errors
 
 logger = SafeLogger("backwave.pump")
 
@@ -38,6 +40,8 @@ _MIN_LOCK_PAUSE_SECONDS: Final = 0.01
 _MAX_LOCK_PAUSE_SECONDS: Final = 0.25
 #: After this long without a call, the thread ends and closes its connection.
 _IDLE_SECONDS: Final = 1.0
+#: If connecting takes longer, the callers themselves may be holding all of a pooler's sessions.
+_MAX_CONNECT_SECONDS: Final = 0.5
 #: A thread raises its timeout's exception only when it wakes.
 _WAKE_SECONDS: Final = 0.2
 
@@ -58,6 +62,8 @@ class _Call(Struct, frozen=True):
     expense: Expense
     pauses: Iterator[float]
     result: SimpleQueue[Exception | None] = field(default_factory=SimpleQueue)
+    #: Acquired for good, either by the writer or by a caller that withdraws.
+    taken: threading.Lock = field(default_factory=threading.Lock)
 
 
 class ExpenseWriter:
@@ -66,22 +72,27 @@ class ExpenseWriter:
     def __init__(self) -> None:
         self._calls: SimpleQueue[_Call] = SimpleQueue()
         self._running = threading.Lock()
+        self._connection_due_at = math.inf
         self._is_failing = False
 
-    def commit(self, expense: Expense) -> None:
-        """Return once ``expense`` is committed. It still counts if the caller is interrupted.
+    def commit(self, expense: Expense, *, may_withdraw: bool) -> bool:
+        """Return true once ``expense`` is committed. It still counts if the caller is interrupted.
 
-        Raises ``InvalidOption`` and ``StoreError``.
+        With ``may_withdraw``, this counts nothing and returns false if the writer is slow to get a
+        session. Raises ``InvalidOption`` and ``StoreError``.
         """
         call = _Call(expense, lock_pauses(expense.key))
         self._calls.put(call)
         while True:
             if not self._running.locked():
                 threading.Thread(target=self._run, name="backwave-spend", daemon=True).start()
+            is_late = time.perf_counter() > self._connection_due_at
+            if may_withdraw and is_late and call.taken.acquire(blocking=False):
+                return False
             with suppress(Empty):
                 if error := call.result.get(timeout=_WAKE_SECONDS):
                     raise error
-                return
+                return True
 
     def _run(self) -> None:
         # A call that arrives while this thread is closing its connection starts no other thread.
@@ -93,28 +104,38 @@ class ExpenseWriter:
                 connections.close_all()
 
     def _serve_until_idle(self) -> None:
-        calls = self._take_calls(timeout=0)
+        calls: list[_Call] = []
         try:
             with closing(_open_store()) as store:
-                while calls:
+                self._wait_for_session(store)
+                while calls := calls or self._take_calls(timeout=_IDLE_SECONDS):
                     calls = self._write(store, calls)
                     self._is_failing = False
-                    calls = calls or self._take_calls(timeout=_IDLE_SECONDS)
         except Exception as error:  # The callers raise it.
             if not self._is_failing:
                 logger.warning("ctx.spend() could not commit on its own connection: %s", error)
             self._is_failing = True
-            for call in calls:
+            for call in calls or self._take_calls(timeout=0):
                 # A shared exception would collect the tracebacks of all these jobs.
                 own_error = copy(error)
                 own_error.__cause__ = error
                 call.result.put(own_error)
 
+    @translate_errors
+    def _wait_for_session(self, store: PumpStore) -> None:
+        self._connection_due_at = time.perf_counter() + _MAX_CONNECT_SECONDS
+        try:
+            store.clock()
+        finally:
+            self._connection_due_at = math.inf
+
     def _take_calls(self, *, timeout: float) -> list[_Call]:
         calls: list[_Call] = []
         with suppress(Empty):
             while True:
-                calls.append(self._calls.get(timeout=0 if calls else timeout))
+                call = self._calls.get(timeout=0 if calls else timeout)
+                if call.taken.acquire(blocking=False):
+                    calls.append(call)
         return calls
 
     def _write(self, store: PumpStore, calls: list[_Call]) -> list[_Call]:

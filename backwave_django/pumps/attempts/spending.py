@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from django.db import Error as DatabaseError
 from django.db import connections
@@ -36,6 +37,9 @@ if TYPE_CHECKING:
     from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.jobs.runtime.cancellation import AttemptSignals
 
+#: A transaction holds a session, which the writer and the pump may be waiting for.
+_RETRY_IN_TRANSACTION_SECONDS: Final = 2.0
+
 
 class TokenSpender:
     """Charges the tokens that jobs spend. Any number of threads may use it."""
@@ -60,35 +64,39 @@ class TokenSpender:
             self._commit(expense, signals)
 
     def _commit(self, expense: Expense, signals: AttemptSignals, /) -> None:
+        needs_writer = is_in_transaction(connections[get_config().database])
+        began = time.perf_counter()
         for tries in count(1):
             try:
-                # The jobs that wait here may hold all connections that the server or pooler allows.
-                if tries > 1 and _check_job_connection():
-                    spend_on_job_connection(expense)
-                    return
-                get_writer(os.getpid()).commit(expense)
+                if needs_writer:
+                    get_writer(os.getpid()).commit(expense, may_withdraw=False)
+                else:
+                    # On SQLite, another connection's commit would make the job's snapshot stale.
+                    _commit_on_any_connection(
+                        expense, prefers_writer=tries == 1 and not has_one_writer()
+                    )
                 break
             except KeyStaysLocked:
                 raise
             except StoreError as error:
+                if needs_writer and time.perf_counter() - began > _RETRY_IN_TRANSACTION_SECONDS:
+                    raise
                 if not (
                     is_worth_retrying(error, tries=tries)
                     and pause_before_retry(signals, tries=tries)
                 ):
                     raise
-        _check_job_connection()  # It may have idled out during the paid call.
 
 
-def _check_job_connection() -> bool:
-    """Return whether the job has a working connection outside a transaction. Close a broken one."""
+def _commit_on_any_connection(expense: Expense, *, prefers_writer: bool) -> None:
+    """Fall back on the job's own connection, because jobs may hold all that the server allows."""
+    is_committed = prefers_writer and get_writer(os.getpid()).commit(expense, may_withdraw=True)
     wrapper = connections[get_config().database]
-    if wrapper.connection is None or is_in_transaction(wrapper):
-        return False
-    if wrapper.is_usable():
-        return True
-    with suppress(DatabaseError):
-        wrapper.close()
-    return False
+    if wrapper.connection is not None and not wrapper.is_usable():
+        with suppress(DatabaseError):  # It has idled out during the paid call.
+            wrapper.close()
+    if not is_committed:
+        spend_on_job_connection(expense)
 
 
 def spend_on_job_connection(expense: Expense, *, at: datetime | None = None) -> None:

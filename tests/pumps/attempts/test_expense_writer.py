@@ -8,14 +8,18 @@ from unittest import mock
 from urllib.parse import urlsplit
 
 import pytest
+from django.contrib.auth.models import Group
 from django.db import OperationalError, connection, connections
 from django.db.backends.signals import connection_created
 
 import backwave_django as backwave
 from backwave_django import monitor
+from backwave_django.core.driver.events import AttemptSucceeded
 from backwave_django.monitor.limits import read_limit_views
+from backwave_django.pumps.attempts import expense_writer
 from backwave_django.store.claim import spending
 from backwave_django.store.opening import default_store, open_pump_store
+from tests.support.pumps.attempts import AttemptHarness, call_on_new_thread
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.spending import wait_for_idle_writer  # noqa: F401 - a fixture
 from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - fixtures
@@ -68,6 +72,16 @@ class Callers:
             assert "a" not in self.returned
 
 
+@pytest.fixture
+def patient_callers(monkeypatch):
+    """Let all calls go through the writer, even if a busy machine is slow to connect it."""
+    monkeypatch.setattr(expense_writer, "_MAX_CONNECT_SECONDS", PATIENCE_SECONDS)
+
+
+def refuse(_connection):
+    raise OperationalError("too many connections")
+
+
 def declare(function, **options):
     return backwave.job("spending.ask", limit=TOKENS, retry=backwave.Retry(1), **options)(function)
 
@@ -100,11 +114,9 @@ def on_writer_connection(act):
         connection_created.disconnect(receive)
 
 
-@pytest.mark.database(each=True)
-@pytest.mark.parametrize(
-    "options", [{}, {"is_async": True}, pytest.param({"atomic": True}, marks=on_servers)], ids=str
-)
-def test_waiting_calls_share_a_commit_and_only_the_invalid_one_fails(options):
+@pytest.mark.database("postgresql", "mysql", each=True)
+@pytest.mark.parametrize("options", [{}, {"is_async": True}, {"atomic": True}], ids=str)
+def test_waiting_calls_share_a_commit_and_only_the_invalid_one_fails(options, patient_callers):
     callers = Callers(**options)
     handles = callers.job.enqueue_many([("a", 10**15), *[("a", 100)] * 11])
     with (
@@ -120,7 +132,7 @@ def test_waiting_calls_share_a_commit_and_only_the_invalid_one_fails(options):
 
 @on_servers
 @pytest.mark.parametrize("options", [{"timeout_mode": "raise"}, {"is_async": True}], ids=str)
-def test_timeout_and_locked_key_affect_no_other_call(options):
+def test_timeout_and_locked_key_affect_no_other_call(options, patient_callers):
     callers = Callers(timeout=600, **options)
     hasty = callers.job.options(timeout=2).enqueue("a", 1000)
     patient, other = callers.job.enqueue_many([("a", 100), ("b", 100)])
@@ -157,19 +169,50 @@ def test_connections_that_ended_during_the_paid_call_are_replaced():
     assert used_tokens() == 201
 
 
-@pytest.mark.database(each=True)
+@on_servers
 def test_job_uses_its_own_connection_if_no_other_can_be_opened():
-    def refuse(_connection):
-        raise OperationalError("too many connections")
+    callers = Callers()
+    callers.gate.set()
+    with on_writer_connection(refuse), RunningNode():
+        assert states(callers.job.enqueue("a", 100)) == ["succeeded"]
+    assert used_tokens() == 101
+
+
+@on_servers
+def test_jobs_use_their_own_connections_while_the_writer_waits_for_a_session():
+    callers, has_session = Callers(), threading.Event()
+    callers.gate.set()
+    with on_writer_connection(lambda _: has_session.wait()), RunningNode():
+        try:
+            assert states(*callers.job.enqueue_many([("a", 100)] * 3)) == ["succeeded"] * 3
+        finally:
+            has_session.set()
+    until(lambda: "backwave-spend" not in {thread.name for thread in threading.enumerate()})
+    assert used_tokens() == 303
+
+
+@on_servers
+def test_atomic_job_gives_up_its_session_if_the_writer_gets_none():
+    callers = Callers(atomic=True)
+    callers.gate.set()
+    with on_writer_connection(refuse), RunningNode():
+        assert states(callers.job.enqueue("a", 100)) == ["dead_lettered"]
+
+
+@pytest.mark.database("sqlite")
+def test_job_can_spend_and_write_while_it_iterates():
+    Group.objects.bulk_create(Group(name=name) for name in "abcd")
 
     @declare
     def ask(customer, ctx=backwave.context()):
-        connection.ensure_connection()
-        ctx.spend(TOKENS, 100)
+        for group in Group.objects.iterator(chunk_size=1):
+            ctx.spend(TOKENS, 100)
+            group.save()
 
-    with on_writer_connection(refuse), RunningNode():
-        assert states(ask.enqueue("a")) == ["succeeded"]
-    assert used_tokens() == 101
+    # Without a pump, whose own writes would also make the job's snapshot stale.
+    ended = call_on_new_thread(lambda: AttemptHarness().run(ask, "a", limit_key="tokens:a"))
+    assert isinstance(ended, AttemptSucceeded), ended
+    assert used_tokens() == 400
 
 
 @pytest.mark.database("postgresql")
