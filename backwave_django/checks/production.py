@@ -37,9 +37,12 @@ def _find_unreused(config: conf.Config) -> CheckMessages:
             if not wrapper.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):
                 obstacle = obstacle or Obstacle.POOLER  # These are the settings for session mode.
         if obstacle in {Obstacle.MYSQL, Obstacle.ENGINE, Obstacle.POOLER}:
+            reason = f"because {obstacle.cause}"
+            if obstacle is Obstacle.POOLER:
+                reason = "if it is behind a pooler in session mode"
             yield checks.Info(
-                f"Each attempt opens a new connection to database {wrapper.alias!r}, because "
-                f"{obstacle.cause}. That slows down short jobs in these groups: {groups}.",
+                f"Each attempt opens a new connection to database {wrapper.alias!r}, "
+                f"{reason}. That slows down short jobs in these groups: {groups}.",
                 hint='Set their CONNECTIONS to "persistent" to reuse connections as Django does, '
                 'or to "new_session" to accept the cost.',
                 id="backwave.I097",

@@ -65,6 +65,9 @@ class InlineSyncCallRunner:
     def attach_to_thread(self) -> None:
         """Do nothing when an attempt takes the thread, as it uses the test's connections."""
 
+    def note_error(self, error: BaseException) -> None:
+        """Do nothing, because the test keeps its connections."""
+
     def try_detach_from_thread(self) -> bool:
         """Return true, because the attempt may always leave the test's thread."""
         return True

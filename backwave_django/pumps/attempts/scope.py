@@ -13,7 +13,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -22,6 +22,7 @@ from django.core.cache.backends.base import BaseCache
 from django.core.cache.backends.redis import RedisCache
 from django.utils.module_loading import import_string
 
+from backwave_django.core.driver.events import AttemptCommitted, AttemptSnoozed, AttemptSucceeded
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.environment import InheritedEnvironment
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
+_ORDERLY_ENDS: Final = (AttemptSucceeded, AttemptCommitted, AttemptSnoozed)
 logger = SafeLogger("backwave.job")
 
 
@@ -149,14 +151,16 @@ class AttemptScopes:
         # The decimal context is mutable, and all copies of the thread's variables would share it.
         decimal.setcontext(decimal.getcontext().copy())
         services = AttemptServices(self._new_container)
+        result = None
         try:
-            return call(services)
+            result = call(services)
+            return result
         finally:
             exit_if_forked(self._pid)
             # A failure to close does not change the outcome.
             services.close()
             if self._connections is not None:
-                self._connections.end_attempt()
+                self._connections.end_attempt(has_failed=not isinstance(result, _ORDERLY_ENDS))
             if self._should_close_caches:
                 _close_caches()
 

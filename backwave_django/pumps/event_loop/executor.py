@@ -46,6 +46,7 @@ class _MovableConnections(Protocol):
     """The methods of ``AsyncAttemptConnections`` that tests replace, to keep their connection."""
 
     def attach_to_thread(self) -> None: ...
+    def note_error(self, error: BaseException) -> None: ...
     def try_detach_from_thread(self) -> bool: ...
     def end(self) -> None: ...
 
@@ -196,7 +197,7 @@ class SyncCallExecutor(Executor):
         """Run the next queued call here, and more while a transaction or cursor is open."""
         self.connections.attach_to_thread()
         while True:
-            _run_call_into_future(*self._calls.get(), pid=self._pid)
+            self._run_call_into_future(*self._calls.get())
             if self.connections.try_detach_from_thread():
                 return
 
@@ -227,17 +228,17 @@ class SyncCallExecutor(Executor):
             except asyncio.CancelledError:
                 continue  # the outcome must not be reported before the call has ended
 
-
-def _run_call_into_future(future: Future[Any], call: Callable[[], Any], *, pid: int) -> None:
-    if not future.set_running_or_notify_cancel():
-        return
-    try:
+    def _run_call_into_future(self, future: Future[Any], call: Callable[[], Any]) -> None:
+        if not future.set_running_or_notify_cancel():
+            return
         try:
-            result = call()
-        finally:
-            exit_if_forked(pid)
-    except BaseException as error:  # every exception goes to the caller
-        future.set_exception(error)
-        del future  # the exception refers to the future through this frame
-    else:
-        future.set_result(result)
+            try:
+                result = call()
+            finally:
+                exit_if_forked(self._pid)
+        except BaseException as error:  # every exception goes to the caller
+            self.connections.note_error(error)
+            future.set_exception(error)
+            del future  # the exception refers to the future through this frame
+        else:
+            future.set_result(result)

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 from weakref import WeakSet
 
+from django.core.exceptions import ObjectDoesNotExist
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -45,6 +46,9 @@ class AsyncAttemptConnections:
         self.of_thread_calls.append(own)
         try:
             yield
+        except BaseException as error:
+            own.note_error(error)
+            raise
         finally:
             own.end()
             thread_connections.lend = None
@@ -56,6 +60,12 @@ class AsyncAttemptConnections:
         for borrowed in self.borrowed:
             borrowed.attach_to_thread()
             connections[borrowed.wrapper.alias] = borrowed.wrapper
+
+    def note_error(self, error: BaseException) -> None:
+        """Record that a call has raised. A missing row is an ordinary result of ``aget()``."""
+        if not isinstance(error, ObjectDoesNotExist):
+            for borrowed in self.borrowed:
+                borrowed.note_failure()
 
     def try_detach_from_thread(self) -> bool:
         """Return the attempt's raw connections to the pool, and return whether its thread is free.

@@ -61,6 +61,11 @@ class _ConnectionWaitLogger:
 _wait_logger: Final = _ConnectionWaitLogger()
 
 
+def is_server_full(error: Exception) -> bool:
+    """Return whether a server or pooler has refused a connection because it has too many."""
+    return any(phrase in str(error).lower() for phrase in _SERVER_FULL_PHRASES)
+
+
 def acquire_with_backoff(
     acquire: Callable[[], ServerSession], wrapper: Any, *, slots: int
 ) -> ServerSession:
@@ -82,7 +87,7 @@ def acquire_with_backoff(
             # A server that does not answer has not refused anything.
             if type(error).__name__ == "ConnectionTimeout":
                 raise
-            if any(phrase in str(error).lower() for phrase in _SERVER_FULL_PHRASES):
+            if is_server_full(error):
                 _wait_logger.log_wait(wrapper.alias, error, slots=slots)
                 waiting_since = time.perf_counter()
             elif time.perf_counter() - waiting_since > _OTHER_REFUSAL_TIMEOUT_SECONDS:

@@ -31,10 +31,13 @@ class Obstacle(Enum):
         "restart the worker when that pool has a spare session",
     )
     DRIVER = "Backwave cannot reuse its driver's connections", "use psycopg 3 or mysqlclient"
-    CLOSED = "jobs close their connections", "remove close() and close_old_connections() from them"
+    CLOSED = (
+        "jobs close their connections",
+        "remove such calls, or set CONN_MAX_AGE if they use close_old_connections()",
+    )
     PARAMETERS = "its connection parameters keep changing", "let only the password change"
     UNCLEAN = (
-        "jobs leave errors, transactions, cursors or other changes behind",
+        "jobs fail, or leave transactions, cursors or other changes behind",
         "check them and your connection_created receivers",
     )
 

@@ -48,11 +48,13 @@ class AttemptConnections:
         _borrowed_by_thread[threading.current_thread()] = thread_connections.lent
         thread_connections.lend = self._lend
 
-    def end_attempt(self) -> None:
+    def end_attempt(self, *, has_failed: bool) -> None:
         """Release the connections of the calling thread's attempt. Raises nothing."""
         lent = thread_connections.lent
         while lent:
             borrowed = lent.pop()
+            if has_failed:
+                borrowed.note_failure()
             borrowed.end()
             with suppress(AttributeError):  # a job function may have deleted it
                 del connections[borrowed.wrapper.alias]
@@ -179,6 +181,11 @@ class BorrowedConnection:
         if (session := self._forget_session()) is not None:
             self._churn.note_discard(session.obstacle or Obstacle.CLOSED, slots=self._slots)
         type(self.wrapper).close(self.wrapper)
+
+    def note_failure(self) -> None:
+        """Rule out the reuse of a session that the failed code may not have cleaned up."""
+        if (session := self._session) is not None and session.keeps_state:
+            session.obstacle = session.obstacle or Obstacle.UNCLEAN
 
     def end(self) -> None:
         """Return the raw connection to its pool, and borrow no more. Raises nothing."""

@@ -69,6 +69,8 @@ class MySQLSession(ServerSession):
 class PersistentMySQLSession(MySQLSession):
     """A session that is kept as Django keeps it, and examined with one query after each use."""
 
+    keeps_state = True
+
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         super().__init__(raw, wrapper, parameters)
         self._selector: selectors.BaseSelector | None = None

@@ -19,6 +19,7 @@ import psycopg
 from psycopg.rows import tuple_row
 
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.sessions.backoff import is_server_full
 
 logger = SafeLogger("backwave.pump")
 
@@ -31,6 +32,8 @@ _RETRY_EVERY: Final = 100
 
 _TURN_SECONDS: Final = 1.0
 _LONG_WAIT_SECONDS: Final = 1.0
+#: A refused attempt tries again within this time.
+_REFUSAL_SECONDS: Final = 2.0
 _PAUSE_SECONDS: Final = 30.0
 
 
@@ -42,7 +45,7 @@ class Pooler:
         self._misses = 0
         self._waiting_since: dict[object, float] = {}
         self._next_turn_at: float | None = None
-        self._paused_until = 0.0
+        self._refusing_until = self._paused_until = 0.0
 
     def shares_session_state(self, raw: Any) -> bool:
         """Return whether a new connection shows that the pooler ties no session state to it.
@@ -75,10 +78,21 @@ class Pooler:
         finally:
             del self._waiting_since[waiter]
 
+    @contextmanager
+    def noting_refusals(self) -> Iterator[None]:
+        """Notice if the block is refused a session, which Supavisor does instead of queuing."""
+        try:
+            yield
+        except psycopg.Error as error:
+            if is_server_full(error):
+                self._refusing_until = time.perf_counter() + _REFUSAL_SECONDS
+            raise
+
     def is_full(self) -> bool:
-        """Return whether one of this worker's connections has long been waiting for a session."""
-        starts = self._waiting_since.copy().values()
-        return bool(starts) and time.perf_counter() - min(starts) > _LONG_WAIT_SECONDS
+        """Return whether a connection has just been refused, or has long waited for a session."""
+        now = time.perf_counter()
+        longest_wait = now - min(self._waiting_since.copy().values(), default=now)
+        return now < self._refusing_until or longest_wait > _LONG_WAIT_SECONDS
 
     def needs_session_back(self) -> bool:
         """Return whether the caller must close a connection that may occupy a session."""

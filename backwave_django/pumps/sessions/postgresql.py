@@ -91,6 +91,7 @@ class PostgresSession(ServerSession):
     ) -> None:
         super().__init__(raw, wrapper, parameters)
         self.obstacle = policy.obstacle
+        self.keeps_state = policy.reset is None and not policy.needs_same_settings
         self._policy = policy
         if policy.obstacle is None:
             self._initial_state = _snapshot_client_state(raw)

@@ -46,7 +46,7 @@ class _PolicyChooser:
 
     def __init__(self, alias: str, *, is_persistent: bool, may_reset: bool) -> None:
         self.settings = ServerSettings(alias)
-        self._pooler = Pooler(alias)
+        self.pooler = Pooler(alias)
         self._is_persistent = is_persistent
         self._may_reset = may_reset
 
@@ -55,7 +55,7 @@ class _PolicyChooser:
 
         Raises ``psycopg.Error`` if it breaks.
         """
-        with self._pooler.waiting_for_session():
+        with self.pooler.waiting_for_session():
             is_direct = self.settings.apply(raw)
         if raw.closed:
             raise psycopg.OperationalError(raw.pgconn.error_message.decode(errors="replace"))
@@ -68,14 +68,14 @@ class _PolicyChooser:
             return self._choose_for_persistence(raw, wrapper)
         if raw.prepare_threshold is not None:  # Only a reused connection may reach the threshold.
             return ReusePolicy(obstacle=Obstacle.PREPARED)
-        if has_verified_session_pooler(wrapper.alias) or not self._pooler.shares_session_state(raw):
+        if has_verified_session_pooler(wrapper.alias) or not self.pooler.shares_session_state(raw):
             return ReusePolicy(obstacle=Obstacle.POOLER)
-        return ReusePolicy(pooler=self._pooler, needs_same_settings=True)
+        return ReusePolicy(pooler=self.pooler, needs_same_settings=True)
 
     def _choose_for_persistence(self, raw: Any, wrapper: BaseDatabaseWrapper) -> ReusePolicy:
-        is_shared = self._pooler.shares_session_state(raw)
+        is_shared = self.pooler.shares_session_state(raw)
         is_verified = has_verified_session_pooler(wrapper.alias)
-        policy = ReusePolicy(pooler=self._pooler, occupies_session=is_verified or not is_shared)
+        policy = ReusePolicy(pooler=self.pooler, occupies_session=is_verified or not is_shared)
         config = get_config()
         is_named_direct = wrapper.alias == config.database == config.direct_database
         if is_shared or not (is_named_direct and self._may_reset):
@@ -113,13 +113,14 @@ class PostgresSessionOpener:
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
         """Open a raw connection. Raises ``psycopg.Error``, and whatever ``connect`` raises."""
-        raw_with_options = self._connect_with_options(connect, parameters)
-        raw = raw_with_options or connect(parameters)
-        try:
-            policy = self._chooser.choose(raw, wrapper)
-        except BaseException:
-            raw.close()
-            raise
+        with self._chooser.pooler.noting_refusals():
+            raw_with_options = self._connect_with_options(connect, parameters)
+            raw = raw_with_options or connect(parameters)
+            try:
+                policy = self._chooser.choose(raw, wrapper)
+            except BaseException:
+                raw.close()
+                raise
         if policy.pooler is not None or policy.reset is None:
             self._startup_options = None
         elif raw_with_options:

@@ -38,6 +38,8 @@ class ServerSession:
     baseline_refcount = count_raw_connection_references(SimpleNamespace(raw=object()))
     #: Whether a transaction of brief statements can lock out all pumps.
     locks_whole_database = False
+    #: Whether a job's state stays in the session, although closing the connection would remove it.
+    keeps_state = False
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         self.raw = raw

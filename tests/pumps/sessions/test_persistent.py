@@ -5,15 +5,18 @@ from itertools import count
 
 import psycopg
 import pytest
+from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.db import connection, connections
 from prometheus_client import REGISTRY
 
+import backwave_django as backwave
 from backwave_django.pumps.sessions import pool
 from testproject.devmysql import PrivateMySQL
 from tests.pumps.sessions.conftest import client_id, setting
 from tests.support.pumps import dirty_mysql
 from tests.support.pumps.dirty_postgresql import job_running_sql
+from tests.support.pumps.running import RunningNode
 from tests.system.processes.faults.pausing import sleep_for
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql", "mysql", each=True)]
@@ -130,3 +133,20 @@ def test_mysql_keeps_only_what_django_keeps_between_requests(slot):
     for name in dirty_mysql.STATE_LEAKS.keys() - dirty_mysql.KEPT_WITHOUT_RESET:
         slot.run_attempt(dirty_mysql.STATE_LEAKS[name])
         assert slot.output(dirty_mysql.snapshot_session) == clean, name
+
+
+def create_table_and_fail():
+    job_running_sql("CREATE TEMPORARY TABLE scratch (a int)")()
+    raise ValueError("before the cleanup")
+
+
+async def acreate_table_and_fail():
+    await sync_to_async(create_table_and_fail)()
+
+
+@pytest.mark.parametrize("function", [create_table_and_fail, acreate_table_and_fail])
+def test_session_ends_with_code_that_fails_before_its_cleanup(transactional_db, mode, function):
+    job = backwave.job("persistent.fail", retry=backwave.Retry(1))(function)
+    with RunningNode(POOL_SIZE=1, CONNECTIONS=mode):
+        attempts = [each.wait(30).history().attempts[0] for each in job.enqueue_many([()] * 2)]
+    assert [attempt.failure.message for attempt in attempts] == ["before the cleanup"] * 2

@@ -10,7 +10,7 @@ import pytest
 from django.db import connection, connections
 
 from backwave_django.core.groups import PumpStopConditions
-from backwave_django.pumps.sessions import poolers
+from backwave_django.pumps.sessions import backoff, poolers
 from backwave_django.store.backends.postgresql import connection as pump_connection
 from backwave_django.store.sql.faults import is_transient
 from testproject.devpgbouncer import POOL_SIZE
@@ -179,3 +179,21 @@ def test_session_that_the_server_ends_behind_a_pooler_is_a_temporary_fault(use_p
         with pytest.raises(psycopg.Error) as caught:
             client.commit()
     assert is_transient(caught.value)
+
+
+@persistent
+def test_no_connection_is_kept_after_a_session_pooler_has_refused_one(
+    use_pooler, slots, caplog, monkeypatch
+):
+    monkeypatch.setattr(backoff, "_wait_logger", backoff._ConnectionWaitLogger())
+    use_pooler(mode="session", settings="max_client_conn = 1")
+    late = []
+
+    def start_another_job():
+        client_id()
+        late.append(slots[1].start(client_id))
+        until(lambda: "refuses more connections" in caplog.text)
+
+    slots[0].output(start_another_job)
+    assert output_of(late[0].result(30))
+    assert count_connections(slots[0]) == 5
