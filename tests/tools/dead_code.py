@@ -21,7 +21,7 @@ FRAMEWORK_MODULES = (
     *("django.contrib.admin.options", "django.contrib.admin.views.main", "django.forms.forms"),
     *("django.core.management.base", "django.db.models.options", "django.utils.autoreload"),
     *("celery.backends.base", "kombu.transport.base", "kombu.transport.virtual.base"),
-    *("http.server", "socketserver"),
+    *("django.db.backends.base.base", "http.server", "socketserver"),
 )
 #: What Python, Django or Celery looks up by its name.
 HOOKS = [
