@@ -74,7 +74,7 @@ class BorrowedConnection:
         self._slots = slots
         self._session: ServerSession | None = None
         self._last_used_at = time.perf_counter()
-        # All else that ``connect()`` does stays Django's: time zone, role, connection_created.
+        # Django still sets the time zone and the role, and sends connection_created.
         self._open = wrapper.get_new_connection
         vars(wrapper).update(
             connect=self._connect,

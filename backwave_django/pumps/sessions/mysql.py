@@ -67,7 +67,7 @@ class MySQLSession(ServerSession):
 
 
 class PersistentMySQLSession(MySQLSession):
-    """A session that is kept as Django keeps it, and examined with one query after each use."""
+    """A session that is kept as Django keeps it, and examined after each use."""
 
     keeps_state = True
 

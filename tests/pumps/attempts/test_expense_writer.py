@@ -224,3 +224,22 @@ def test_atomic_jobs_behind_a_pooler_add_no_warning(pooler, monkeypatch, caplog)
     with RunningNode(POOL_SIZE=1):
         assert states(*callers.job.enqueue_many([("a", 1)] * 3)) == ["succeeded"] * 3
     assert caplog.text.count("a pooler that may share sessions") == 1
+
+
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql")
+def test_jobs_that_fill_a_session_pool_can_spend(start_pooler, monkeypatch, caplog):  # noqa: F811 - a fixture
+    address = {"HOST": "127.0.0.1", "PORT": start_pooler(mode="session").port}
+    monkeypatch.setitem(connections.settings, "default", connections.settings["default"] | address)
+
+    @declare
+    def ask(customer, ctx=backwave.context()):
+        Group.objects.count()
+        ctx.wait(0.3)
+        ctx.spend(TOKENS, 100)
+
+    handles = ask.enqueue_many([("a",)] * 8)
+    with RunningNode(POOL_SIZE=8):
+        assert states(*handles) == ["succeeded"] * 8
+    assert used_tokens() == 808
+    assert "could not commit" not in caplog.text

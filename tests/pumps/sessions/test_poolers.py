@@ -5,12 +5,13 @@ from contextlib import closing
 from functools import partial
 from threading import Barrier
 
+import psutil
 import psycopg
 import pytest
 from django.db import connection, connections
 
 from backwave_django.core.groups import PumpStopConditions
-from backwave_django.pumps.sessions import backoff, poolers
+from backwave_django.pumps.sessions import backoff, pool, poolers
 from backwave_django.store.backends.postgresql import connection as pump_connection
 from backwave_django.store.sql.faults import is_transient
 from testproject.devpgbouncer import POOL_SIZE
@@ -53,6 +54,25 @@ def state_session_mode(settings, monkeypatch):
 def test_connection_to_a_transaction_pooler_is_reused(use_pooler, slot, lines):
     use_pooler(settings=lines)
     assert count_connections(slot) == 1
+
+
+@in_both_modes
+def test_slots_need_one_connection_each_and_none_when_idle(
+    use_pooler, slots, sessions, monkeypatch
+):
+    pooler = use_pooler()
+
+    def count_clients():
+        sockets = psutil.Process().net_connections()
+        return sum(each.raddr == ("127.0.0.1", pooler.port) for each in sockets)
+
+    for _ in range(3):
+        run_in_all_slots(slots, client_id)
+        assert count_clients() <= len(slots)
+    assert count_clients() > 0
+    monkeypatch.setattr(pool, "MAX_IDLE_SECONDS", 0)
+    sessions.close_idle()
+    assert count_clients() == 0
 
 
 def test_connection_to_a_session_pooler_is_not_reused(use_pooler, slot, set_up):

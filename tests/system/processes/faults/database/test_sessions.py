@@ -40,6 +40,7 @@ WAYS = {
     "60": ({"CONN_MAX_AGE": 60}, {}, POOL_SIZE, 0),
     "None": ({"CONN_MAX_AGE": None}, {}, POOL_SIZE, 0),
     "new session": ({"CONN_MAX_AGE": None}, {"CONNECTIONS": "new_session"}, POOL_SIZE, 0),
+    "persistent": ({"CONN_MAX_AGE": None}, {"CONNECTIONS": "persistent"}, POOL_SIZE, 0),
     "pool": (POOL, {}, 3, 3),
 }
 
