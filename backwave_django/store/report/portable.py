@@ -60,7 +60,8 @@ _DELETE_LEASES: Final = Statement("{delete:lease leases}")
 # ``blamed`` is set before ``interrupted``, because MySQL would otherwise read the new value.
 _UPDATE_JOB_FROM_OUTCOME: Final = Statement(
     """
-UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)s, shelf = NULL,
+UPDATE {job}{index:PRIMARY} SET state = %(state)s, cause = %(cause)s,
+  spent = spent + %(spends)s, shelf = NULL,
   retrying_since = CASE WHEN %(kind)s IN {spending} THEN %(retrying_since)s ELSE retrying_since END,
   retry_until = CASE WHEN %(kind)s IN {spending} THEN %(retry_until)s ELSE retry_until END,
   lost = CASE WHEN %(kind)s IN {survived} THEN 0
@@ -82,7 +83,7 @@ UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)
   failed_at = CASE WHEN %(kind)s IN {failing} THEN %(now)s
     WHEN %(kind)s = 'released' AND %(fingerprint)s IS NOT NULL THEN %(now)s
     WHEN %(kind)s = 'released' THEN failed_at END
-WHERE id {each:job}
+WHERE id {any:job}
 """
 )
 _INSERT_SETTLE_ROW_SQL: Final = "INSERT INTO {settle} (parent_id) VALUES (%(parent)s)"
@@ -117,7 +118,7 @@ def apply_outcomes(
             if outcome.lease_id in locked
         }
         executor.execute(_DELETE_LEASES, {"leases": list(locked)})
-        session.update_each_job(_UPDATE_JOB_FROM_OUTCOME, list(changes.values()))
+        session.update_jobs_in_groups(_UPDATE_JOB_FROM_OUTCOME, list(changes.values()))
         executor.execute_many(INSERT_OUTCOME, list(changes.values()))
         queued = {
             lease_id: executor.fetch(_INSERT_SETTLE_ROW, {"parent": locked[lease_id].job_id})[0][0]

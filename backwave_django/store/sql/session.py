@@ -237,21 +237,30 @@ class Session:
     ) -> None:
         """Run an UPDATE once for each of ``rows``, whose ``job`` value is the ID to update.
 
-        The statement must end with ``WHERE id {each:job}``. On SQLite, preparing it takes longer
-        than a row does, so rows that differ only in ``job`` share one statement.
+        The statement must end with ``WHERE id {each:job}``. SQLite runs it in groups.
         """
         if self.database.has_one_writer:
-            names = [name for name in statement.render(self.database).names if name != "job"]
-            jobs_by_values: dict[tuple[object, ...], list[object]] = {}
-            for row in rows:
-                jobs_by_values.setdefault(tuple([row[name] for name in names]), []).append(
-                    row["job"]
-                )
-            rows = [
-                dict(zip(names, values, strict=True), job=jobs)
-                for values, jobs in jobs_by_values.items()
-            ]
-        self.executor.execute_many(statement, rows)
+            self.update_jobs_in_groups(statement, rows)
+        else:
+            self.executor.execute_many(statement, rows)
+
+    def update_jobs_in_groups(
+        self, statement: Statement[Any], rows: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run an UPDATE once for each group of ``rows`` that differ only in their ``job`` ID.
+
+        The statement gets a list of IDs as ``job``. On SQLite and MySQL, preparing it takes longer
+        than updating a row.
+        """
+        names = [name for name in statement.render(self.database).names if name != "job"]
+        jobs_by_values: dict[tuple[object, ...], list[object]] = {}
+        for row in rows:
+            jobs_by_values.setdefault(tuple([row[name] for name in names]), []).append(row["job"])
+        groups = [
+            dict(zip(names, values, strict=True), job=jobs)
+            for values, jobs in jobs_by_values.items()
+        ]
+        self.executor.execute_many(statement, groups)
 
     def drop(self) -> None:
         """Forget a connection that may be broken; the next call opens a new one."""

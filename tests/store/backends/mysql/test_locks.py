@@ -27,6 +27,7 @@ from tests.support.builders import (
     T0,
     claim_request,
     edges_to,
+    failed,
     heartbeat_request,
     make_declared_limits,
     new_job,
@@ -312,6 +313,37 @@ def test_transaction_that_reads_from_a_snapshot_gets_no_taken_key(store):
         with pytest.raises(StoreUnavailable):
             default_store().enqueue([new_job(2, unique_key="k")])
     assert [job.pk for job in Job.objects.all()] == [uid(1)]
+
+
+@pytest.mark.parametrize("count", [3, 1_100])  # From 1,000 values on, MariaDB may rewrite an IN.
+def test_batch_of_outcomes_waits_for_no_job_outside_it(store, count):
+    store.enqueue([new_job(number) for number in range(1, count + 2)])
+    jobs = []
+    while claimed := store.claim(claim_request(limit=2_000), now=T0).jobs:
+        jobs += claimed
+    other, *ours = jobs
+    with locked_row(Job, id=other.job_id), transaction.atomic():
+        default_store().enqueue([new_job(count + 2)])
+        rows = store.report([succeeded(job) for job in ours], now=T0).rows
+    assert [row.verdict for row in rows] == [ReportStatus.APPLIED] * count
+    assert Job.objects.filter(state="succeeded").count() == count
+
+
+def test_jobs_with_equal_outcomes_share_one_update():
+    store = default_store()
+    store.enqueue([new_job(number) for number in range(1, 6)])
+    first, second, *others = store.claim(claim_request(), now=T0).jobs
+    outcomes = [failed(first), succeeded(second)._replace(output="7"), *map(succeeded, others)]
+    count_updates = partial(sql, "SHOW SESSION STATUS LIKE 'Com_update'")
+    ((_, before),) = count_updates()
+    store.report(outcomes, now=T0)
+    ((_, after),) = count_updates()
+    assert int(after) - int(before) == 3
+    assert list(Job.objects.order_by("id").values_list("state", "output")) == [
+        ("dead_lettered", None),
+        ("succeeded", "7"),
+        *[("succeeded", None)] * 3,
+    ]
 
 
 def test_report_does_not_wait_for_the_lease_of_another_job(store):
