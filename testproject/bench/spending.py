@@ -7,16 +7,13 @@ never binds, and the spending ones also spend from it. Round trips include those
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import os
 import random
 import subprocess
 import sys
 import tempfile
-import threading
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +21,7 @@ import django
 from django.core.management import call_command
 
 import backwave_django as backwave
+from testproject.bench.delay import DelayProxy
 from testproject.bench.ledger import END, Ledger
 from testproject.bench.workers import running, wait_until
 from testproject.devmysql import add_options, chosen_mysql
@@ -32,38 +30,6 @@ from testproject.devpostgres import PrivatePostgres
 _WORKERS, _SLOTS = 3, 20
 _WARM_UP_SECONDS = 5
 _KINDS = ("plain", "limited", "spending")
-
-
-class CountingProxy:
-    """Delays each response of the server at ``target``, and counts the round trips."""
-
-    def __init__(self, target: int, *, delay_seconds: float) -> None:
-        self._target, self._delay = target, delay_seconds
-        self._loop = asyncio.new_event_loop()
-        server = self._loop.run_until_complete(asyncio.start_server(self._serve, "127.0.0.1", 0))
-        self.port: int = server.sockets[0].getsockname()[1]
-        self.round_trips = 0
-        threading.Thread(target=self._loop.run_forever, daemon=True).start()
-
-    async def _serve(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
-        responses, server = await asyncio.open_connection("127.0.0.1", self._target)
-        last_receiver = client
-
-        def send(receiver: asyncio.StreamWriter, data: bytes) -> None:
-            nonlocal last_receiver
-            self.round_trips += receiver is server and last_receiver is client
-            last_receiver = receiver
-            receiver.write(data)
-
-        async def pipe(
-            reader: asyncio.StreamReader, to: asyncio.StreamWriter, delay: float
-        ) -> None:
-            with suppress(OSError):
-                while data := await reader.read(1 << 16):
-                    self._loop.call_later(delay, send, to, data)
-            self._loop.call_later(delay, to.close)
-
-        await asyncio.gather(pipe(requests, server, 0), pipe(responses, client, self._delay))
 
 
 def run_child(kind: str, *, enqueue: int) -> None:
@@ -90,7 +56,7 @@ def _child_command(kind: str, *, enqueue: int = 0) -> list[str]:
     return [sys.executable, "-c", code]
 
 
-def measure(kind: str, server: Any, proxy: CountingProxy, *, seconds: float) -> dict[str, float]:
+def measure(kind: str, server: Any, proxy: DelayProxy, *, seconds: float) -> dict[str, float]:
     """Run one kind of job on a new database, and return its pace and its round trips."""
     with tempfile.TemporaryDirectory(prefix="bench") as folder:
         os.environ["BENCH_LEDGER"] = f"{folder}/ledger"
@@ -122,7 +88,7 @@ def main() -> None:
     os.environ["BENCH_SLOTS"] = str(_SLOTS)
     server: Any = chosen_mysql(options) or PrivatePostgres()
     with server:
-        proxy, rows = CountingProxy(server.port, delay_seconds=options["delay"] / 1000), {}
+        proxy, rows = DelayProxy(server.port, delay_seconds=options["delay"] / 1000), {}
         for kind in _KINDS:
             row = rows[kind] = measure(kind, server, proxy, seconds=options["seconds"])
             row["relative_pace"] = row["jobs_per_second"] / rows["plain"]["jobs_per_second"]
