@@ -163,6 +163,13 @@ PRIVATE_NAMES: Final = (
         "psycopg.generators.execute",
     ),
     *_apis_from_paths("only TCP notices a server that hangs", "psycopg:Connection.wait"),
+    # MySQL
+    *_apis_from_paths(
+        "each attempt may ask a reused connection for the server's version again",
+        "django.db.backends.mysql.base:DatabaseWrapper.mysql_is_mariadb",
+        "django.db.backends.mysql.base:DatabaseWrapper.mysql_server_data",
+        "django.db.backends.mysql.base:DatabaseWrapper.mysql_version",
+    ),
     # Celery and Kombu
     *_apis_from_paths(
         "Celery's tasks cannot be loaded",

@@ -166,6 +166,8 @@ def test_library_still_has_the_name(api):
     module = api.owner.partition(":")[0]
     if module == "django.tasks.base" and django.VERSION < (6, 0):
         pytest.skip("Django has tasks from version 6.0")
+    if module == "django.db.backends.mysql.base":
+        pytest.importorskip("MySQLdb")
     import_module(module)
     assert not api.is_missing(), api.consequence
 
