@@ -48,6 +48,7 @@ from backwave_django.pumps.own_process.client import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job, encode_end_event
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
+from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.telemetry import opentelemetry
 
 _RELAY_INTERVAL_SECONDS: Final = 0.2
@@ -134,7 +135,7 @@ def _run_requested_attempt(
         config=config,
         clock=clock,
         progress=progress,
-        connections=AttemptConnections(None),
+        connections=AttemptConnections(SessionPools("new_session")),
         environment=environment,
         error_tracker=SentryTracker(),
         middleware=(_lift_memory_limit_on_error, *load_middleware(config.middleware)),

@@ -34,12 +34,12 @@ logger = SafeLogger("backwave.job")
 class AttemptConnections:
     """Gives attempts their Django connections, and takes them back. A pump's workers share it.
 
-    ``sessions`` holds the raw connections that the process reuses. Without it, each attempt opens
-    new ones. ``slots`` is how many attempts of the worker group this process runs at the same time.
+    ``sessions`` holds the raw connections that the process reuses. ``slots`` is how many
+    attempts of the worker group this process runs at the same time.
     """
 
-    def __init__(self, sessions: SessionPools | None, *, slots: int = 1) -> None:
-        self.sessions: Final = sessions or SessionPools("new_session")
+    def __init__(self, sessions: SessionPools, *, slots: int = 1) -> None:
+        self.sessions: Final = sessions
         self.slots: Final = slots
         self.is_hook_installed: Final = _install_connection_hook()
 

@@ -132,18 +132,12 @@ class PersistentMySQLSession(MySQLSession):
         return None
 
 
-def open_persistent_mysql(
-    wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
-) -> ServerSession:
-    """Open a connection for reuse. Raises what ``connect`` raises."""
-    return PersistentMySQLSession(connect(parameters), wrapper, parameters)
-
-
 def open_mysql(
-    wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+    wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters, *, is_persistent: bool
 ) -> ServerSession:
     """Open a connection. Raises what ``connect`` raises."""
-    return MySQLSession(connect(parameters), wrapper, parameters)
+    session_class = PersistentMySQLSession if is_persistent else MySQLSession
+    return session_class(connect(parameters), wrapper, parameters)
 
 
 def _identify_server(raw: Any) -> str | None:

@@ -5,12 +5,13 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.pumps.sessions.churn import ChurnWarning, Obstacle
-from backwave_django.pumps.sessions.mysql import open_mysql, open_persistent_mysql
+from backwave_django.pumps.sessions.mysql import open_mysql
 from backwave_django.pumps.sessions.session import (
     Connect,
     Parameters,
@@ -191,7 +192,7 @@ def _create_session_source(wrapper: Any, churn: ChurnWarning, *, mode: str) -> S
     if driver == _SQLITE_DRIVER and not wrapper.is_in_memory_db():
         open_session = open_sqlite
     elif driver in _MYSQL_DRIVERS:
-        open_session = open_mysql if obstacle else open_persistent_mysql
+        open_session = partial(open_mysql, is_persistent=obstacle is None)
     elif driver == "psycopg":
         # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.pumps.sessions.postgresql_sources import (  # noqa: PLC0415

@@ -80,7 +80,7 @@ class AttemptHarness:
             clock=clock,
             scopes=AttemptScopes(
                 new_container=partial(svcs.Container, registry or svcs.Registry()),
-                connections=AttemptConnections(sessions),
+                connections=AttemptConnections(sessions or SessionPools("new_session")),
             ),
             progress=self.progress,
             transactions=AtomicRunner(
