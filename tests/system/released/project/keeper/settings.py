@@ -36,6 +36,8 @@ HAS_STEPS = HAS_FEATURES and os.environ["RELEASE"] != "341cac7"
 HAS_TYPED_VALUES = HAS_STEPS and os.environ["RELEASE"] not in {"ab0cb6a", "1.0.0", "1.1.0", "1.2.0"}
 #: Whether the project is that of 1.4 or a later release.
 HAS_MAX_AGE = HAS_TYPED_VALUES and os.environ["RELEASE"] != "1.3.0"
+#: Whether the project is that of 1.5 or a later release.
+HAS_FAILING_GATHERS = HAS_MAX_AGE and os.environ["RELEASE"] != "1.4.0"
 if HAS_FEATURES:
     EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
     _LANGUAGE = ("django.utils.translation.get_language", "django.utils.translation.override")

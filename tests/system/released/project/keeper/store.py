@@ -63,6 +63,7 @@ def main():
         handles |= import_module("keeper.steps").begin() if settings.HAS_STEPS else {}
         handles |= import_module("keeper.typed").begin() if settings.HAS_TYPED_VALUES else {}
         handles |= import_module("keeper.outage").begin() if settings.HAS_MAX_AGE else {}
+        handles |= import_module("keeper.parts").begin() if settings.HAS_FAILING_GATHERS else {}
         run_pumps()
     run_pumps()
     handles["leased"] = jobs.killed.enqueue()

@@ -12,3 +12,5 @@ if settings.HAS_TYPED_VALUES:
     import_module("keeper.typed")
 if settings.HAS_MAX_AGE:
     import_module("keeper.outage")
+if settings.HAS_FAILING_GATHERS:
+    import_module("keeper.parts")

@@ -113,6 +113,7 @@ def check_unfinished_jobs_end(handles, data):
     steps = settings.HAS_STEPS and import_module("keeper.steps")
     typed = settings.HAS_TYPED_VALUES and import_module("keeper.typed")
     outage = settings.HAS_MAX_AGE and import_module("keeper.outage")
+    parts = settings.HAS_FAILING_GATHERS and import_module("keeper.parts")
     with Harness(now=datetime.fromisoformat(data["at"])) as harness:
         if features:
             features.send_events(handles)
@@ -121,7 +122,7 @@ def check_unfinished_jobs_end(handles, data):
         call_command("backwave_resume", "mail")
         harness.run_until_idle()
         outputs = {name: handle.refresh().output for name, handle in handles.items()}
-        for program in filter(None, (features, steps, typed, outage)):
+        for program in filter(None, (features, steps, typed, outage, parts)):
             program.check_results(outputs)
     assert [outputs[name] for name in ("delayed", "awaiting", "paused")] == [VALUE] * 3
     assert outputs["retrying"] == 2
