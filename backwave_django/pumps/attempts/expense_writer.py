@@ -41,7 +41,8 @@ _MAX_LOCK_PAUSE_SECONDS: Final = 0.25
 #: After this long without a call, the thread ends and closes its connection.
 _IDLE_SECONDS: Final = 1.0
 #: If connecting takes longer, the callers themselves may be holding all of a pooler's sessions.
-_MAX_CONNECT_SECONDS: Final = 0.5
+#: With TLS and a password, it takes about ten round trips, so a second from another region.
+_MAX_CONNECT_SECONDS: Final = 3.0
 #: A thread raises its timeout's exception only when it wakes.
 _WAKE_SECONDS: Final = 0.2
 

@@ -130,6 +130,23 @@ def test_waiting_calls_share_a_commit_and_only_the_invalid_one_fails(options, pa
     assert writes.call_count <= 6
 
 
+@pytest.mark.cost(sensitive=True)
+@on_servers
+def test_calls_share_a_commit_if_connecting_takes_a_second():
+    callers = Callers()
+    handles = callers.job.enqueue_many([("a", 100)] * 12)
+    with (
+        mock.patch.object(spending, "save_buckets", wraps=spending.save_buckets) as writes,
+        on_writer_connection(lambda _: threading.Event().wait(1)),
+        RunningNode(POOL_SIZE=12),
+    ):
+        until(lambda: len(callers.started) == 12)
+        callers.gate.set()
+        assert states(*handles) == ["succeeded"] * 12
+    assert used_tokens() == 12 + 1200
+    assert writes.call_count <= 6
+
+
 @on_servers
 @pytest.mark.parametrize("options", [{"timeout_mode": "raise"}, {"is_async": True}], ids=str)
 def test_timeout_and_locked_key_affect_no_other_call(options, patient_callers):
