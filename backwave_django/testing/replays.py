@@ -17,7 +17,11 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.payload.typed.classes import is_typed_class
 from backwave_django.jobs.runtime.context import note_effect
-from backwave_django.jobs.runtime.durable.parts import find_max_length, find_source_iterators
+from backwave_django.jobs.runtime.durable.parts import (
+    find_max_length,
+    find_source_iterators,
+    get_first_loop_source,
+)
 from backwave_django.jobs.runtime.durable.waits import (
     CHANGED_CALLS_WARNING,
     REPEATED_EFFECT_WARNING,
@@ -29,7 +33,7 @@ from backwave_django.testing.commit_hooks import OnCommitEmulator
 _SENT_MAIL: Final = "sent mail"
 #: The arguments have not been validated yet, so they may contain themselves.
 _MAX_DEPTH: Final = 6
-_SEQUENCE_ITERATORS: Final = (type(iter([0])), type(iter(())))
+_REPEATABLE_SOURCES: Final = (list, tuple, type(iter([0])), type(iter(())))
 
 
 class ReplayWatcher:
@@ -64,8 +68,9 @@ class ReplayWatcher:
 
 def _peek_at_sources(calls: Iterator[object]) -> object:
     """Describe the lists and querysets that an iterator reads, without advancing it."""
-    sources = find_source_iterators(calls).values()
-    rows = [list(copy(each)) for each in sources if isinstance(each, _SEQUENCE_ITERATORS)]
+    iterators = find_source_iterators(calls).values()
+    sources = (*iterators, *map(get_first_loop_source, iterators))
+    rows = [list(copy(each)) for each in sources if type(each) in _REPEATABLE_SOURCES]
     return find_max_length(calls), _extract_ids(rows)
 
 

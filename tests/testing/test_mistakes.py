@@ -4,6 +4,7 @@ from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
 from asgiref.sync import async_to_sync
+from django.contrib.auth.models import Group
 from django.core import mail
 from django.core.management import call_command
 from django.db import transaction
@@ -33,6 +34,12 @@ def bill(number):
     return number
 
 
+def as_queryset(numbers):
+    Group.objects.all().delete()
+    Group.objects.bulk_create(Group(pk=n, name=place) for place, n in enumerate(numbers))
+    return Group.objects.order_by("name").values_list("pk", flat=True)
+
+
 def greet():
     mail.send_mail("Hi", "", None, ["ada@example.com"])
 
@@ -55,6 +62,8 @@ def failing_with(message, *, unless):
         lambda rows: [bill.s(row) for row in rows],
         lambda rows: (bill.s(row) for row in rows),
         lambda rows: (bill.s(row) for _index, row in enumerate(rows) if row),
+        lambda rows: (bill.s(row) for row in tuple(rows)),
+        lambda rows: (bill.s(row) for row in as_queryset(rows)),
         lambda rows: map(bill.s, rows),
     ],
 )

@@ -64,8 +64,7 @@ def find_max_length(items: object) -> int:
     """Return the most items that an iterator can still yield, without advancing it."""
     if isgenerator(items):
         loops = sum(each.opname == "FOR_ITER" for each in get_instructions(items.gi_code))
-        # Only a generator expression has this variable. It is the source of its first loop.
-        return find_max_length(getgeneratorlocals(items).get(".0")) if loops == 1 else maxsize
+        return find_max_length(get_first_loop_source(items)) if loops == 1 else maxsize
     if isinstance(items, map | zip | filter | enumerate):
         sources = find_source_iterators(items, depth=2).values()
         return min(
@@ -74,6 +73,14 @@ def find_max_length(items: object) -> int:
     with suppress(OverflowError):
         return length_hint(items, maxsize)
     return maxsize
+
+
+def get_first_loop_source(items: object) -> object:
+    """Return what the first loop of a generator expression reads, or ``None`` for other objects.
+
+    That is the iterable as written from Python 3.15 on, and its iterator in earlier versions.
+    """
+    return getgeneratorlocals(items).get(".0") if isgenerator(items) else None
 
 
 def consume_islices_on_replay(calls: Iterable[Any]) -> dict[int, object]:
@@ -101,8 +108,8 @@ def find_source_iterators(calls: object, depth: int = 3) -> dict[int, object]:
     if not depth or not isinstance(calls, Iterator):
         return {}
     iterators: dict[int, object] = {id(calls): calls}
-    referents = getgeneratorlocals(calls).values() if isgenerator(calls) else get_referents(calls)
-    for referent in referents:
+    variables = getgeneratorlocals(calls).values() if isgenerator(calls) else ()
+    for referent in (*variables, *get_referents(calls)):
         # ``zip`` and ``map`` hold their sources in a tuple.
         for source in referent if type(referent) is tuple else [referent]:
             iterators |= find_source_iterators(source, depth - 1)
