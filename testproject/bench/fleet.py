@@ -1,7 +1,8 @@
 """What a job costs the database when 1, 8 or 40 processes serve its queue.
 
 Statements are counted by ``pg_stat_statements``, so they do not depend on the machine. Each figure
-includes the enqueue, and leaves out what the same processes send while they are idle.
+includes the enqueue, and leaves out what the same processes send while they are idle. The counts
+are a little low for limited jobs, because they miss the prepared BEGIN and COMMIT of each claim.
 """
 
 import os
