@@ -111,6 +111,14 @@ def run_process_tests(session: nox.Session, *arguments: str) -> None:
         run_tests(session, *arguments, "-m", "not cost(sensitive=True)", f"-n{min(2 * CORES, 6)}")
 
 
+def run_on_bundled_databases(session: nox.Session, *arguments: str) -> None:
+    """Run tests on SQLite and PostgreSQL as two parts, so that a rerun skips one that passed."""
+    try:
+        run_tests(session, "--database=sqlite", *arguments, part="first")
+    finally:
+        run_tests(session, "--database=postgresql", *arguments, part="second")
+
+
 def follow_readme(session: nox.Session, heading: str, *arguments: str) -> str:
     """Run the README's line under ``heading``, as a script with nohup would. Return its output."""
     readme = (ROOT / "README.md").read_text()
@@ -255,7 +263,7 @@ def versions(session: nox.Session, django: str) -> None:
     """Run the everyday and ci tiers with one Python and one Django."""
     machine.install_from_debian(PROGRAMS)
     install(session, f"Django=={django}.*")
-    run_tests(session, "--tier=everyday", "--tier=ci")
+    run_on_bundled_databases(session, "--tier=everyday", "--tier=ci")
 
 
 @nox.session(tags=["matrix"])
@@ -273,7 +281,7 @@ def prereleases(session: nox.Session, of: str) -> None:
     install(session, *requirements, extras="test")
     session.run("python", "--version")
     session.run("python", "-m", "pip", "freeze")
-    run_tests(session)
+    run_on_bundled_databases(session)
 
 
 @nox.session(python=NEWEST, tags=["matrix"])
@@ -288,7 +296,7 @@ def sentry(session: nox.Session, version: str) -> None:
 def lower_bounds(session: nox.Session) -> None:
     """Run the everyday tier with the oldest version of each dependency."""
     install(session, *oldest_dependencies(), extras="test")
-    run_tests(session)
+    run_on_bundled_databases(session)
 
 
 @nox.session(python=OLDEST, tags=["matrix"])
@@ -335,7 +343,7 @@ def free_threaded(session: nox.Session) -> None:
         POSTGRES_BIN=str(programs),
         LD_LIBRARY_PATH=str(programs.parent / "lib"),
     )
-    run_tests(session, "tests/pumps", "tests/system/torture/test_torture.py")
+    run_on_bundled_databases(session, "tests/pumps", "tests/system/torture/test_torture.py")
 
 
 @nox.session(python="3.13", tags=["matrix"])
