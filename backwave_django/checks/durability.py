@@ -155,17 +155,22 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
 
 
 def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks.Info]:
-    from backwave_django.store.backends.postgresql.connection import is_behind_pooler  # noqa: PLC0415
-
     is_unset = values.get("client_connection_check_interval") == "0"
     is_named_direct = get_config().direct_database == connection.alias
-    if is_unset and not is_named_direct and is_behind_pooler(connection.connection):
+    if is_unset and not is_named_direct and _is_behind_pooler(connection):
         yield checks.Info(
             "Behind this pooler, the running statement of a killed worker continues, and may "
             "commit after its job has started again.",
             hint="Run: ALTER ROLE CURRENT_USER SET client_connection_check_interval = '1s'",
             id="backwave.I096",
         )
+
+
+def _is_behind_pooler(connection: Any) -> bool:
+    """Ask through Django's cursor, because callers expect Django's errors in an outage."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_backend_pid()")
+        return bool(cursor.fetchone()[0] != connection.connection.info.backend_pid)
 
 
 def _check_sqlite_isolation(values: Mapping[str, str]) -> Iterator[checks.Warning]:

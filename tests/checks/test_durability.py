@@ -5,7 +5,7 @@ from io import StringIO
 
 import psycopg
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connection, connections
 from django.db.backends.signals import connection_created
 from django.utils import timezone
@@ -174,3 +174,22 @@ def test_an_asynchronous_standby_is_named_at_the_start_and_once_by_the_doctor(da
         codes = [alert.code for alert in run_diagnostics(node_clock=timezone.now())]
     assert "backwave.W094" in [message.id for message in found]
     assert [code for code in codes if code == "standby" or "W094" in code] == ["standby"]
+
+
+@pytest.mark.database("postgresql")
+def test_worker_that_loses_its_connection_between_two_checks_gives_a_short_error(
+    database_url, execute
+):
+    def end_session_after_standby_check(run, sql, *arguments):
+        result = run(sql, *arguments)
+        if "pg_stat_replication" in sql:
+            pid = connection.connection.info.backend_pid
+            with psycopg.connect(database_url) as other:
+                other.execute("SELECT pg_terminate_backend(%s, 9000)", [pid])
+        return result
+
+    with (
+        connection.execute_wrapper(end_session_after_standby_check),
+        pytest.raises(CommandError, match="Cannot use database 'default'"),
+    ):
+        output_of("runpumps", drain=True, skip_checks=False)
