@@ -70,7 +70,7 @@ def _peek_at_sources(calls: Iterator[object]) -> object:
     """Describe the lists and querysets that an iterator reads, without advancing it."""
     iterators = find_source_iterators(calls).values()
     sources = (*iterators, *map(get_first_loop_source, iterators))
-    rows = [list(copy(each)) for each in sources if type(each) in _REPEATABLE_SOURCES]
+    rows = [list(copy(each)) for each in sources if isinstance(each, _REPEATABLE_SOURCES)]
     return find_max_length(calls), _extract_ids(rows)
 
 
