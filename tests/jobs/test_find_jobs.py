@@ -162,3 +162,17 @@ def test_job_that_changes_state_during_the_lookup_is_found(send, before, after, 
 
     with connection.execute_wrapper(move_before_its_state_is_read):
         assert [each.id for each in backwave.find_jobs(**condition)] == [handle.id]
+
+
+@pytest.mark.parametrize("condition", [{"tag": "to=ada"}, {"search": "hello"}, {"since": "1h"}])
+def test_jobs_of_all_states_are_read_once_in_the_order_for_actions(send, harness, condition):
+    tagged = send.options(tags={"to": "ada"})
+    ended_last, ended_first = (tagged.options(delay=each).enqueue("hello") for each in (2, 1))
+    harness.advance(seconds=3)
+    late, early = (tagged.options(delay=each).enqueue("hello") for each in (90, 60))
+    child = tagged.options(after=late).enqueue("hello")
+    grandchild = tagged.options(after=child).enqueue("hello")
+    with CaptureQueriesContext(connection) as queries:
+        found = backwave.find_jobs(**condition)
+    assert found == [grandchild, child, early, late, ended_first, ended_last]
+    assert sum("backwave_job" in each["sql"] for each in queries) == 1

@@ -319,6 +319,17 @@ class JobCountKey(NamedTuple):
 _STATES_IN_ORDER: Final = sorted(JobState, key=lambda state: state is not JobState.AWAITING)
 
 
+def _position_for_actions(job: Any) -> tuple[object, ...]:
+    """Return a sort key that orders jobs as the segments of ``MatchingJobs`` do."""
+    rank = _STATES_IN_ORDER.index(job.state)
+    if job.state == JobState.AWAITING:
+        return rank, -job.id.int
+    if job.state == JobState.SCHEDULED:
+        key = job.limit_key or ""
+        return rank, bool(key), job.queue, key, job.priority, job.due_at
+    return rank, job.terminal_at
+
+
 class MatchingJobs:
     """The jobs that meet the conditions ``wanted`` and are in one of ``states``.
 
@@ -457,34 +468,48 @@ class MatchingJobs:
 
     def page_ids(self, page: PageRequest) -> list[UUID]:
         """Return one page of the jobs that meet the conditions now, in the order of their IDs."""
-        rows = self._alias_sort_key().order_by("-sort_key" if page.newest_first else "sort_key")
-        lookup = "sort_key__lt" if page.newest_first else "sort_key__gt"
-        if page.after is not None:
-            rows = rows.filter(**{lookup: page.after})
-        if self._search_filter is None:
-            return list(rows.values_list("pk", flat=True)[: page.limit])
-        ids: list[UUID] = []
-        rest = candidates = self._search_filter.prefilter_in_sql(rows)
-        while len(ids) < (page.limit or inf) and (batch := list(rest[: bounds.MAX_BATCH])):
-            ids += [job.pk for job in batch if self._search_filter.accepts(job)]
-            rest = candidates.filter(**{lookup: batch[-1].pk})
-        return ids[: page.limit]
+        return [job.id for job in islice(self._iter_jobs_by_id(page, ["id"]), page.limit)]
 
     def current_ids(self) -> list[UUID]:
-        """Return the jobs that meet the conditions now, even those that are changing state."""
+        """Return the jobs that meet the conditions now, in the order of ``ids``.
+
+        Unlike ``ids``, this also finds the jobs that are changing state.
+        """
         is_indexed_by_state = self.wanted.texts.keys() & {"queue", SINCE, UNTIL}
+        jobs: Iterable[Any]
         if (
             not is_indexed_by_state
             or self._search_filter
             or self.wanted.segment_for_indexed_filter()
         ):
-            return self.page_ids(PageRequest(limit=None, newest_first=False, after=None))
-        # Each part can use the index of its state, and one statement sees each job in one state.
-        first, *others = (
-            rows.filter(segment.condition).order_by().values_list("pk", flat=True)
-            for rows, segment in self._querysets_with_segments
-        )
-        return sorted(first.union(*others, all=True))
+            everything = PageRequest(limit=None, newest_first=False, after=None)
+            jobs = self._iter_jobs_by_id(everything, _LOADED_COLUMNS)
+        else:
+            # Each part can use the index of its state, and one statement sees a job in one state.
+            first, *others = (
+                rows.filter(segment.condition).order_by().values_list(*_LOADED_COLUMNS, named=True)
+                for rows, segment in self._querysets_with_segments
+            )
+            jobs = first.union(*others, all=True)
+        positions = sorted((_position_for_actions(job), job.id) for job in jobs)
+        return [job_id for _position, job_id in positions]
+
+    def _iter_jobs_by_id(self, page: PageRequest, columns: Sequence[str]) -> Iterator[Any]:
+        """Yield a page's jobs, with at least ``columns``. A search may yield more than a page."""
+        rows = self._alias_sort_key().order_by("-sort_key" if page.newest_first else "sort_key")
+        lookup = "sort_key__lt" if page.newest_first else "sort_key__gt"
+        if page.after is not None:
+            rows = rows.filter(**{lookup: page.after})
+        if self._search_filter is None:
+            yield from rows.values_list(*columns, named=True)[: page.limit]
+            return
+        rest = candidates = self._search_filter.prefilter_in_sql(rows)
+        while True:
+            batch = list(rest[: bounds.MAX_BATCH])
+            yield from filter(self._search_filter.accepts, batch)
+            if len(batch) < bounds.MAX_BATCH:
+                return
+            rest = candidates.filter(**{lookup: batch[-1].pk})
 
     def _alias_sort_key(self) -> QuerySet[Job]:
         """Return the jobs that meet the conditions, with their ID as ``sort_key``."""
@@ -586,8 +611,4 @@ def find_jobs(
         warn_once("find_jobs(type=%r) may miss jobs. %s", conditions["type"], note)
     if page is not None:
         return selection.page_ids(page)
-    ids = list(selection.ids())
-    if selection.wanted.state is None:
-        # That is the right order for actions, but it misses jobs that changed state meanwhile.
-        ids += selection.current_ids()
-    return list(dict.fromkeys(ids))
+    return selection.current_ids() if selection.wanted.state is None else list(selection.ids())
