@@ -76,8 +76,10 @@ def waiting_notification() -> None:
 
 
 def open_copy() -> None:
-    job_running_sql("CREATE TEMP TABLE copied (a int)")()
-    raw_connection_of_attempt().pgconn.exec_(b"COPY copied FROM STDIN")
+    # In one transaction, so that a transaction pooler runs both on one session.
+    copy = b"CREATE TEMP TABLE copied (a int); COPY copied FROM STDIN"
+    connection.ensure_connection()
+    raw_connection_of_attempt().pgconn.exec_(copy)
 
 
 def atomic_not_left() -> None:

@@ -1,5 +1,6 @@
 """One run: faults are injected for a while, then the pumps finish, and the result is audited."""
 
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -229,7 +230,9 @@ class TortureRun:
 
     def _unblock_jobs(self) -> bool:
         """Resume queues, lift limits, pause the schedules, and delete the doomed jobs."""
-        if limit := _SET_LOCK_TIMEOUT.get(connection.vendor):
+        # A transaction pooler would hand this setting on to the jobs.
+        is_shared = os.environ.get("TORTURE_POOLER") == "transaction"
+        if not is_shared and (limit := _SET_LOCK_TIMEOUT.get(connection.vendor)):
             with connection.cursor() as cursor:
                 cursor.execute(limit)
         actor, now = _build_actor("heal"), database_clock()

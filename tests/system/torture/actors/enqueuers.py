@@ -1,6 +1,7 @@
 """Client processes that enqueue single jobs, bulks and graphs, and roll some of them back."""
 
 import os
+import traceback
 import uuid
 from collections.abc import Callable, Sequence
 from datetime import timedelta
@@ -105,7 +106,7 @@ class Enqueuer:
                 connection.close()
             except Exception as error:
                 self._journal_pending("unknown", error=repr(error))
-                self._journal.write("enqueue.broke", error=repr(error))
+                self._journal.write("enqueue.broke", error=traceback.format_exc())
                 connection.close()
 
     def _journal_pending(self, result: str, **extra: object) -> None:
