@@ -19,7 +19,8 @@ _EXPECTED_DUPLICATE_KEY = re.compile(
 )
 #: The errors of two statements with which job functions dirty their sessions.
 _DELIBERATE_ERRORS = re.compile(
-    r"ERROR: .*\n(.* CONTEXT: .*\n)?.* STATEMENT:  (SELECT 1 / 0|COPY copied FROM STDIN)\n"
+    r"ERROR: .*\n(.* CONTEXT: .*\n)?.* STATEMENT:  "
+    r"(SELECT 1 / 0|CREATE TEMP TABLE copied \(a int\); COPY copied FROM STDIN)\n"
 )
 _ERROR = re.compile(r"(?:ERROR|PANIC):\s+|\[ERROR\]")
 _INNODB_DEADLOCK = re.compile(r"Transactions deadlock detected(.*?)(?:WE ROLL BACK|\Z)", re.DOTALL)
