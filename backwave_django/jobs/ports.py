@@ -34,6 +34,9 @@ class EnqueueStore(Protocol):
         While a test ``Harness`` is open, this is its virtual time.
         """
 
+    def clock_for_enqueue(self) -> datetime:
+        """Return ``clock()``, but raise ``StoreError`` as the rest of an enqueue would."""
+
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
         """Insert ``jobs``, in the caller's transaction on the jobs' database."""
 

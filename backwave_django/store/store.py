@@ -75,6 +75,7 @@ class DatabaseStore(Session):
     purge = translate_errors(purge.purge)
 
     # Beside the contract:
+    clock_for_enqueue = translate_errors(Session.clock)
     try_spend = translate_errors(spending.try_spend)
     close = shutdown_locks.close_with_shutdown_lock
     may_hold_shutdown_lock = shutdown_locks.may_hold_shutdown_lock

@@ -203,7 +203,7 @@ class BoundOptions(Generic[P, R]):
         the order of the calls. Raises the same errors as ``enqueue``, with a note that names the
         call.
         """
-        now = cache(ports.get_ports().now)  # now() queries the database
+        now = cache(_read_database_clock)
         jobs = [
             self._build_job_for_bulk_call(number, call, now)
             for number, call in enumerate(calls, start=1)
@@ -296,7 +296,7 @@ class BoundOptions(Generic[P, R]):
         if options is NO_OPTIONS and rule is None:
             return NewJob(**fields, queue=job_type.queue, priority=job_type.priority)
         _warn_if_queue_is_unserved(wire_name, options.queue)
-        now = now or ports.get_ports().now
+        now = now or _read_database_clock
         due_at = options.due_at(now)
         return NewJob(
             **fields,
@@ -338,6 +338,10 @@ def _warn_of_parameter_names(job_type: _EnqueueableJobType, options: Options) ->
 def _warn_if_queue_is_unserved(wire_name: str, queue: str | None) -> None:
     if queue is not None and queue not in get_config().queues:
         warn_once(_UNSERVED_QUEUE_WARNING, wire_name, queue, ", ".join(sorted(get_config().queues)))
+
+
+def _read_database_clock() -> datetime:
+    return ports.get_ports().enqueue_store.clock_for_enqueue()
 
 
 def _insert_jobs(jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
