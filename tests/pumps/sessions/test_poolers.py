@@ -126,6 +126,16 @@ def test_keepalives_are_not_set_on_a_poolers_sessions(use_pooler, slot, pool_mod
     assert slot.output(partial(setting, "tcp_keepalives_idle")) != "30"
 
 
+@pytest.mark.parametrize("pool_mode", ["transaction", "session"])
+def test_keepalives_are_set_only_if_the_stated_session_mode_is_true(
+    use_pooler, slot, pool_mode, state_session_mode
+):
+    use_pooler(mode=pool_mode)
+    state_session_mode()
+    is_set = slot.output(partial(setting, "tcp_keepalives_idle")) == "30"
+    assert is_set is (pool_mode == "session")
+
+
 @in_both_modes
 @pytest.mark.parametrize("pool_mode", ["transaction", "session"])
 def test_pooler_is_noticed_and_other_clients_keep_their_locks(

@@ -132,6 +132,11 @@ def has_verified_session_pooler(alias: str) -> bool:
     return _has_session_pooler.get(alias, False)
 
 
+def has_pump_doubted_session_mode(alias: str) -> bool:
+    """Return whether a pump of this process has looked for a session pooler, and found none."""
+    return _has_session_pooler.get(alias) is False
+
+
 def _query_backend_pid(connection: psycopg.Connection[Any]) -> int:
     """Return the ID of the server process that runs the connection's statements at the moment."""
     ((pid,),) = _cursor(connection).execute("SELECT pg_backend_pid()")
