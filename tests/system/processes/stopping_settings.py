@@ -29,6 +29,8 @@ def stopping(handler):
         return result
 
     def run(ctx):
+        if ctx.wire_name == "shop.ship" and os.environ["STOP_AT"] == "saved ctx.gather shipments":
+            threading.Event().wait()  # It must not finish before the kill, or a step is skipped.
         with connection.execute_wrapper(watch):
             value = handler(ctx)
         stop_at(f"returned {ctx.wire_name}")
