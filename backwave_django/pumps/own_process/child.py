@@ -49,6 +49,7 @@ from backwave_django.pumps.own_process.protocol import Channel, decode_leased_jo
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
 from backwave_django.pumps.sessions.pool import SessionPools
+from backwave_django.store.sql.connecting import verified_session_poolers
 from backwave_django.telemetry import opentelemetry
 
 _RELAY_INTERVAL_SECONDS: Final = 0.2
@@ -123,6 +124,7 @@ def _run_requested_attempt(
     clock.set_to_database_time(
         datetime.fromisoformat(request["now"]), sent_at=request["mark"], received_at=request["mark"]
     )
+    verified_session_poolers.update(request.get("session_poolers", ()))
     assignment = Assignment(
         decode_leased_job(request["job"]),
         thread=threading.current_thread(),

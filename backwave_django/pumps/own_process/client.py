@@ -46,6 +46,7 @@ from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
 from backwave_django.pumps.retries import is_final_timeout
+from backwave_django.store.sql.connecting import verified_session_poolers
 from backwave_django.telemetry import opentelemetry
 
 logger = SafeLogger("backwave.job")
@@ -192,6 +193,7 @@ class OwnProcessRunner:
                 span=opentelemetry.current_traceparent() if opentelemetry.get_tracer() else None,
                 pump_id=assignment.pump_id,
                 needs_permit=assignment.permit is not None,
+                session_poolers=list(verified_session_poolers),
                 now=clock.now(),
                 mark=clock.monotonic(),
             ):

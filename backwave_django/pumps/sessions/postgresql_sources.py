@@ -27,8 +27,10 @@ from backwave_django.pumps.sessions.session import (
     ServerSession,
     identify_parameters,
 )
-from backwave_django.store.backends.postgresql.connection import has_verified_session_pooler
-from backwave_django.store.sql.connecting import warn_once_of_library_api_change
+from backwave_django.store.sql.connecting import (
+    verified_session_poolers,
+    warn_once_of_library_api_change,
+)
 
 #: Builds the statement that restores a session's present settings, and sets Django's time zone.
 _BUILD_RESTORE: Final = b"""
@@ -68,13 +70,13 @@ class _PolicyChooser:
             return self._choose_for_persistence(raw, wrapper)
         if raw.prepare_threshold is not None:  # Only a reused connection may reach the threshold.
             return ReusePolicy(obstacle=Obstacle.PREPARED)
-        if has_verified_session_pooler(wrapper.alias) or not self.pooler.shares_session_state(raw):
+        if wrapper.alias in verified_session_poolers or not self.pooler.shares_session_state(raw):
             return ReusePolicy(obstacle=Obstacle.POOLER)
         return ReusePolicy(pooler=self.pooler, needs_same_settings=True)
 
     def _choose_for_persistence(self, raw: Any, wrapper: BaseDatabaseWrapper) -> ReusePolicy:
         is_shared = self.pooler.shares_session_state(raw)
-        is_verified = has_verified_session_pooler(wrapper.alias)
+        is_verified = wrapper.alias in verified_session_poolers
         policy = ReusePolicy(pooler=self.pooler, occupies_session=is_verified or not is_shared)
         config = get_config()
         is_named_direct = wrapper.alias == config.database == config.direct_database

@@ -8,11 +8,8 @@ from typing import Any, Final
 
 from psycopg.pq import DiagnosticField
 
-from backwave_django.conf import get_config
-from backwave_django.store.backends.postgresql.connection import (
-    SERVER_KEEPALIVE_SETTINGS,
-    has_pump_doubted_session_mode,
-)
+from backwave_django.store.backends.postgresql.connection import SERVER_KEEPALIVE_SETTINGS
+from backwave_django.store.sql.connecting import verified_session_poolers
 
 _CHECK_INTERVAL: Final = "client_connection_check_interval"
 #: The errors of a server that is too old for that setting, or whose operating system lacks it.
@@ -24,19 +21,10 @@ class ServerSettings:
 
     def __init__(self, alias: str) -> None:
         self._alias = alias
-        self._is_named_direct = get_config().direct_database == alias
         self._poolers: set[tuple[bytes, bytes]] = set()
         self.values = {**SERVER_KEEPALIVE_SETTINGS, _CHECK_INTERVAL: "500"}
         # This one would also end the session of a job that pauses while it reads a large result.
         del self.values["tcp_user_timeout"]
-
-    @property
-    def _trusts_pooler(self) -> bool:
-        """Whether the project says that any pooler is in session mode, and no pump disagrees.
-
-        A job's own process has no pump, so it takes the project's word.
-        """
-        return self._is_named_direct and not has_pump_doubted_session_mode(self._alias)
 
     def apply(self, raw: Any) -> bool | None:
         """Make the settings, unless a pooler may share the session. This opens no transaction.
@@ -45,7 +33,7 @@ class ServerSettings:
         broken, its next use raises that error.
         """
         address = (raw.pgconn.host, raw.pgconn.port)
-        if address in self._poolers and not self._trusts_pooler:
+        if address in self._poolers and self._alias not in verified_session_poolers:
             return False
         statement = self.build_statement(raw)
         result = raw.pgconn.exec_(statement)
@@ -69,4 +57,5 @@ class ServerSettings:
             for name, value in self.values.items()
             if name not in options
         )
-        return f"SELECT {is_direct}{calls} WHERE {is_direct} OR {self._trusts_pooler}".encode()
+        is_verified = self._alias in verified_session_poolers
+        return f"SELECT {is_direct}{calls} WHERE {is_direct} OR {is_verified}".encode()

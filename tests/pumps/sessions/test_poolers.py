@@ -12,7 +12,7 @@ from django.db import connection, connections
 
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.pumps.sessions import backoff, pool, poolers
-from backwave_django.store.backends.postgresql import connection as pump_connection
+from backwave_django.store.sql.connecting import verified_session_poolers
 from backwave_django.store.sql.faults import is_transient
 from testproject.devpgbouncer import POOL_SIZE
 from tests.pumps.sessions.conftest import client_id, output_of, run_in_all_slots, setting
@@ -38,16 +38,16 @@ def count_connections(slot):
 
 
 @pytest.fixture
-def state_session_mode(settings, monkeypatch):
+def state_session_mode(settings):
     """State that the pooler is in session mode, and let a pump verify that."""
-    monkeypatch.setattr(pump_connection, "_has_session_pooler", {})
 
     def state():
         settings.BACKWAVE = {"DIRECT_DATABASE": "default"}
         with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
             node.join()
 
-    return state
+    yield state
+    verified_session_poolers.clear()
 
 
 @pytest.mark.parametrize("lines", ["", "server_round_robin = 1", "server_reset_query_always = 1"])

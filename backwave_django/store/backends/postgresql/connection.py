@@ -16,7 +16,11 @@ from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from backwave_django.logs import SafeLogger
-from backwave_django.store.sql.connecting import connect_as_django, warn_once_of_library_api_change
+from backwave_django.store.sql.connecting import (
+    connect_as_django,
+    verified_session_poolers,
+    warn_once_of_library_api_change,
+)
 from backwave_django.store.sql.executor import PumpConnection, Query, R
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import ValueConverter
@@ -55,8 +59,6 @@ _FULL_POOL_ADVICE: Final = (
     "the pooler may have no free connection, and then leases expire and jobs run twice: make its "
     "pool larger than the number of jobs that run at the same time, or connect pumps directly"
 )
-#: For each alias, whether a pump's latest check has found a pooler in session mode.
-_has_session_pooler: Final[dict[str, bool]] = {}
 
 
 class ServerResponseTimeout(psycopg.OperationalError):
@@ -125,16 +127,6 @@ def has_dedicated_session(
         if {_query_backend_pid(connection), _query_backend_pid(connection)} != {own_pid}:
             return False
     return own_pid != other_pid
-
-
-def has_verified_session_pooler(alias: str) -> bool:
-    """Return whether the project says that its pooler is in session mode, and a pump agrees."""
-    return _has_session_pooler.get(alias, False)
-
-
-def has_pump_doubted_session_mode(alias: str) -> bool:
-    """Return whether a pump of this process has looked for a session pooler, and found none."""
-    return _has_session_pooler.get(alias) is False
 
 
 def _query_backend_pid(connection: psycopg.Connection[Any]) -> int:
@@ -321,15 +313,15 @@ class PostgresPumpConnection(PumpConnection):
     def _may_share_session(self, connection: psycopg.Connection[Any]) -> bool:
         """Return whether an unexpected pooler may pass the session on, and warn if that is new."""
         if not is_behind_pooler(connection):
-            _has_session_pooler[self.using] = False
+            verified_session_poolers.discard(self.using)
             return False
         if self._is_named_direct:
             # A full pool has no second session, and then the statement cannot be checked.
             with suppress(psycopg.OperationalError), closing(self._connect()) as other:
                 if has_dedicated_session(connection, other=other):
-                    _has_session_pooler[self.using] = True
+                    verified_session_poolers.add(self.using)
                     return False
-        _has_session_pooler[self.using] = False
+        verified_session_poolers.discard(self.using)
         if not self._is_behind_pooler:
             logger.warning(
                 "DATABASES[%r] is behind a pooler that may share sessions, so this pump prepares "

@@ -257,6 +257,14 @@ def apart(ctx: backwave.JobContext = backwave.context()) -> int:
     return os.getpid()
 
 
+@backwave.job("field.setting_apart", own_process=True)
+def read_setting_apart(name: str) -> str:
+    """Return a setting of PostgreSQL, in a process of its own."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT current_setting(%s)", [name])
+        return cursor.fetchone()[0]
+
+
 @backwave.job("field.careful", own_process=True)
 def careful(ctx: backwave.JobContext = backwave.context()) -> None:
     """Return when the lease was renewed."""

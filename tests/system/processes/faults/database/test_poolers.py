@@ -168,7 +168,8 @@ def test_the_site_inherits_nothing_from_pumps(
     assert session_states(pooler) == set()
     jobs.work.enqueue_many([(0,)] * 20)
     field_jobs.noop.options(unique="only").enqueue()
-    until(lambda: Job.objects.filter(state="succeeded").count() == 21)
+    field_jobs.apart.enqueue()
+    until(lambda: Job.objects.filter(state="succeeded").count() == 22)
     if setup != "as advised":
         until(lambda: "polling only" in process.log)
     assert runner.stop(process) == [0]
@@ -220,6 +221,9 @@ def test_pumps_use_their_sessions_behind_session_mode_or_say_why_not(
     # A pump has its name between transactions only if it has made its settings for the session.
     names = fetch("SELECT application_name FROM pg_stat_activity WHERE state = 'idle'")
     assert ((f"backwave:field:{process.pid}",) in names) is is_stated
+    keepalive = field_jobs.read_setting_apart.enqueue("tcp_keepalives_idle")
+    until(lambda: keepalive.refresh().state == "succeeded")
+    assert (keepalive.output == "30") is is_stated
     assert runner.stop(process) == [0]
     assert ('set BACKWAVE["DIRECT_DATABASE"]' in process.log) is not is_stated
 
