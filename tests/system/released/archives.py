@@ -20,6 +20,7 @@ COMMITS = {
     "1.2.0": "cd3f9502a99cfb1e36f524917a2f4bafa7af5ff7",
     "1.3.0": "ea971a36fec90a80401aba719bde1607bf4550a4",
     "1.4.0": "1240109730105ae91cdca431d5ee8d590660dc08",
+    "1.5.0": "04f6a3a105a6a7fd45c473212c839d6822fb2e52",
 }
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
 CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
