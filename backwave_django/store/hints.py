@@ -4,6 +4,9 @@ Pumps of this process are notified immediately when the transaction commits. Oth
 a NOTIFY. Each NOTIFY takes a lock that is shared by the whole server. So after one for a queue, a
 process sends no other for ``HINT_THROTTLE_WINDOW``. A pump that was notified polls once more after
 that moment, which covers the suppressed ones.
+
+A hint can also ask for an early settle sweep. That alone is never sent by NOTIFY, because pumps
+before 1.6 would take it for due jobs. It leaves the process only as a field in a new job's hint.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from backwave_django.core.bounds import (
     HINT_THROTTLE_WINDOW,
@@ -49,6 +52,8 @@ class Hint(NamedTuple):
     cancel: bool = False
     #: How many jobs may have become due.
     jobs: int = 1
+    #: Whether to run the settle sweep early; see ``SettleHinted``. If so, ``jobs`` may be 0.
+    settle: Literal["urgent", "soon"] | None = None
 
 
 #: The number of jobs is not known either, so this wakes each pump.
@@ -59,7 +64,8 @@ def encode_hint(hint: Hint) -> str:
     """Return a wake-up notification as the payload of a PostgreSQL ``NOTIFY``."""
     if hint.cancel:
         return '{"cancel": true}'
-    payload = json.dumps({"q": hint.queue, "p": hint.priority, "n": hint.jobs})
+    fields = {"q": hint.queue, "p": hint.priority, "n": hint.jobs}
+    payload = json.dumps(fields | {"settle": True} if hint.settle else fields)
     return payload if len(payload) <= _MAX_PAYLOAD_BYTES else "{}"
 
 
@@ -89,7 +95,8 @@ def decode_hint(payload: str) -> Hint:
         return Hint(None, cancel=True)
     queue, priority, jobs = fields.get("q"), fields.get("p"), fields.get("n", 1)
     if isinstance(queue, str) and isinstance(priority, int) and priority in _VALID_PRIORITIES:
-        return Hint(queue, priority, jobs=jobs if isinstance(jobs, int) else MAX_CONCURRENCY_LIMIT)
+        jobs = jobs if isinstance(jobs, int) else MAX_CONCURRENCY_LIMIT
+        return Hint(queue, priority, jobs=jobs, settle="soon" if "settle" in fields else None)
     return ANY_QUEUE_HINT
 
 
@@ -103,7 +110,7 @@ class HintHub:
         self._clock = clock
         self._lock = threading.Lock()
         self._listeners: tuple[Callable[[Hint], object], ...] = ()
-        self._last_sent_at: dict[tuple[str, str | None], float] = {}
+        self._last_sent_at: dict[tuple[str, str | None, str | None], float] = {}
 
     def subscribe(self, listener: Callable[[Hint], object]) -> Callable[[], None]:
         """Call ``listener`` with each wake-up notification. Return a function that stops this.
@@ -136,7 +143,7 @@ class HintHub:
         Hints for one queue are throttled to one per ``HINT_THROTTLE_WINDOW``. Cancel requests are
         not.
         """
-        sent_at = self._last_sent_at.get((using, hint.queue))
+        sent_at = self._last_sent_at.get((using, hint.queue, hint.settle))
         return (
             hint.cancel
             or sent_at is None
@@ -145,20 +152,25 @@ class HintHub:
 
     def record_sent(self, using: str, hint: Hint) -> None:
         """Record that a queue's wake-up notification was sent, which starts its throttling."""
-        self._last_sent_at[using, hint.queue] = self._clock()
+        self._last_sent_at[using, hint.queue, hint.settle] = self._clock()
 
 
 #: The hub of this process.
 hub: Final = HintHub()
 
 
-def announce_due_jobs(session: Session, levels: Iterable[tuple[str, int]]) -> None:
+def announce_due_jobs(
+    session: Session, levels: Iterable[tuple[str, int]], *, may_need_sweep: bool = False
+) -> None:
     """Notify pumps after the commit that jobs are due.
 
     ``levels`` has one pair of queue and priority for each job, and higher priorities are more
-    urgent.
+    urgent. Jobs ``may_need_sweep`` if their parents could end before the commit.
     """
-    hints = [Hint(queue, priority) for queue, priority in levels]
+    hints = [
+        Hint(queue, priority, settle="soon" if may_need_sweep else None)
+        for queue, priority in levels
+    ]
     if hints and session.hints:
         _send_on_commit(session, hints)
 
@@ -173,6 +185,12 @@ def announce_cancel_request(session: Session) -> None:
     """Notify pumps after the commit that a running job was asked to stop."""
     if session.hints:
         _send_on_commit(session, [Hint(None, cancel=True)])
+
+
+def request_early_sweep(session: Session, *, is_urgent: bool) -> None:
+    """Ask this process's pumps for a settle sweep after the commit, even without ``HINTS``."""
+    hint = Hint(None, jobs=0, settle="urgent" if is_urgent else "soon")
+    session.executor.on_commit(lambda: hub.publish(hint))
 
 
 class _SendHintsCallback:

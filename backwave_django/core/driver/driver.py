@@ -172,6 +172,8 @@ class Driver:
                 self._on_jobs_hinted(event)
             case e.CancelHinted():
                 self._contact.record_hint(now=self._now)
+            case e.SettleHinted(is_urgent=is_urgent):
+                self._maintenance.early_sweeps.record_hint(is_urgent=is_urgent, now=self._now)
             case e.HeartbeatReturned():
                 return self._on_heartbeat_returned(event.answer)
             case e.SweepReturned():

@@ -49,6 +49,15 @@ class CancelHinted(Struct, frozen=True, kw_only=True):
     """A cancellation may have been requested for a job that this pump runs."""
 
 
+class SettleHinted(Struct, frozen=True, kw_only=True):
+    """A job may be waiting for parents that have ended, which only a settle sweep will notice.
+
+    The hint ``is_urgent`` if that is certain, and no sweep has just tried in vain.
+    """
+
+    is_urgent: bool
+
+
 class Claimed(Struct, frozen=True, kw_only=True):
     """An event with the database's result for a pump's claim: the leased jobs, if any."""
 
@@ -350,6 +359,7 @@ Event: TypeAlias = (
     | JobsDueHinted
     | HintsReceived
     | CancelHinted
+    | SettleHinted
     | DeadPumpsFound
     | LostJobsFound
     | Registered

@@ -26,6 +26,7 @@ from backwave_django.core.driver.commands import (
     StoreCommand,
 )
 from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.driver.early_sweeps import EarlySweeps
 from backwave_django.core.lifecycle.shutdowns import MAX_BACKOFF_WHILE_STOPPING, TIME_TO_RECONNECT
 from backwave_django.core.limits.keys import DeclaredLimits
 from backwave_django.core.schedules.schedule import (
@@ -376,6 +377,7 @@ class MaintenanceQueue:
         self.due_at = now
         self._purge_at = now + PURGE_INTERVAL
         self._schedules = ScheduleWatcher(known=config.job_versions)
+        self.early_sweeps = EarlySweeps(now=now)
         self.failing = MaintenanceBackoff(every=self._every)
         #: The commands that wait for the end of a backoff.
         self._postponed: list[StoreCommand] = []
@@ -404,6 +406,8 @@ class MaintenanceQueue:
         if now >= self.due_at:
             self.due_at = now + self._every
             self.queue_command(EXPIRE_LEASES_COMMAND)
+            self.queue_command(SETTLE_COMMAND)
+        if SETTLE_COMMAND not in self._due and self.early_sweeps.take_if_due(now=now):
             self.queue_command(SETTLE_COMMAND)
         if self._purges and now >= self._purge_at:
             self._purge_at = now + PURGE_INTERVAL
@@ -499,7 +503,8 @@ class MaintenanceQueue:
     def next_check_at(self) -> datetime:
         """When the next sweep, purge or schedule check is due."""
         next_check_at = min(self.due_at, self._purge_at) if self._purges else self.due_at
-        return min(next_check_at, self._schedules.next_check_at or next_check_at)
+        times = (next_check_at, self._schedules.next_check_at, self.early_sweeps.due_at)
+        return min(filter(None, times))
 
     def has_dead_pump_expiry_queued(self) -> bool:
         """Return whether the leases of dead pumps are still to be ended."""
@@ -513,4 +518,5 @@ class MaintenanceQueue:
         """Shift the stored times after the clock was set back."""
         self.due_at += delta
         self._purge_at += delta
+        self.early_sweeps.shift_deadlines(delta)
         self.failing.shift_deadlines(delta)

@@ -196,9 +196,9 @@ class Node:
 
     def _start_hint_and_alert_threads(self, stack: ExitStack) -> None:
         """Start the enabled threads for notifications and alerts. They end with ``stack``."""
-        if self._config.hints:
-            listens = self._plan.prefork is None  # A pool's main process listens for it.
-            stack.enter_context(forward_hints_to_pumps(self._config, self.pumps, listens=listens))
+        # A pool's main process listens for its children.
+        listens = self._config.hints and self._plan.prefork is None
+        stack.enter_context(forward_hints_to_pumps(self._config, self.pumps, listens=listens))
         if self._config.alerts is not None and self._plan.checks_alerts:
             stack.enter_context(checking_alerts_in_background())
 

@@ -15,7 +15,7 @@ from typing import Final
 from django.db import connections
 
 from backwave_django.conf import Config
-from backwave_django.core.driver.events import CancelHinted, JobsDueHinted
+from backwave_django.core.driver.events import CancelHinted, JobsDueHinted, SettleHinted
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.node.listeners import PostgresListener, SqliteFileWatcher
 from backwave_django.pumps.pump.pump import Pump
@@ -69,6 +69,10 @@ def listening_for_hints(
 def _forward_hint_to_pumps(pumps: Sequence[Pump], hint: Hint) -> None:
     for pump in pumps:
         queues = pump.config.queues
+        if hint.settle and (hint.queue is None or hint.queue in queues):
+            pump.inbox.put(SettleHinted(is_urgent=hint.settle == "urgent"))
+            if not hint.jobs:
+                continue
         if hint.cancel:
             pump.inbox.put(CancelHinted())
         elif hint.queue is None:

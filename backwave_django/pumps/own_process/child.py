@@ -49,6 +49,7 @@ from backwave_django.pumps.own_process.protocol import Channel, decode_leased_jo
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
 from backwave_django.pumps.sessions.pool import SessionPools
+from backwave_django.store.hints import hub
 from backwave_django.store.sql.connecting import verified_session_poolers
 from backwave_django.telemetry import opentelemetry
 
@@ -142,6 +143,7 @@ def _run_requested_attempt(
         error_tracker=SentryTracker(),
         middleware=(_lift_memory_limit_on_error, *load_middleware(config.middleware)),
     )
+    hub.subscribe(lambda hint: hint.settle and channel.send(settle=hint.settle))
     with _PumpMessageRelay(channel, assignment, progress) as relay:
         close_connections()  # The attempt would inherit them, and nothing could cancel their SQL.
         attempts.prepare_worker_thread()

@@ -46,6 +46,7 @@ from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
 from backwave_django.pumps.retries import is_final_timeout
+from backwave_django.store.hints import Hint, hub
 from backwave_django.store.sql.connecting import verified_session_poolers
 from backwave_django.telemetry import opentelemetry
 
@@ -417,7 +418,7 @@ class _AttemptProcess:
             kill_group(self._pid)
         return not self._control.closed
 
-    def _handle_child_messages(self) -> None:  # noqa: C901 - one dispatch
+    def _handle_child_messages(self) -> None:  # noqa: C901, PLR0912 - one dispatch
         for message in self._job_channel.receive():
             if "event" in message:
                 self._event = decode_end_event(message["event"])
@@ -432,6 +433,8 @@ class _AttemptProcess:
             elif "wants_permit" in message and self._assignment.permit:
                 self._job_channel.send(permit=self._assignment.permit.fetch())
                 self._began_at = time.perf_counter()  # The timeout has started again.
+            elif "settle" in message:
+                hub.publish(Hint(None, jobs=0, settle=message["settle"]))
             elif "halted" in message:
                 self._abort_at = time.perf_counter()
             elif "log" in message:

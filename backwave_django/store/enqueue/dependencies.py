@@ -21,6 +21,7 @@ from backwave_django.store.enqueue.unique_keys import (
     UniqueKeyResolution,
     resolve_unique_keys,
 )
+from backwave_django.store.hints import request_early_sweep
 from backwave_django.store.report.dependents import (
     add_to_settle_queue,
     cancel_and_relink_successors,
@@ -123,6 +124,8 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
         ]
         executor.execute(_INSERT_GATHER_DEPENDENCIES, job | {"parents": new})
         count = executor.execute(_REOPEN_DEPENDENCIES, job | {"parents": unfinished})
+        if count:
+            request_early_sweep(session, is_urgent=False)
         if no_longer_gathered := sorted(linked - set(gathered)):
             count -= executor.execute(
                 _SETTLE_OLD_GATHER_DEPENDENCIES, job | {"parents": no_longer_gathered}

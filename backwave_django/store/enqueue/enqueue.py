@@ -16,8 +16,10 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ..
     """Insert ``jobs``; see ``Store.enqueue``."""
     if not jobs:
         return ()
+    may_need_sweep = False
     if any(job.unique_key is not None or job.parents for job in jobs):
         results = _enqueue_unique_or_dependent(session, jobs)
+        may_need_sweep = _has_job_awaiting_stored_parent(jobs, results)
     else:
         results = tuple(
             EnqueueResult(job.id, created=True, state=JobState.SCHEDULED, created_at=created_at)
@@ -31,8 +33,17 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ..
             for job, result in zip(jobs, results, strict=True)
             if result.created and (job.due_at is None or job.schedule is not None)
         ],
+        may_need_sweep=may_need_sweep,
     )
     return results
+
+
+def _has_job_awaiting_stored_parent(
+    jobs: Sequence[NewJob], results: Sequence[EnqueueResult]
+) -> bool:
+    new = {result.id: result.state for result in results if result.created}
+    awaiting = (job for job in jobs if new.get(job.id) is JobState.AWAITING)
+    return any(parent not in new for job in awaiting for parent, _mode in job.parents)
 
 
 def _enqueue_unique_or_dependent(

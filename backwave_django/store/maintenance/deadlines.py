@@ -219,7 +219,8 @@ def _update_children_of_queued_parents(
     if rows:
         # A parent that cannot be settled now goes back into the queue as a new row.
         delete_settle_queue_rows(session, [row.id for row in rows])
-        settle_dependents(session, list(dict.fromkeys(row.parent_id for row in rows)), now=now)
+        parents = list(dict.fromkeys(row.parent_id for row in rows))
+        settle_dependents(session, parents, now=now, is_retry=True)
     return len(rows)
 
 

@@ -4,7 +4,7 @@ Each edge from the parent is marked as settled, once, and lowers its child's ``p
 zero, the child is scheduled. A child that needed a success, and got none, is cancelled.
 
 One transaction settles a limited number of edges, and skips locked children. If edges remain, their
-parent goes into the *settle queue*, and a later sweep continues.
+parent goes into the *settle queue*, and this process's pumps are asked to sweep early.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from backwave_django.core.lifecycle.dependencies import (
 )
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, Cause, JobState
-from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.hints import announce_due_jobs, request_early_sweep
 from backwave_django.store.line_gaps import close_gaps, lock_predecessors, try_lock_predecessors
 from backwave_django.store.report.late_duplicates import finish_late_duplicates
 from backwave_django.store.report.observers import enqueue_observers_for_jobs
@@ -190,10 +190,11 @@ def settle_dependents(
     *,
     now: datetime,
     bound: int = MAX_SETTLED_IN_REPORT,
+    is_retry: bool = False,
 ) -> None:
     """Schedule or cancel the children of ended ``parents``.
 
-    Cancellations cascade.
+    Cancellations cascade. If a sweep's call (``is_retry``) settles nothing, further ones back off.
     """
     generation = list(parents)
     while generation:
@@ -211,6 +212,7 @@ def settle_dependents(
             # Some parents have more edges than may be settled here, have a locked child, or are
             # being requeued.
             session.executor.execute(_QUEUE_PARENTS_WITH_OPEN_EDGES, {"parents": generation})
+            request_early_sweep(session, is_urgent=bool(available) or not is_retry)
         generation = _schedule_or_cancel_children(session, settled, locked, now=now)
 
 

@@ -197,6 +197,7 @@ def settle_dependents(tables: Tables, ended: Iterable[UUID], *, now: datetime) -
         for edge in tables.open_edges(parent):
             if remaining == 0 or tables.is_held(edge.child):
                 tables.settle_queue[parent] = None
+                tables.skipped_edges += 1
                 continue
             remaining -= 1
             if _settle_edge(tables, edge, now=now):

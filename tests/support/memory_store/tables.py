@@ -69,6 +69,8 @@ class Tables:
     children: dict[UUID, dict[UUID, EdgeRow]] = field(default_factory=dict)
     parents: dict[UUID, dict[UUID, EdgeRow]] = field(default_factory=dict)
     settle_queue: dict[UUID, None] = field(default_factory=dict)
+    #: How often an edge was left to the sweep. The simulator sends a hint when this grows.
+    skipped_edges: int = 0
     queues: dict[str, QueueRow] = field(default_factory=dict)
     #: The end of each job type's last pause. ``None`` means "until it is resumed".
     type_pauses: dict[str, datetime | None] = field(default_factory=dict)

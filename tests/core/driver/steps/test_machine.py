@@ -139,6 +139,11 @@ class Histories(RuleBasedStateMachine):
         self.model.send_event(e.CancelHinted())
 
     @running
+    @rule(is_urgent=st.booleans())
+    def settle_hinted(self, is_urgent):
+        self.model.send_event(e.SettleHinted(is_urgent=is_urgent))
+
+    @running
     @rule(number=st.integers(1, 3))
     def dead_pumps_found(self, number):
         self.model.send_event(e.DeadPumpsFound(pumps=(UUID(int=number),)))

@@ -105,6 +105,8 @@ class Producers:
                 world.record_situation("unique key answered with its holder")
         for (queue, priority), count in Counter((job.queue, job.priority) for job in jobs).items():
             self._broadcast_hint(e.JobsDueHinted(queue=queue, priority=priority, jobs=count))
+        if {parent for job in jobs for parent, _mode in job.parents} - {job.id for job in jobs}:
+            self._broadcast_hint(e.SettleHinted(is_urgent=False))
 
     def _build_job(self, number: int) -> NewJob:
         plan, clock = self._world.plan.jobs[number], self._world.database_clock()

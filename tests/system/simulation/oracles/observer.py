@@ -156,7 +156,11 @@ class RunObserver:
         leases = (
             {lease.id: copy(lease) for lease in tables.leases.values()} if may_end_leases else {}
         )
+        skipped_edges = tables.skipped_edges
         answer = call()
+        if node is not None and tables.skipped_edges > skipped_edges:
+            self._world.record_situation("early sweep for a skipped child")
+            self._world.producers.send_hint(node, e.SettleHinted(is_urgent=kind != "SettleJobs"))
         if kind == "Claim":
             check_claim(self._world, node, request.request, answer, now=now)
         elif kind == "RequestPermits":

@@ -69,6 +69,7 @@ REQUIRED_SITUATIONS = (
     "clock measured again",
     "hint lost",
     "hint doubled",
+    "early sweep for a skipped child",
     "hint late",
     "schedule: minted",
     "schedule: overlapped",
