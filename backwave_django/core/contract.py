@@ -197,7 +197,7 @@ class Store(Protocol):
           (cause ``operator``).
         - The outcome's output replaces the job's, however the attempt ended. A success without an
           output removes an earlier one.
-        - The outcome's progress always replaces the job's.
+        - The outcome's progress replaces the job's. Without one, the job keeps its progress.
         - The outcome's holds begin. A key that is held for longer stays so.
         - If the database refuses a value, a success becomes ``dead_lettered`` (cause
           ``output_refused``). Other outcomes keep their kind, with cleaned details. The rest of the

@@ -38,7 +38,7 @@ class Job(PartiallyIndexedModel):
     ``limit_key``.
 
     ``about`` names the job's subject, as ``jobs.enqueue.about`` writes it. ``progress`` is the last
-    progress of the last finished attempt. The progress of a running attempt is in its lease.
+    progress that a finished attempt reported. That of a running attempt is in its lease.
 
     >>> from backwave_django.models import Job
     >>> handle = add.enqueue(1, 2)

@@ -157,6 +157,7 @@ class LeasedJob(NamedTuple):
     - ``retrying_since`` begins the job's age under a ``max_age``. It is void while ``spent`` is 0.
     - ``has_progressed`` means that this attempt has saved progress, which has reset these counts.
     - ``is_exclusive`` means that the lease is also a lock; see ``core.lifecycle.exclusivity``.
+    - ``progress`` is the last that an earlier attempt reported, from ``Progress.encode``.
     """
 
     lease_id: UUID
@@ -189,6 +190,7 @@ class LeasedJob(NamedTuple):
     retrying_since: datetime | None = None
     has_progressed: bool = False
     is_exclusive: bool = False
+    progress: str | None = None
 
     def __repr__(self) -> str:
         return (

@@ -143,7 +143,7 @@ class Outcome(NamedTuple):
     failure: Failure | None = None
     unroutable: UnroutableReason | None = None
     log: str | None = None
-    #: The last progress of the attempt, encoded. It replaces the job's.
+    #: The last progress of the attempt, encoded. With ``None``, the job keeps its progress.
     progress: str | None = None
     #: Limit keys under which no job may start, each for so long after ``finished_at``.
     holds: tuple[tuple[str, timedelta], ...] = ()

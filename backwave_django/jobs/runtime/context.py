@@ -481,7 +481,9 @@ class JobContext:
     def _progress(self) -> AttemptProgress:
         from backwave_django.jobs.runtime.progress import AttemptProgress  # noqa: PLC0415
 
-        return AttemptProgress(self._send_progress, wire_name=self.wire_name)
+        return AttemptProgress(
+            self._send_progress, wire_name=self.wire_name, earlier=self._job.progress
+        )
 
     @cached_property
     def _ancestors(self) -> JobAncestors:

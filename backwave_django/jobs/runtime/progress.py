@@ -1,5 +1,6 @@
 """The progress of one attempt. Each report adds to the one before."""
 
+import json
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
@@ -20,12 +21,14 @@ _PERCENT: Final = 100
 
 
 class AttemptProgress:
-    """Passes a job's progress on to its pump."""
+    """Passes a job's progress on to its pump. ``earlier`` is that of earlier attempts, encoded."""
 
-    def __init__(self, send: SendProgress, *, wire_name: str) -> None:
+    def __init__(self, send: SendProgress, *, wire_name: str, earlier: str | None) -> None:
+        self._earlier = earlier
         self._send = send
         self._wire_name = wire_name
         self._last: tuple[float, float | None, str] = (0, None, "")
+        self._has_counted = False
         #: The last report as it is stored, without the secrets in its message.
         self.stored: Progress | None = None
         #: The last data, as it is stored.
@@ -42,8 +45,11 @@ class AttemptProgress:
             )
         if len(str(message)) > MAX_PROGRESS_MESSAGE_CHARS:
             warn_once(_LONG_MESSAGE_WARNING, self._wire_name)
+        self._has_counted |= done is not None
         if done is None:
             done, last_total, last_message = self._last
+            if self.stored is None and total is None and self._earlier:
+                done, last_total = _decode_count(self._earlier)
             total, message = last_total if total is None else total, message or last_message
         self.stored = self._send(*self._to_integers(done, total), message, self.stored_data)
         self._last = done, total, message
@@ -51,7 +57,8 @@ class AttemptProgress:
     def restore(self, count: tuple[int, int | None, str] | None, stored_data: str | None) -> None:
         """Report the progress of an earlier attempt again, unless this one has counted further."""
         done, total, message = count or (0, None, "")
-        is_further = self.stored and self.stored.total == total and self.stored.done > done
+        own = self.stored if self._has_counted else None
+        is_further = own and own.total == total and own.done > done
         if count and not is_further:
             self.report(done, total, message, None)
         if stored_data and not (is_further and self.stored_data):
@@ -70,6 +77,14 @@ class AttemptProgress:
             # Without round(), 0.29 would be 28 %.
             return int(round(_PERCENT * float(done) / float(total), 6)), _PERCENT
         return int(done), int(total)
+
+
+def _decode_count(encoded: str) -> tuple[int, int | None]:
+    try:
+        done, total, *_rest = json.loads(encoded)
+        return int(done), None if total is None else int(total)
+    except (ValueError, TypeError):  # the row was edited outside Backwave
+        return 0, None
 
 
 def _has_fraction(number: float) -> bool:

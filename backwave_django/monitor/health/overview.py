@@ -13,11 +13,12 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.jobs.records import Alert
+from backwave_django.jobs.records import Alert, JobProgress
 from backwave_django.models import Job, Lease, OperatorAction
 from backwave_django.monitor.failures import FailureGroupSummary, read_failure_messages
 from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
 from backwave_django.monitor.health.alerts import compute_alerts, read_alert_inputs
+from backwave_django.monitor.jobs.records import get_job_progress
 from backwave_django.monitor.pumps import PumpView, group_health, redact_pump_errors
 from backwave_django.monitor.queues import QueueView, sort_queues_by_urgency
 from backwave_django.monitor.schedules import ScheduleView
@@ -64,7 +65,7 @@ class SystemOverview(NamedTuple):
     error_messages: Mapping[tuple[str, str], str]
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
-    running: Sequence[Lease]
+    running: Sequence[tuple[Lease, JobProgress | None]]
     schedules: Sequence[ScheduleView]
     actions: Sequence[OperatorAction]
 
@@ -151,11 +152,24 @@ def _iter_chart_markers(
             yield ChartMarker(minute, text % {"count": count}, "pump")
 
 
-def _read_longest_running_leases(alias: str) -> list[Lease]:
-    """Return the oldest leases with their jobs' ``wire_name``, which is ``None`` without a job."""
-    wire_name = Subquery(Job.objects.filter(pk=OuterRef("job_id")).values("wire_name"))
-    leases = Lease.objects.using(alias).defer("log").annotate(wire_name=wire_name)
-    return list(leases.order_by("acquired_at")[:MAX_ROWS_PER_LIST])
+def _read_longest_running_leases(alias: str) -> list[tuple[Lease, JobProgress | None]]:
+    """Return the oldest leases with their jobs' progress.
+
+    Each lease also has its job's ``wire_name``, which is ``None`` without a job.
+    """
+    job = Job.objects.filter(pk=OuterRef("job_id"))
+    leases = (
+        Lease.objects.using(alias)
+        .defer("log")
+        .annotate(
+            wire_name=Subquery(job.values("wire_name")),
+            earlier_progress=Subquery(job.values("progress")),
+        )
+    )
+    return [
+        (lease, get_job_progress(Job(progress=lease.earlier_progress), lease=lease))
+        for lease in leases.order_by("acquired_at")[:MAX_ROWS_PER_LIST]
+    ]
 
 
 def status(*, clock: datetime) -> dict[str, Any]:

@@ -412,7 +412,7 @@ def _build_lost_attempt_outcome(
         LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry, was_alone), now=now
     )
     return _build_outcome(lease, OutcomeKind.LAPSED, next_state, now=now)._replace(
-        failure=describe_loss(next_state)
+        failure=describe_loss(next_state), progress=_encode_progress(lease)
     )
 
 

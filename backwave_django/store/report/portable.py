@@ -77,7 +77,8 @@ UPDATE {job}{index:PRIMARY} SET state = %(state)s, cause = %(cause)s,
   due_at = COALESCE(%(next_due)s, due_at), terminal_at = %(terminal_at)s,
   unique_live = CASE WHEN %(terminal_at)s IS NULL THEN unique_live ELSE NULL END,
   output = COALESCE(%(output)s, CASE WHEN %(state)s <> 'succeeded' THEN output END),
-  progress = %(progress)s, tags = {json:tags}, unroutable_since = %(unroutable_since)s,
+  progress = COALESCE(%(progress)s, progress), tags = {json:tags},
+  unroutable_since = %(unroutable_since)s,
   fingerprint = CASE WHEN %(kind)s IN {failing} THEN COALESCE(NULLIF(%(fingerprint)s, ''), %(kind)s)
     WHEN %(kind)s = 'released' THEN COALESCE(%(fingerprint)s, fingerprint) END,
   failed_at = CASE WHEN %(kind)s IN {failing} THEN %(now)s

@@ -94,7 +94,7 @@ applied AS (
     unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
     output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
     tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
-    progress = v.progress, unroutable_since = v.unroutable_since,
+    progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
     fingerprint = CASE WHEN v.kind IN {failing} THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
       WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,
     failed_at = CASE WHEN v.kind IN {failing} THEN %(now)s

@@ -159,7 +159,7 @@ def test_requeue_does_not_bring_back_a_discarded_draft(harness):
     handle = redraft.enqueue().wait(9)
     assert handle.progress.data == "refund 5"
     handle.requeue(from_step="draft", actor="ada")
-    assert handle.wait(9).progress is None
+    assert handle.wait(9).progress.data is None
 
 
 def test_replay_gets_the_data_of_a_gathered_job(harness):

@@ -362,5 +362,6 @@ def _build_leased_job(job: JobRow, lease: LeaseRow) -> LeasedJob:
         interrupted=job.interrupted,
         blamed=job.blamed,
         retrying_since=job.retrying_since,
+        progress=job.progress,
         at_most_once=job.at_most_once,
     )

@@ -86,7 +86,6 @@ def end_lease(
         )
     )
     tables.drop_lease(lease)
-    job.progress = None
     state, due_at = ending.state, ending.due_at
     if record.kind is OutcomeKind.SNOOZED and state is JobState.SCHEDULED:
         state, due_at = state_after_snooze(tables, job, due_at=due_at, now=now)
@@ -129,6 +128,8 @@ def end_expired_lease(
         record = OutcomeFields(OutcomeKind.RELEASED, lease.acquired_at, now)
         unchanged = NextJobState(JobState.SCHEDULED, due_at=job.due_at)
         return end_lease(tables, lease, unchanged, record, now=now)
+    if lease.progress:
+        job.progress = json.dumps(lease.progress)
     if timeout := lease.pending_timeout:
         clear_unroutable_if_started(job, timeout.kind)
         job.retrying_since = timeout.retrying_since
@@ -169,7 +170,6 @@ def _end_lease_of_stopping_pump(tables: Tables, lease: LeaseRow, *, now: datetim
     state = end_lease(tables, lease, NextJobState(*ending), record, now=now)
     job.interrupted += 1
     job.blamed += is_blamed
-    job.progress = lease.progress and json.dumps(lease.progress)
     return state
 
 

@@ -85,7 +85,7 @@ def _record_outcome(
         ended.append(job.id)
     if state is JobState.SUCCEEDED or outcome.output is not None:
         job.output = outcome.output
-    job.progress = outcome.progress
+    job.progress = outcome.progress or job.progress
     if outcome.tags is not None:
         job.tags = json.dumps({**json.loads(job.tags), **json.loads(outcome.tags)})
     return ReportedOutcome(outcome.lease_id, ReportStatus.APPLIED, state)

@@ -243,6 +243,17 @@ def test_progress_of_an_outcome_stays_with_the_job(store: Store, observe: Observ
     assert [observe().jobs[uid(number)]["progress"] for number in (1, 2)] == ['[7, 7, ""]', None]
 
 
+def test_progress_outlasts_a_lost_attempt_and_a_silent_one(store: Store, observe: Observe) -> None:
+    store.enqueue([new_job(1)])
+    (lost,) = store.claim(claim_request(), now=T0).jobs
+    progress = (Progress(lease_id=lost.lease_id, done=30, total=100),)
+    store.heartbeat(heartbeat_request(lost.lease_id, progress=progress), now=T0)
+    store.expire_leases(limit=1, now=T0 + 60 * MINUTE)
+    (silent,) = store.claim(claim_request(), now=T0 + 120 * MINUTE).jobs
+    store.report([succeeded(silent)], now=T0 + 120 * MINUTE)
+    assert silent.progress == observe().jobs[uid(1)]["progress"] == '[30, 100, ""]'
+
+
 def test_retired_pump_keeps_its_final_counts(store: Store, observe: Observe) -> None:
     store.register(pump_info(PUMP), now=T0)
     status = PumpStatus(executing=1, succeeded=137, failed=2)
