@@ -32,7 +32,13 @@ from backwave_django.jobs.ids import parse_id
 from backwave_django.jobs.payload.values import decode_value
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.validators import build_actor
-from backwave_django.logs import SafeLogger, warn_of_mistake
+from backwave_django.logs import (
+    SafeLogger,
+    is_known_failure,
+    note_failures,
+    note_state,
+    warn_of_mistake,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator, Mapping
@@ -137,7 +143,7 @@ class JobHandle(Generic[R_co]):
         self._state = state
         self._created_at: datetime | None = None
         self._record: JobRecord | None = None
-        #: The last state that the caller has looked at.
+        #: The last state that the caller has looked at. A pickle takes it to other processes.
         self._seen_state: JobState | None = None
 
     def __repr__(self) -> str:
@@ -169,7 +175,7 @@ class JobHandle(Generic[R_co]):
         if history is None:
             raise JobGone(self.id)
         self._set_record(history.record)
-        self._seen_state = self._state
+        self._note_seen(history.record.state)
         return history
 
     async def ahistory(self) -> JobHistory:
@@ -182,8 +188,14 @@ class JobHandle(Generic[R_co]):
 
         Call ``refresh`` to update it. Raises ``JobGone``.
         """
-        self._seen_state = self._state or self._load_record().state
-        return self._seen_state
+        state = self._state or self._load_record().state
+        self._note_seen(state)
+        return state
+
+    @property
+    def type(self) -> str:
+        """The job's name, as ``find_jobs(type=...)`` takes it. Raises ``JobGone``."""
+        return self._load_record().wire_name
 
     @property
     def is_finished(self) -> bool:
@@ -202,8 +214,12 @@ class JobHandle(Generic[R_co]):
     def record(self) -> JobRecord:
         """The job's ``JobRecord``, as last read. Raises ``JobGone``."""
         record = self._load_record()
-        self._seen_state = record.state
+        self._note_seen(record.state)
         return record
+
+    def _note_seen(self, state: JobState) -> None:
+        self._seen_state = state
+        note_state(self.id, state)
 
     def _load_record(self) -> JobRecord:
         if self._record is None:
@@ -215,7 +231,9 @@ class JobHandle(Generic[R_co]):
         record = self._load_record()
         if record.output is not None:
             return decode_value(record.output, wire_name=record.wire_name, where="output")
-        if record.state in _UNSUCCESSFUL_STATES and record.state != self._seen_state:
+        # A handle that was pickled before version 1.5 does not say what its caller has seen.
+        is_seen = getattr(self, "_seen_state", record.state) == record.state
+        if record.state in _UNSUCCESSFUL_STATES and not (is_seen or is_known_failure(self.id)):
             warn_of_mistake(_UNCHECKED_OUTPUT_WARNING, record.wire_name, self.id, record.state)
         return None
 
@@ -278,9 +296,11 @@ class JobHandle(Generic[R_co]):
         requeue it, which the response's ``detail`` says.
         """
         app_ports = ports.get_ports()
-        return app_ports.operations.send_event(
+        answer = app_ports.operations.send_event(
             self.id, name, value, actor=None, now=app_ports.now()
         )
+        note_state(self.id, answer.state)
+        return answer
 
     async def asend(self, name: str, value: object = None) -> ActionAnswer:
         """``send`` for async code."""
@@ -294,7 +314,11 @@ class JobHandle(Generic[R_co]):
         ``gone``. ``actor`` is as for ``cancel``.
         """
         audit_actor, app_ports = build_actor(actor, reason), ports.get_ports()
-        return app_ports.operations.end_wait(self.id, name, actor=audit_actor, now=app_ports.now())
+        answer = app_ports.operations.end_wait(
+            self.id, name, actor=audit_actor, now=app_ports.now()
+        )
+        note_state(self.id, answer.state)
+        return answer
 
     def requeue(
         self,
@@ -386,6 +410,7 @@ class JobHandle(Generic[R_co]):
         reasons = app_ports.monitor.explain(self.id, clock=app_ports.now())
         if not reasons:
             raise JobGone(self.id)
+        note_failures([self.id])
         return reasons
 
     async def aexplain(self) -> tuple[Reason, ...]:
@@ -471,6 +496,12 @@ class WorkflowHandle:
     @property
     def record(self) -> WorkflowRecord:
         """The workflow as it was last read. Raises ``WorkflowGone``."""
+        record = self._load_record()
+        if any(map(record.counts.get, _UNSUCCESSFUL_STATES)) and not is_known_failure(self.id):
+            note_failures([*record.steps.values(), self.id])
+        return record
+
+    def _load_record(self) -> WorkflowRecord:
         if self._record is None:
             self.refresh()
         assert self._record is not None
@@ -479,7 +510,7 @@ class WorkflowHandle:
     @property
     def name(self) -> str:
         """The workflow's name. Raises ``WorkflowGone``."""
-        return self.record.name
+        return self._load_record().name
 
     @property
     def counts(self) -> Mapping[JobState, int]:
@@ -499,7 +530,7 @@ class WorkflowHandle:
     @property
     def is_finished(self) -> bool:
         """Whether all jobs are over, successfully or not, as last read. Raises ``WorkflowGone``."""
-        return self.counts.keys() <= TERMINAL_JOB_STATES
+        return self._load_record().counts.keys() <= TERMINAL_JOB_STATES
 
     def wait(self, timeout: Duration, *, raises: bool = False) -> Self:
         """Wait until all jobs have finished, and return this handle.
@@ -531,7 +562,7 @@ class WorkflowHandle:
 
         To get all jobs, such as those of a chain, call ``find_jobs(workflow=handle.id)``.
         """
-        return {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
+        return {name: JobHandle(job_id) for name, job_id in self._load_record().steps.items()}
 
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.
@@ -539,6 +570,7 @@ class WorkflowHandle:
         ``with_parts`` includes the jobs that they gather. ``actor`` is your name for the audit log.
         """
         app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
+        note_failures([self.id])
         return app_ports.operations.cancel_workflow(
             self.id, with_parts=with_parts, actor=audit_actor, now=app_ports.now()
         )
@@ -586,7 +618,7 @@ def raise_unless_succeeded(record: JobRecord, error_class: type[JobFailed] = Job
     """Raise ``error_class`` with the last error of a finished job, unless it has succeeded."""
     if record.state is JobState.SUCCEEDED:
         return
-    history = ports.get_ports().monitor.read_history(record.id)
+    history = ports.get_ports().monitor.read_history(record.id, masked=True)
     failure = history.attempts[-1].failure if history and history.attempts else None
     reason = f"{failure.error_class}: {failure.message}" if failure else record.cause
     error = error_class(f"job {record.id} ({record.wire_name}) is {record.state}: {reason}")

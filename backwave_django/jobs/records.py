@@ -105,6 +105,11 @@ class JobRecord:
     progress: JobProgress | None = None
     waiting_for: tuple[str, ...] = ()
 
+    @property
+    def type(self) -> str:
+        """The job's name, as ``find_jobs(type=...)`` takes it."""
+        return self.wire_name
+
 
 class Reason(NamedTuple):
     """One reason from ``JobHandle.explain``: a stable ``code``, and a human-readable ``text``.
@@ -174,6 +179,11 @@ class JobHistory:
     leased_at: datetime | None = None
     is_interrupted_too_often: bool = False
     _payload_version: int | None = field(default=None, init=False, repr=False, compare=False)
+
+    @property
+    def type(self) -> str:
+        """The job's name, as ``find_jobs(type=...)`` takes it."""
+        return self.record.wire_name
 
     @property
     def arguments(self) -> dict[str, object] | None:

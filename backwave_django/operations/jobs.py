@@ -42,7 +42,7 @@ from backwave_django.jobs.ids import new_id, parse_id
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.validators import check_key, check_wait_name
-from backwave_django.logs import SafeLogger, warn_of_mistake
+from backwave_django.logs import SafeLogger, note_state, warn_of_mistake
 from backwave_django.models import Checkpoint, Job, Schedule
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
@@ -414,6 +414,8 @@ def on_jobs(
         action, apply_action, side_effects, job_ids, actor=actor, now=now, chosen=chosen, **options
     ):
         warn_code_of_leftovers(answer, subject=f"job {answer.job_id}", actor=actor)
+        for each in (answer, *answer.dependents, *answer.parts):
+            note_state(each.job_id, each.state)
         yield answer
 
 

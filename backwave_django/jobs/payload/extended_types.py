@@ -34,6 +34,7 @@ from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.payload.errors import SizeLimitExceeded, ValueRefused
+from backwave_django.logs import note_state
 
 # 617 digits. The interpreter refuses to convert decimal text of more than 4,300 digits, or of as
 # few as 640 where it is configured so; hexadecimal text has no such limit.
@@ -414,10 +415,12 @@ def _read_event(content: object) -> OutcomeEvent:
         raise TypeError
     # A newer release may write more of an event than this one knows.
     known_fields = {name: value for name, value in content.items() if name in _EVENT_FIELDS}
-    return OutcomeEvent(
+    event = OutcomeEvent(
         **known_fields
         | {"state": JobState(known_fields["state"]), "cause": Cause(known_fields["cause"])}
     )
+    note_state(event.job_id, event.state)
+    return event
 
 
 def _read_tuple(content: object) -> tuple[object, ...]:

@@ -22,6 +22,7 @@ from backwave_django.jobs.records import (
     build_progress,
 )
 from backwave_django.jobs.runtime.context import current_context
+from backwave_django.logs import is_known_failure, note_state
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.monitor.jobs.checkpoints import read_awaited_events
 from backwave_django.store.reads.querysets import ancestor_ids
@@ -37,32 +38,37 @@ def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
     ``using`` is the alias of another database connection to read from.
     """
     using = using or get_config().database
-    job = Job.objects.using(using).defer("payload").filter(pk=job_id).first()
+    job = _jobs_with_leases(using).defer("payload").filter(pk=job_id).first()
     if job is None or other_tenants_job_ids(pk=job_id):
         return None
     return to_job_record(
         job,
-        lease=_read_leases([job], using=using).get(job.pk),
+        lease=getattr(job, "lease", None),
         waiting_for=read_awaited_events([job], using=using).get(job.pk, ()),
     )
 
 
-def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None:
+def read_history(
+    job_id: UUID, *, using: str | None = None, masked: bool = False
+) -> JobHistory | None:
     """Return the job with its attempts, or ``None`` if it does not exist.
 
-    ``using`` is the alias of another database connection to read from. Another running job gets
-    the errors masked, because nothing would recognize this job's secrets where it quotes them.
+    ``using`` is the alias of another database connection to read from. With ``masked``, the errors
+    lose the job's secrets. They always do for another running job, because nothing would recognize
+    these secrets where that job quotes them.
     """
-    return next(iter(read_histories([job_id], using=using)), None)
+    return next(iter(read_histories([job_id], using=using, masked=masked)), None)
 
 
-def read_histories(job_ids: Sequence[UUID], *, using: str | None = None) -> list[JobHistory]:
+def read_histories(
+    job_ids: Sequence[UUID], *, using: str | None = None, masked: bool = False
+) -> list[JobHistory]:
     """Return the histories of the jobs that still exist, in order; see ``read_history``."""
     using, histories = using or get_config().database, []
     for start in range(0, len(job_ids), _HISTORY_BATCH_SIZE):
         batch = job_ids[start : start + _HISTORY_BATCH_SIZE]
         visible = set(batch) - other_tenants_job_ids(pk__in=batch)
-        by_id = {job.pk: job for job in Job.objects.using(using).filter(pk__in=visible)}
+        by_id = {job.pk: job for job in _jobs_with_leases(using).filter(pk__in=visible)}
         jobs = [by_id[job_id] for job_id in batch if job_id in by_id]
         outcomes = defaultdict(list)
         for row in (
@@ -72,25 +78,25 @@ def read_histories(job_ids: Sequence[UUID], *, using: str | None = None) -> list
             .defer("log")
         ):
             outcomes[row.job_id].append(row)
-        leases, events = _read_leases(jobs, using=using), read_awaited_events(jobs, using=using)
+        events = read_awaited_events(jobs, using=using)
         histories += [
-            _build_history(
-                job, outcomes[job.pk], lease=leases.get(job.pk), waiting_for=events.get(job.pk, ())
-            )
+            _build_history(job, outcomes[job.pk], masked=masked, waiting_for=events.get(job.pk, ()))
             for job in jobs
         ]
     return histories
 
 
 def _build_history(
-    job: Job, outcomes: Sequence[Outcome], *, lease: Lease | None, waiting_for: tuple[str, ...]
+    job: Job, outcomes: Sequence[Outcome], *, masked: bool, waiting_for: tuple[str, ...]
 ) -> JobHistory:
+    note_state(job.pk, JobState(job.state))
+    lease: Lease | None = getattr(job, "lease", None)
     # An attempt that has ended since the job was read is still running as far as this result goes.
     # Ends without an attempt have no run.
     last_run = job.run - (job.state == JobState.LEASED)
     reader = current_context.get()
     is_other_job = reader is not None and reader.job_id != job.pk
-    mask = JobSecrets(job.wire_name, job.payload).mask_quotes if is_other_job else str
+    mask = JobSecrets(job.wire_name, job.payload).mask_quotes if masked or is_other_job else str
     return build_history(
         record=to_job_record(job, lease=lease, waiting_for=waiting_for),
         payload=job.payload,
@@ -111,10 +117,9 @@ def _build_history(
     )
 
 
-def _read_leases(jobs: Sequence[Job], *, using: str) -> dict[UUID, Lease]:
-    running = [job.pk for job in jobs if job.state == JobState.LEASED]
-    leases = Lease.objects.using(using).filter(job_id__in=running) if running else ()
-    return {lease.job_id: lease for lease in leases}
+def _jobs_with_leases(using: str) -> QuerySet[Job]:
+    # An attempt's end moves its progress from the lease to the job, so two reads could miss it.
+    return Job.objects.using(using).select_related("lease").defer("lease__log")
 
 
 def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAttempt:
@@ -131,10 +136,8 @@ def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAt
 
 
 def get_job_progress(job: Job, *, lease: Lease | None) -> JobProgress | None:
-    """Return the progress of the running attempt, or else the final progress of the last one."""
-    if lease is not None:
-        if lease.progress_done is None:
-            return None
+    """Return the running attempt's progress, or else the last that an earlier one reported."""
+    if lease is not None and lease.progress_done is not None:
         return build_progress(
             lease.progress_done,
             lease.progress_total,
@@ -159,6 +162,8 @@ def to_job_record(
 
     The progress of a running job comes from ``lease``.
     """
+    if is_known_failure(job.workflow):
+        note_state(job.pk, JobState(job.state))
     return JobRecord(
         id=job.pk,
         wire_name=job.wire_name,

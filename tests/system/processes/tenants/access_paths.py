@@ -94,6 +94,7 @@ ACCESS_PATHS = {
             "state",
             "is_finished",
             "created_at",
+            "type",
             "record",
             "output",
             "cause",
