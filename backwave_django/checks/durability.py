@@ -168,9 +168,11 @@ def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks
 
 def _is_behind_pooler(connection: Any) -> bool:
     """Ask through Django's cursor, because callers expect Django's errors in an outage."""
+    from backwave_django.store.backends.postgresql.endpoints import is_direct_sql  # noqa: PLC0415
+
     with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_backend_pid()")
-        return bool(cursor.fetchone()[0] != connection.connection.info.backend_pid)
+        cursor.execute(f"SELECT {is_direct_sql(connection.connection)}")
+        return not cursor.fetchone()[0]
 
 
 def _check_sqlite_isolation(values: Mapping[str, str]) -> Iterator[checks.Warning]:

@@ -74,7 +74,7 @@ _DEFAULT_BATCH_SIZE: Final = DerivedDefault(
 # Only a base class, and each generated method adds to the time of ``django.setup()``.
 @dataclass(frozen=True, kw_only=True, init=False, repr=False, eq=False)
 class JobDefaults(SettingsSection):
-    """The defaults for job types, of the project or of one group."""
+    """How jobs run, as set for the project or for one group."""
 
     retry: Retry = setting(
         NestedSection(Retry),
@@ -87,6 +87,17 @@ class JobDefaults(SettingsSection):
         None,
         check="E018",
         meaning="How long an attempt may run, for job types without a `timeout=`.",
+    )
+    connections: str = setting(
+        choice_validator("fresh", "persistent", "new_session"),
+        "fresh",
+        check="E019",
+        meaning=(
+            '`"fresh"`: attempts reuse a session only if a new one would be no cleaner. '
+            '`"persistent"`: they also reuse sessions that cannot be reset. '
+            '`"new_session"`: each attempt opens a new session. See '
+            "[Database connections](../how-to/operate/databases.md#database-connections)."
+        ),
     )
 
 
@@ -183,17 +194,6 @@ class GroupSettings(JobDefaults):
         meaning=(
             "How long finished jobs in the group's queues are kept. If groups that share a queue "
             "differ, the longest time applies."
-        ),
-    )
-    connections: str = setting(
-        choice_validator("fresh", "persistent", "new_session"),
-        "fresh",
-        check="E019",
-        meaning=(
-            '`"fresh"`: attempts reuse a session only if a new one would be no cleaner. '
-            '`"persistent"`: they also reuse sessions that cannot be reset. '
-            '`"new_session"`: each attempt opens a new session. See '
-            "[Database connections](../how-to/operate/databases.md#database-connections)."
         ),
     )
 

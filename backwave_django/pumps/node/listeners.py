@@ -19,6 +19,10 @@ from backwave_django.core.strings import mask_passwords
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
 from backwave_django.store.backends.postgresql.database import PostgreSQL
+from backwave_django.store.backends.postgresql.endpoints import (
+    has_dedicated_session,
+    is_behind_pooler,
+)
 from backwave_django.store.hints import CHANNEL, Hint, build_probe_payload, decode_hint, is_probe
 from backwave_django.store.sql.faults import database_errors
 
@@ -174,7 +178,6 @@ class PostgresListener:
         # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.store.backends.postgresql.connection import (  # noqa: PLC0415
             SERVER_KEEPALIVE_SETTINGS,
-            is_behind_pooler,
         )
 
         connection = _connect(self._listen_alias, url=self._url)
@@ -199,8 +202,6 @@ class PostgresListener:
 
         Raises ``_SessionSharedByPooler`` otherwise.
         """
-        from backwave_django.store.backends.postgresql.connection import has_dedicated_session  # noqa: PLC0415
-
         if not self._is_configured_as_direct:
             raise _SessionSharedByPooler
         with _connect(self._listen_alias, url=self._url) as other:

@@ -49,8 +49,8 @@ from backwave_django.pumps.own_process.protocol import Channel, decode_leased_jo
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
 from backwave_django.pumps.sessions.pool import SessionPools
+from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
 from backwave_django.store.hints import hub
-from backwave_django.store.sql.connecting import verified_session_poolers
 from backwave_django.telemetry import opentelemetry
 
 _RELAY_INTERVAL_SECONDS: Final = 0.2

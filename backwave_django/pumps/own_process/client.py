@@ -46,8 +46,8 @@ from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
 from backwave_django.pumps.retries import is_final_timeout
+from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
 from backwave_django.store.hints import Hint, hub
-from backwave_django.store.sql.connecting import verified_session_poolers
 from backwave_django.telemetry import opentelemetry
 
 logger = SafeLogger("backwave.job")

@@ -1,11 +1,6 @@
-"""What a worker can find out about a pooler in front of PostgreSQL, which does not tell its mode.
+"""Keeps a worker from taking more of a pooler than its share.
 
-**Would a new connection be cleaner?** New connections look for a harmless setting, the *marker*,
-and make it if it is missing. If one finds the marker of another client, or loses its own, the
-pooler does not tie a session's state to a client, so closing that connection would clean nothing.
-Each connection needs its own evidence, because the pooler may have been replaced since the last.
-
-**Is anybody waiting for a session?** In session mode, a kept connection occupies one. So a worker
+In session mode, a kept connection occupies a session, for which others may be waiting. So a worker
 gives up one such connection each second. That gives other clients a turn, and the connection that
 replaces it shows how long they wait. If that is long, the worker keeps none for a while.
 """
@@ -16,16 +11,13 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 import psycopg
-from psycopg.rows import tuple_row
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import is_server_full
+from backwave_django.store.backends.postgresql.endpoints import has_marker, loses_marker
 
 logger = SafeLogger("backwave.pump")
 
-_HAS_MARKER: Final = b"SELECT current_setting('backwave.marker', true) = 'on'"
-#: Not ``set_config()``, which a pooler that follows its clients' settings may overlook.
-_SET_MARKER: Final = b"SET backwave.marker = 'on'"
 #: A ``SET`` makes RDS Proxy pin the session. After the first tries, few connections try again.
 _FIRST_TRIES: Final = 10
 _RETRY_EVERY: Final = 100
@@ -55,13 +47,10 @@ class Pooler:
         raw.autocommit = True
         is_shared = False
         try:
-            with psycopg.Cursor(raw, row_factory=tuple_row) as cursor:
-                with self.waiting_for_session():
-                    is_shared = _has_marker(cursor)
-                is_worth_trying = self._misses < _FIRST_TRIES or self._misses % _RETRY_EVERY == 0
-                if not is_shared and is_worth_trying:
-                    cursor.execute(_SET_MARKER, prepare=False)
-                    is_shared = not _has_marker(cursor)
+            with self.waiting_for_session():
+                is_shared = has_marker(raw)
+            if self._misses < _FIRST_TRIES or self._misses % _RETRY_EVERY == 0:
+                is_shared = is_shared or loses_marker(raw)
         except psycopg.Error:  # Not every server that speaks this protocol has custom settings.
             if raw.closed:
                 raise
@@ -113,7 +102,3 @@ class Pooler:
             self._next_turn_at = None
             return True
         return now < self._paused_until
-
-
-def _has_marker(cursor: psycopg.Cursor[Any]) -> bool:
-    return bool(cursor.execute(_HAS_MARKER, prepare=False).fetchone() == (True,))

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
-from msgspec import Struct
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.poolers import Pooler
+from backwave_django.pumps.sessions.reuse import Reuse
 from backwave_django.pumps.sessions.session import (
     CANCEL_TIMEOUT_SECONDS,
     PING_TIMEOUT_SECONDS,
@@ -59,19 +59,12 @@ _REPORTED_SETTINGS: Final = (
 )
 
 
-class ReusePolicy(Struct, frozen=True, kw_only=True):
-    """Whether a connection passes from one attempt to the next, and how."""
+class ReusePolicy(Reuse, frozen=True, kw_only=True):
+    """A decision on reuse, with what one connection needs to carry it out."""
 
-    obstacle: Obstacle | None = None
-    #: The statement that resets the session. It must never reach one that other clients share.
+    #: The statement that resets the session.
     reset: bytes | None = None
-    #: Whether a connection that has been idle must answer a query before it is lent.
-    pings: bool = True
-    #: Whether a change to a reported setting rules out reuse.
-    needs_same_settings: bool = False
     pooler: Pooler | None = None
-    #: Whether the pooler may reserve a server session for the connection, even while it is idle.
-    occupies_session: bool = False
 
 
 def build_reset(raw: Any, *, restore: bytes = b"") -> bytes:

@@ -1,17 +1,17 @@
-"""Opens PostgreSQL sessions, and decides for each whether and how attempts reuse it."""
+"""Opens PostgreSQL sessions, and finds out for each how attempts can reuse it."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from psycopg.errors import ConnectionTimeout
 from psycopg.rows import tuple_row
 
-from backwave_django.conf import get_config
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.poolers import Pooler
 from backwave_django.pumps.sessions.postgresql import (
@@ -20,6 +20,7 @@ from backwave_django.pumps.sessions.postgresql import (
     ReusePolicy,
     build_reset,
 )
+from backwave_django.pumps.sessions.reuse import choose_reuse
 from backwave_django.pumps.sessions.server_settings import ServerSettings
 from backwave_django.pumps.sessions.session import (
     Connect,
@@ -27,8 +28,8 @@ from backwave_django.pumps.sessions.session import (
     ServerSession,
     identify_parameters,
 )
+from backwave_django.store.backends.postgresql.endpoints import Endpoint, describe_endpoint
 from backwave_django.store.sql.connecting import (
-    verified_session_poolers,
     warn_once_of_library_api_change,
 )
 
@@ -41,10 +42,7 @@ _BUILD_RESTORE: Final = b"""
 
 
 class _PolicyChooser:
-    """Examines new connections to one alias.
-
-    ``may_reset`` is false if the engine may have set up something that a reset would undo.
-    """
+    """Examines new connections to one alias, and asks ``choose_reuse`` what to do with them."""
 
     def __init__(self, alias: str, *, is_persistent: bool, may_reset: bool) -> None:
         self.settings = ServerSettings(alias)
@@ -63,31 +61,30 @@ class _PolicyChooser:
             raise psycopg.OperationalError(raw.pgconn.error_message.decode(errors="replace"))
         if is_direct is None:
             return ReusePolicy(obstacle=Obstacle.UNCLEAN)
-        if is_direct:
-            reset = build_reset(raw, restore=self.settings.build_statement(raw))
-            return ReusePolicy(reset=reset if self._may_reset else None, pings=self._is_persistent)
-        if self._is_persistent:
-            return self._choose_for_persistence(raw, wrapper)
-        if raw.prepare_threshold is not None:  # Only a reused connection may reach the threshold.
-            return ReusePolicy(obstacle=Obstacle.PREPARED)
-        if wrapper.alias in verified_session_poolers or not self.pooler.shares_session_state(raw):
-            return ReusePolicy(obstacle=Obstacle.POOLER)
-        return ReusePolicy(pooler=self.pooler, needs_same_settings=True)
+        choose = partial(
+            choose_reuse,
+            is_persistent=self._is_persistent,
+            may_reset=self._may_reset,
+            prepares=raw.prepare_threshold is not None,
+        )
+        endpoint = describe_endpoint(wrapper.alias, is_pooler=not is_direct)
+        reuse, if_shared = choose(endpoint), choose(replace(endpoint, shares_sessions=True))
+        # The marker costs round trips, so it is only consulted if it makes a difference.
+        if reuse != if_shared and self.pooler.shares_session_state(raw):
+            reuse = if_shared
+        return ReusePolicy(
+            **asdict(reuse),
+            reset=self._build_reset(raw, wrapper, endpoint) if reuse.resets else None,
+            pooler=self.pooler if endpoint.is_pooler else None,
+        )
 
-    def _choose_for_persistence(self, raw: Any, wrapper: BaseDatabaseWrapper) -> ReusePolicy:
-        is_shared = self.pooler.shares_session_state(raw)
-        is_verified = wrapper.alias in verified_session_poolers
-        policy = ReusePolicy(pooler=self.pooler, occupies_session=is_verified or not is_shared)
-        config = get_config()
-        is_named_direct = wrapper.alias == config.database == config.direct_database
-        if is_shared or not (is_named_direct and self._may_reset):
-            return policy
-        if not is_verified:  # The project relies on a reset, which might reach other clients.
-            return ReusePolicy(obstacle=Obstacle.UNVERIFIED_POOLER)
+    def _build_reset(self, raw: Any, wrapper: BaseDatabaseWrapper, endpoint: Endpoint) -> bytes:
+        if not endpoint.is_pooler:
+            return build_reset(raw, restore=self.settings.build_statement(raw))
         # A pooler applies its client's startup parameters with SET, which a reset would undo.
         with psycopg.Cursor(raw, row_factory=tuple_row) as cursor:
             ((restore,),) = cursor.execute(_BUILD_RESTORE, [wrapper.timezone_name], prepare=False)
-        return replace(policy, reset=build_reset(raw, restore=restore.encode()))
+        return build_reset(raw, restore=restore.encode())
 
 
 class PostgresSessionOpener:

@@ -9,7 +9,10 @@ from typing import Any, Final
 from psycopg.pq import DiagnosticField
 
 from backwave_django.store.backends.postgresql.connection import SERVER_KEEPALIVE_SETTINGS
-from backwave_django.store.sql.connecting import verified_session_poolers
+from backwave_django.store.backends.postgresql.endpoints import (
+    is_direct_sql,
+    verified_session_poolers,
+)
 
 _CHECK_INTERVAL: Final = "client_connection_check_interval"
 #: The errors of a server that is too old for that setting, or whose operating system lacks it.
@@ -50,8 +53,7 @@ class ServerSettings:
 
     def build_statement(self, raw: Any) -> bytes:
         """Return the statement that makes the settings. The project's own startup options win."""
-        # A pooler has to make up the number by which its clients cancel statements.
-        is_direct, options = f"pg_backend_pid() = {raw.pgconn.backend_pid}", raw.info.options
+        is_direct, options = is_direct_sql(raw), raw.info.options
         calls = "".join(
             f", set_config('{name}', '{value}', false)"
             for name, value in self.values.items()

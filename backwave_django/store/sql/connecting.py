@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Any, Final
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -18,9 +18,6 @@ from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.faults import database_errors
 
 logger = SafeLogger("backwave.store")
-
-#: The aliases behind a pooler in session mode, as stated by the project and checked by a pump.
-verified_session_poolers: Final[set[str]] = set()
 
 
 def connect_as_django(

@@ -12,7 +12,7 @@ from django.db import connection, connections
 
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.pumps.sessions import backoff, pool, poolers
-from backwave_django.store.sql.connecting import verified_session_poolers
+from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
 from backwave_django.store.sql.faults import is_transient
 from testproject.devpgbouncer import POOL_SIZE
 from tests.pumps.sessions.conftest import client_id, output_of, run_in_all_slots, setting

@@ -6,7 +6,7 @@ import pytest
 from django.db import connections
 
 from backwave_django.pumps.sessions.postgresql_sources import PostgresSessionOpener
-from backwave_django.store.sql.connecting import verified_session_poolers
+from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
 
 COLUMNS = (
     ("direct", "transaction", "session"),
@@ -55,7 +55,8 @@ def describe(policy):
 @pytest.mark.cost("slow")
 @pytest.mark.database("postgresql")
 @pytest.mark.parametrize("server", COLUMNS[0])
-def test_real_connections_follow_the_table(db, server, use_pooler, set_up, settings, request):
+@pytest.mark.django_db
+def test_real_connections_follow_the_table(server, use_pooler, set_up, settings, request):
     request.addfinalizer(verified_session_poolers.clear)
     if server != "direct":
         use_pooler(mode=server)

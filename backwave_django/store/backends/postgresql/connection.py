@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
@@ -16,9 +16,9 @@ from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from backwave_django.logs import SafeLogger
+from backwave_django.store.backends.postgresql.endpoints import examine_for_pump, is_behind_pooler
 from backwave_django.store.sql.connecting import (
     connect_as_django,
-    verified_session_poolers,
     warn_once_of_library_api_change,
 )
 from backwave_django.store.sql.executor import PumpConnection, Query, R
@@ -53,8 +53,6 @@ _MAX_TIMEOUT_MS: Final = 2**31 - 1
 _FIRST_VERSION_WITH_TRANSACTION_TIMEOUT: Final = 170_000
 #: A healthy server cancels a statement before its client gives up, and reports why.
 _SERVER_TIMEOUT_FRACTION: Final = 0.8
-#: On a busy pooler, a client may get the same session again by chance.
-_SESSION_CHECKS: Final = 20
 _FULL_POOL_ADVICE: Final = (
     "the pooler may have no free connection, and then leases expire and jobs run twice: make its "
     "pool larger than the number of jobs that run at the same time, or connect pumps directly"
@@ -98,41 +96,6 @@ def connect(
             "psycopg's Connection.wait", "only TCP notices a server that hangs"
         )
     return connection
-
-
-def is_behind_pooler(connection: psycopg.Connection[Any]) -> bool:
-    """Return whether a pooler, in any mode, is between ``connection`` and the server.
-
-    The server tells a new client its process ID, with which the client can cancel statements. A
-    pooler has not chosen a server session at that time, so it has to make an ID up.
-    """
-    return _query_backend_pid(connection) != connection.info.backend_pid
-
-
-def has_dedicated_session(
-    connection: psycopg.Connection[Any], *, other: psycopg.Connection[Any]
-) -> bool:
-    """Return whether a pooler seems to keep the session of ``connection`` for it alone.
-
-    A client cannot ask a pooler for its mode, so this only checks what the project has stated. A
-    pooler that shares sessions makes one of the two clients move, or gives both the same session.
-    """
-    own_pid, other_pid = _query_backend_pid(connection), _query_backend_pid(other)
-    for _ in range(_SESSION_CHECKS):
-        with other.transaction():
-            if (_query_backend_pid(other), _query_backend_pid(connection)) != (other_pid, own_pid):
-                return False
-        # Taking turns alone, both could keep their sessions, whichever one a pooler hands out
-        # first: the one that was released last, or the one that has waited longest.
-        if {_query_backend_pid(connection), _query_backend_pid(connection)} != {own_pid}:
-            return False
-    return own_pid != other_pid
-
-
-def _query_backend_pid(connection: psycopg.Connection[Any]) -> int:
-    """Return the ID of the server process that runs the connection's statements at the moment."""
-    ((pid,),) = _cursor(connection).execute("SELECT pg_backend_pid()")
-    return int(pid)
 
 
 def with_socket_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
@@ -312,16 +275,14 @@ class PostgresPumpConnection(PumpConnection):
 
     def _may_share_session(self, connection: psycopg.Connection[Any]) -> bool:
         """Return whether an unexpected pooler may pass the session on, and warn if that is new."""
-        if not is_behind_pooler(connection):
-            verified_session_poolers.discard(self.using)
+        endpoint = examine_for_pump(
+            self.using,
+            connection,
+            is_session_mode_stated=self._is_named_direct,
+            connect=self._connect,
+        )
+        if not endpoint.is_pooler or endpoint.is_session_mode_verified:
             return False
-        if self._is_named_direct:
-            # A full pool has no second session, and then the statement cannot be checked.
-            with suppress(psycopg.OperationalError), closing(self._connect()) as other:
-                if has_dedicated_session(connection, other=other):
-                    verified_session_poolers.add(self.using)
-                    return False
-        verified_session_poolers.discard(self.using)
         if not self._is_behind_pooler:
             logger.warning(
                 "DATABASES[%r] is behind a pooler that may share sessions, so this pump prepares "

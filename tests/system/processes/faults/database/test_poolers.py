@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from backwave_django.models import Job, Lease, Outcome, Pump
-from backwave_django.store.backends.postgresql.connection import has_dedicated_session
+from backwave_django.store.backends.postgresql.endpoints import has_dedicated_session
 from testproject.devpgbouncer import POOL_SIZE
 from tests.support.store.poolers import (
     pooler,  # noqa: F401 - a fixture
