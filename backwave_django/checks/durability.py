@@ -157,11 +157,18 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
 def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks.Info]:
     is_unset = values.get("client_connection_check_interval") == "0"
     is_named_direct = get_config().direct_database == connection.alias
-    if is_unset and not is_named_direct and _is_behind_pooler(connection):
+    if (
+        get_config().cancel_sql
+        and is_unset
+        and not is_named_direct
+        and _is_behind_pooler(connection)
+    ):
         yield checks.Info(
             "Behind this pooler, the running statement of a killed worker continues, and may "
             "commit after its job has started again.",
-            hint="Run: ALTER ROLE CURRENT_USER SET client_connection_check_interval = '1s'",
+            hint="Use PgBouncer 1.21 or later, or set CANCEL_SQL to False, because a job's timeout "
+            "can crash older versions. To end a killed worker's statements, run: "
+            "ALTER ROLE CURRENT_USER SET client_connection_check_interval = '1s'",
             id="backwave.I096",
         )
 

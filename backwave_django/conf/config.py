@@ -234,6 +234,13 @@ class Config(StoreSettings, JobDefaults):
         check="E027",
         meaning="Whether commits notify pumps of new jobs. If not, pumps rely on polling.",
     )
+    cancel_sql: bool = setting(
+        validate_bool,
+        True,  # noqa: FBT003 - the default
+        check="E088",
+        meaning="Whether a timeout, or the end of a worker, [cancels a job's running SQL]"
+        "(../how-to/operate/databases.md#cancelled-sql) on PostgreSQL and MySQL.",
+    )
     limits: Mapping[str, LimitSpec] = setting(
         queues.limits,
         {},

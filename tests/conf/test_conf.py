@@ -182,6 +182,8 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"TIMEOUT": 0}, "E018", "above 0 s, at most 3,660 days, or None"),
         ({"JOB_OPTIONS": {"a.*": 3}}, "E050", '["a.*"] is 3. Set a dict of options'),
         ({"CARRY": {"zone": "a.b"}}, "E051", "Set two dotted paths"),
+        ({"CANCEL_SQL": "never"}, "E088", '["CANCEL_SQL"]'),
+        ({"CONNECTIONS": "pool"}, "E019", '["CONNECTIONS"]'),
         ({"VALUE_MODULES": "openai"}, "E086", "a list of packages or modules"),
         ({"SECRET_KEYS": ["hunter2"]}, "E052", "is <not shown>. Set a list of keys"),
         ({"WORKERS_MAY_BE_ABSENT": "5m"}, "E087", '["WORKERS_MAY_BE_ABSENT"]'),
@@ -311,3 +313,9 @@ def test_check_names_a_setting_for_a_queue_that_nobody_serves(settings, key, val
     assert [each.msg for each in check_configured_queues_served()] == [
         f"BACKWAVE[\"{key}\"] has 'mails', but no group serves this queue."
     ]
+
+
+def test_groups_inherit_the_projects_connections():
+    groups = {"a": {}, "b": {"CONNECTIONS": "fresh"}}
+    config, _problems = conf.read({"CONNECTIONS": "persistent", "GROUPS": groups})
+    assert [group.connections for group in config.groups.values()] == ["persistent", "fresh"]

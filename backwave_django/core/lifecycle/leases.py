@@ -136,6 +136,8 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
     logs: tuple[tuple[UUID, str], ...] = ()
     #: The timeouts of exclusive jobs whose functions are still running.
     timeouts: tuple[Outcome, ...] = ()
+    #: The leases of those among them whose own code has a transaction open.
+    in_transaction: frozenset[UUID] = frozenset()
     renews: bool = True
     is_stopping: bool = False
 

@@ -54,6 +54,7 @@ from backwave_django.monitor.stats.counts import COUNT_LIMIT, CappedCount
 from backwave_django.store import default_store
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.claim.reservations import read_reservations
+from backwave_django.store.maintenance.pending_timeouts import has_open_transaction
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: The maximum number of parents that the reasons name.
@@ -602,6 +603,13 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
             "attempt."
         )
         yield Reason("pump_gone", text % params)
+    elif has_open_transaction(lease.pending_timeout):
+        text = _(
+            "The job has timed out, but its function is still running in pump %(pump)s, inside an "
+            "open transaction. That transaction keeps its locks until the function ends or you "
+            "restart the worker."
+        )
+        yield Reason("running", text % params, blocks=False)
     elif lease.pending_timeout:
         text = _(
             "The job has timed out, but its function is still running in pump %(pump)s. It keeps "

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
@@ -19,7 +21,7 @@ from backwave_django.core.signals import CancelReason
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
-from backwave_django.pumps.sessions.cancelling import cancelling_statements
+from backwave_django.pumps.sessions.cancelling import StatementCanceller, StatementGuard
 from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
 
 if TYPE_CHECKING:
@@ -49,6 +51,8 @@ class Assignment(Struct, eq=False):
     thread: Thread | None = None
     began_at: datetime | None = None
     committing: bool = False
+    #: While an atomic job's function runs, the database of its transaction.
+    atomic_alias: str | None = None
     #: When an atomic job's wait for its transaction ended, or ``STILL_WAITING``. Its timeout starts
     #: only then.
     waited_until: datetime | None = None
@@ -91,15 +95,40 @@ class Assignment(Struct, eq=False):
         return min(expires_at, self.takeover_at or expires_at)
 
     def time_out(self) -> None:
-        """Tell the job function that it has timed out, and cancel its SQL. Does not block."""
-        with cancelling_statements(self._list_connections, still_runs=self._may_run_statements):
+        """Tell the job function that it has timed out, and cancel its SQL. Does not block.
+
+        An atomic job can no longer commit, so its transaction is ended after ``LEASE_DURATION``. A
+        job's own transaction is not, because its locks may be all that keeps a retry from repeating
+        a payment.
+        """
+        grace_seconds = self.config.lease_duration.total_seconds() if self.config else math.inf
+        abort_at = time.perf_counter() + grace_seconds
+
+        def must_abort(alias: str) -> bool:
+            return alias == self.atomic_alias and time.perf_counter() >= abort_at
+
+        canceller = StatementCanceller(
+            list_guards=self._list_guards,
+            still_runs=self._may_run_statements,
+            must_abort=must_abort,
+        )
+        with canceller.starting():
             self.signals.cancel(CancelReason.TIMEOUT)
 
     def halt(self) -> None:
         """Stop the attempt's SQL for good, because its process is about to end. May block."""
-        for borrowed in tuple(self._list_connections()):
+        for guard in self._list_guards():
             self.has_lost_lease = True  # The error of its statement is no failure of the job.
-            borrowed.halt()
+            guard.halt()
+
+    def find_own_transaction(self) -> str | None:
+        """Return the alias of a database on which the job's own code has a transaction open."""
+        for borrowed in tuple(self._list_connections()):
+            wrapper = borrowed.wrapper
+            is_open = wrapper.connection is not None and not wrapper.autocommit
+            if is_open and wrapper.alias != self.atomic_alias:
+                return wrapper.alias
+        return None
 
     def thread_call(self) -> AbstractContextManager[None]:
         """Return the block for a call such as ``asyncio.to_thread``, so its SQL can be stopped."""
@@ -114,6 +143,9 @@ class Assignment(Struct, eq=False):
     def _may_run_statements(self) -> bool:
         connections = self._async_connections
         return not self.has_ended or bool(connections and connections.of_thread_calls)
+
+    def _list_guards(self) -> list[StatementGuard]:
+        return [borrowed.guard for borrowed in tuple(self._list_connections())]
 
     def _list_connections(self) -> Sequence[BorrowedConnection]:
         if connections := self._async_connections:

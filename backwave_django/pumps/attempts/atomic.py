@@ -115,7 +115,11 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
                 with warn_on_other_database_writes(
                     "an atomic job", wire_name=wire_name, using=using
                 ):
-                    ended = body()
+                    assignment.atomic_alias = using
+                    try:
+                        ended = body()
+                    finally:
+                        assignment.atomic_alias = None
                 self._record_success_or_roll_back(store, assignment, ended)
         except _RollBack as rollback:
             return rollback.ended

@@ -19,11 +19,14 @@ from backwave_django.core.lifecycle.checkpoints import (
     StoredCheckpoint,
 )
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner, warn_on_other_database_writes
 from backwave_django.pumps.attempts.transaction_errors import name_likely_cause
 from backwave_django.store.opening import open_job_transaction
 from backwave_django.store.sql.faults import is_access_error, is_outage
+
+logger = SafeLogger("backwave.job")
 
 #: With pauses of up to a second, these tries to save a step's result outlast a 5 min outage.
 _MAX_SAVE_TRIES: Final = 300
@@ -92,6 +95,13 @@ class LeasedCheckpoints:
         wrapper = connections[self._store.executor.using]
         if wrapper.in_atomic_block or not is_worth_retrying(error, tries=tries):
             return False
+        if tries == 1 and not self._store.executor.database.has_one_writer:
+            logger.warning(
+                "job %s continues on a new database session, without any settings or locks that "
+                "it had in the old one, because saving a step failed with %s",
+                self._assignment.job.job_id,
+                type(error).__name__,
+            )
         with suppress(DatabaseError):
             wrapper.close()
         return pause_before_retry(self._assignment.signals, tries=tries)

@@ -39,7 +39,7 @@ _MAX_LOCK_WAIT: Final = timedelta(seconds=60)
 _MIN_LOCK_PAUSE_SECONDS: Final = 0.01
 _MAX_LOCK_PAUSE_SECONDS: Final = 0.25
 #: After this long without a call, the thread ends and closes its connection.
-_IDLE_SECONDS: Final = 1.0
+_IDLE_SECONDS: Final = 60.0
 #: If connecting takes longer, the callers themselves may be holding all of a pooler's sessions.
 #: With TLS and a password, it takes about ten round trips, so a second from another region.
 _MAX_CONNECT_SECONDS: Final = 3.0
@@ -71,10 +71,11 @@ class ExpenseWriter:
     """Commits expenses for any number of threads."""
 
     def __init__(self) -> None:
-        self._calls: SimpleQueue[_Call] = SimpleQueue()
+        #: ``None`` ends the thread's wait for a call.
+        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
         self._running = threading.Lock()
         self._connection_due_at = math.inf
-        self._is_failing = False
+        self._is_failing = self._is_closing = False
 
     def commit(self, expense: Expense, *, may_withdraw: bool) -> bool:
         """Return true once ``expense`` is committed. It still counts if the caller is interrupted.
@@ -94,6 +95,11 @@ class ExpenseWriter:
                 if error := call.result.get(timeout=_WAKE_SECONDS):
                     raise error
                 return True
+
+    def close(self) -> None:
+        """Have the thread close its connection once it is idle. A later call opens another."""
+        if self._running.locked():
+            self._calls.put(None)
 
     def _run(self) -> None:
         # A call that arrives while this thread is closing its connection starts no other thread.
@@ -134,8 +140,9 @@ class ExpenseWriter:
         calls: list[_Call] = []
         with suppress(Empty):
             while True:
-                call = self._calls.get(timeout=0 if calls else timeout)
-                if call.taken.acquire(blocking=False):
+                call = self._calls.get(timeout=0 if calls or self._is_closing else timeout)
+                self._is_closing = call is None
+                if call is not None and call.taken.acquire(blocking=False):
                     calls.append(call)
         return calls
 

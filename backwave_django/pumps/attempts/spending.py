@@ -9,16 +9,20 @@ from __future__ import annotations
 import os
 import threading
 import time
-from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from django.db import Error as DatabaseError
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.asyncio import async_unsafe
 
 from backwave_django.conf import get_config
-from backwave_django.core.errors import InsideTransaction, InvalidOption, StoreError
+from backwave_django.core.errors import (
+    InsideTransaction,
+    InvalidOption,
+    StoreError,
+    StoreUnavailable,
+)
 from backwave_django.core.limits.spending import Expense
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.pumps.attempts.checkpoints import (
@@ -64,39 +68,55 @@ class TokenSpender:
             self._commit(expense, signals)
 
     def _commit(self, expense: Expense, signals: AttemptSignals, /) -> None:
-        needs_writer = is_in_transaction(connections[get_config().database])
-        began = time.perf_counter()
-        for tries in count(1):
-            try:
-                if needs_writer:
-                    get_writer(os.getpid()).commit(expense, may_withdraw=False)
-                else:
-                    # On SQLite, another connection's commit would make the job's snapshot stale.
-                    _commit_on_any_connection(
-                        expense, prefers_writer=tries == 1 and not has_one_writer()
-                    )
-                break
-            except KeyStaysLocked:
+        wrapper = connections[get_config().database]
+        session = wrapper.connection
+        _commit_with_retries(expense, signals, wrapper)
+        if session is not None and wrapper.connection is not session:
+            raise StoreUnavailable(
+                "ctx.spend() has counted the tokens, but the job has lost its database session, "
+                "with any settings and locks"
+            )
+
+
+def _commit_with_retries(
+    expense: Expense, signals: AttemptSignals, wrapper: BaseDatabaseWrapper
+) -> None:
+    has_transaction, began = is_in_transaction(wrapper), time.perf_counter()
+    for tries in count(1):
+        try:
+            if has_transaction:
+                get_writer(os.getpid()).commit(expense, may_withdraw=False)
+            else:
+                # On SQLite, another connection's commit would make the job's snapshot stale.
+                _commit_on_any_connection(
+                    expense, wrapper, prefers_writer=tries == 1 and not has_one_writer()
+                )
+            break
+        except KeyStaysLocked:
+            raise
+        except StoreError as error:
+            if has_transaction and time.perf_counter() - began > _RETRY_IN_TRANSACTION_SECONDS:
                 raise
-            except StoreError as error:
-                if needs_writer and time.perf_counter() - began > _RETRY_IN_TRANSACTION_SECONDS:
-                    raise
-                if not (
-                    is_worth_retrying(error, tries=tries)
-                    and pause_before_retry(signals, tries=tries)
-                ):
-                    raise
+            if not (
+                is_worth_retrying(error, tries=tries) and pause_before_retry(signals, tries=tries)
+            ):
+                raise
 
 
-def _commit_on_any_connection(expense: Expense, *, prefers_writer: bool) -> None:
-    """Fall back on the job's own connection, because jobs may hold all that the server allows."""
-    is_committed = prefers_writer and get_writer(os.getpid()).commit(expense, may_withdraw=True)
-    wrapper = connections[get_config().database]
-    if wrapper.connection is not None and not wrapper.is_usable():
-        with suppress(DatabaseError):  # It has idled out during the paid call.
-            wrapper.close()
-    if not is_committed:
+def _commit_on_any_connection(
+    expense: Expense, wrapper: BaseDatabaseWrapper, *, prefers_writer: bool
+) -> None:
+    """Fall back on the job's own connection, because jobs may hold all that the server allows.
+
+    If that is broken, it stays so. A new one would silently lack the job's settings and locks.
+    """
+    writer = get_writer(os.getpid())
+    if prefers_writer and writer.commit(expense, may_withdraw=True):
+        return
+    if wrapper.connection is None or wrapper.is_usable():
         spend_on_job_connection(expense)
+    else:
+        writer.commit(expense, may_withdraw=False)
 
 
 def spend_on_job_connection(expense: Expense, *, at: datetime | None = None) -> None:

@@ -23,6 +23,7 @@ from backwave_django.jobs.declare.registry import ShutdownNotifier, registry
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.environment import InheritedEnvironment
+from backwave_django.pumps.attempts.expense_writer import get_writer
 from backwave_django.pumps.attempts.setup import (
     build_attempt_runner,
     import_urlconf,
@@ -163,6 +164,7 @@ class Node:
             self._loops.close()
             for sessions in self._sessions.values():
                 sessions.close()
+            get_writer(os.getpid()).close()
             if self._own_processes is not None:
                 self._own_processes.close()
         return self._exit_code(has_stuck_pumps=bool(remaining))

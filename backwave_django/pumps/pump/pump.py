@@ -71,6 +71,10 @@ _OVERLAP_MESSAGE: Final = (
     "job %s (%s) is still running LEASE_DURATION after its timeout, so it loses its lease, and its "
     "retry or the next job may run beside it; pass own_process=True to have it killed in time"
 )
+_OPEN_TRANSACTION_MESSAGE: Final = (
+    "its open transaction on database %r keeps its locks until the function ends or you restart "
+    "the worker"
+)
 #: How long a stopping pump waits for jobs whose results no longer count.
 _CANCELLED_JOBS_WAIT_SECONDS: Final = 0.5
 
@@ -208,6 +212,7 @@ class Pump:
                 deferred_writes=self._deferred_writes,
                 attempt_counter=self._attempt_counter,
                 on_first_connect=self._on_connect,
+                find_own_transaction=self._workers.find_own_transaction,
             )
             try:
                 if first_events := self._register_with_retries(client):
@@ -567,14 +572,28 @@ class _PumpLoop:
                 workers.abandon(lease_id)
             case c.ReplaceSlot(lease_id=lease_id):
                 message = "did not stop; a new worker takes its slot"
+                if alias := workers.find_own_transaction(lease_id):
+                    message += f", but {_OPEN_TRANSACTION_MESSAGE % alias}"
                 self._log_job_warning(
                     workers.get_running_job(lease_id), message, has_timed_out=True
                 )
                 workers.replace_stuck_thread(lease_id)
             case c.WarnOfOverlap(lease_id=lease_id):
-                if job := workers.get_running_job(lease_id):
-                    extra = job_log_fields(job, pump=self._pump.info)
-                    job_logger.error(_OVERLAP_MESSAGE, job.job_id, job.wire_name, extra=extra)
+                self._warn_of_overlap(lease_id)
+
+    def _warn_of_overlap(self, lease_id: UUID) -> None:
+        if (job := self._workers.get_running_job(lease_id)) is None:
+            return
+        extra = job_log_fields(job, pump=self._pump.info)
+        if alias := self._workers.find_own_transaction(lease_id):
+            message = (
+                "job %s (%s) is still running LEASE_DURATION after its timeout, and "
+                f"{_OPEN_TRANSACTION_MESSAGE}; its retry or the next job may wait for those locks, "
+                "or run beside it"
+            )
+            job_logger.error(message, job.job_id, job.wire_name, alias, extra=extra)
+        else:
+            job_logger.error(_OVERLAP_MESSAGE, job.job_id, job.wire_name, extra=extra)
 
     def _log_job_warning(
         self, job: LeasedJob | None, message: str, *, has_timed_out: bool = False

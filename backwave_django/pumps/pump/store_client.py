@@ -118,6 +118,7 @@ class StoreClient:
         attempt_counter: AttemptCounter,
         deferred_writes: DeferredWrites | None = None,
         on_first_connect: Callable[[PumpStore, datetime], object] | None = None,
+        find_own_transaction: Callable[[UUID], str | None] = lambda _lease_id: None,
     ) -> None:
         self.store = store
         self._clock = clock
@@ -126,6 +127,7 @@ class StoreClient:
         self._info = replace(info, settings={**info.settings, **named})
         self._health = health_tracker
         self._get_status = status
+        self._find_own_transaction = find_own_transaction
         self._progress = progress
         self._attempt_counter = attempt_counter
         self._on_connect = on_first_connect
@@ -322,6 +324,11 @@ class StoreClient:
             progress=self._progress.take(),
             logs=self._progress.take_logs(),
             timeouts=command.timeouts,
+            in_transaction=frozenset(
+                each.lease_id
+                for each in command.timeouts
+                if self._find_own_transaction(each.lease_id)
+            ),
             renews=command.renews,
             is_stopping=command.is_stopping,
         )

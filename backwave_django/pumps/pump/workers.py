@@ -237,6 +237,11 @@ class Workers:
         assignment = self._running.get(lease_id) or self._replaced.get(lease_id)
         return None if assignment is None or assignment.committing else assignment.job
 
+    def find_own_transaction(self, lease_id: UUID) -> str | None:
+        """Return the alias of a database on which a running job's own code has a transaction."""
+        assignment = self._running.get(lease_id) or self._replaced.get(lease_id)
+        return None if assignment is None else assignment.find_own_transaction()
+
     def assignments(self) -> tuple[Assignment, ...]:
         """Return all jobs that still run.
 

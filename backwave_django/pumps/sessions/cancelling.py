@@ -3,6 +3,10 @@
 A cancellation needs a connection of its own, and hits whatever the session is running when it
 arrives. So it is sent from a thread of its own, and until it has been delivered, the attempt can
 neither begin another statement nor give the session up. The session is then never reused.
+
+A ``COMMIT`` is never cancelled. If it is waiting for a synchronous standby, PostgreSQL would report
+success for a write that a failover can lose. A statement outside a transaction commits too, which
+cannot be seen from outside, so it raises if that has happened to it.
 """
 
 from __future__ import annotations
@@ -10,42 +14,151 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from backwave_django.pumps.sessions.connections import BorrowedConnection
+from django.db import OperationalError
+from msgspec import Struct
+
+from backwave_django.conf import get_config
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.sessions.session import ServerSession
+
+logger = SafeLogger("backwave.job")
 
 _CHECK_INTERVAL_SECONDS: Final = 1.0
 
 
-@contextmanager
-def cancelling_statements(
-    list_connections: Callable[[], Sequence[BorrowedConnection]], *, still_runs: Callable[[], bool]
-) -> Iterator[None]:
-    """Cancel an attempt's running statements, and any slow ones that follow. Does not block.
+class StatementGuard:
+    """Runs the statements of one Django connection, so that other threads can cancel them."""
 
-    Tell the job of its timeout in the block. It then knows why its statement fails, and the brief
-    statements with which it cleans up are spared.
-    """
+    def __init__(self, alias: str) -> None:
+        self.alias = alias
+        self.session: ServerSession | None = None
+        #: Whether the attempt has timed out, which rules out reuse.
+        self.is_watched = False
+        #: Held while a cancellation is on its way.
+        self._lock = threading.Lock()
+        self._may_be_busy = self._has_new_statement = False
+        self._is_committing = self._has_warned = False
 
-    def watch_connections() -> tuple[BorrowedConnection, ...]:
-        current = tuple(list_connections())
-        if not still_runs():  # They may be those of the thread's next attempt.
-            return ()
-        for borrowed in current:
-            borrowed.watch_statements()
-        return current
+    def run(self, execute: Callable[..., Any], *arguments: Any, is_commit: bool = False) -> Any:
+        """Run a statement, and return once no cancellation is on its way."""
+        with self._lock:
+            self._has_new_statement = self._may_be_busy = True
+            self._is_committing = is_commit
+        try:
+            result = execute(*arguments)
+        finally:
+            with self._lock:
+                self._may_be_busy = self._is_committing = False
+        if self.is_watched and self.session is not None and self.session.has_unreplicated_commit:
+            self.session.has_unreplicated_commit = False
+            raise OperationalError(
+                "the job timed out while this write was waiting for a synchronous standby: it is "
+                "committed on the primary, but a failover can lose it"
+            )
+        return result
 
-    def keep_cancelling(watched: tuple[BorrowedConnection, ...]) -> None:
-        while still_runs():
-            for borrowed in watched:
-                borrowed.cancel_lingering_statement()
-            watched = watch_connections()
+    def watch(self) -> None:
+        """Tell later statements from the running one. Does not block."""
+        if not self.is_watched:
+            self.is_watched = self._may_be_busy = True
+            self._has_new_statement = False
+
+    def cancel_lingering_statement(self) -> None:
+        """Cancel the running statement, unless it began after the previous call. Raises nothing."""
+        with self._lock:
+            is_new, self._has_new_statement = self._has_new_statement, False
+            if (session := self.session) is None:
+                return
+            is_busy = self._may_be_busy if session.is_busy() is None else session.is_busy()
+            if session.locks_whole_database or (is_busy and not is_new):
+                self._cancel(session)
+
+    def abort_transaction(self, *, only_if: Callable[[], bool]) -> bool:
+        """End the session's transaction for good. Return whether that has happened."""
+        with self._lock:
+            session = self.session
+            return session is not None and only_if() and self._try(session.abort_transaction)
+
+    def halt(self) -> None:
+        """Cancel the running statement, and block the job for good. Only for a process that ends.
+
+        The job must not see the error, or it might clean up what its next run needs.
+        """
+        self._lock.acquire()
+        if self.session is not None and self.session.is_busy() is not False:
+            self._cancel(self.session)
+
+    def forget_session(self) -> ServerSession | None:
+        """Return the session, once no cancellation is on its way. None will follow."""
+        with self._lock:
+            session, self.session = self.session, None
+            # An exception such as JobTimedOut can make a job leave its statement behind.
+            if session is not None and session.is_busy():
+                self._cancel(session)
+        return session
+
+    def _cancel(self, session: ServerSession) -> None:
+        if not self._is_committing and (session.locks_whole_database or get_config().cancel_sql):
+            self._may_be_busy = not self._try(session.cancel_statement)
+
+    def _try(self, stop: Callable[[], None]) -> bool:
+        try:
+            stop()
+        except Exception as error:
+            if not self._has_warned:
+                message = "could not cancel a job's SQL on database %r, so it may keep running: %s"
+                logger.warning(message, self.alias, error)
+            self._has_warned = True
+            return False
+        return True
+
+
+class StatementCanceller(Struct, frozen=True, kw_only=True):
+    """Cancels an attempt's running statements, and any slow ones that follow."""
+
+    list_guards: Callable[[], Sequence[StatementGuard]]
+    still_runs: Callable[[], bool]
+    #: Returns whether it is time to end the attempt's transaction on an alias.
+    must_abort: Callable[[str], bool]
+
+    @contextmanager
+    def starting(self) -> Iterator[None]:
+        """Start to cancel after the block, on other threads.
+
+        Tell the job of its timeout in the block. It then knows why its statement fails, and the
+        brief statements with which it cleans up are spared.
+        """
+        first = self._watch_new_connections()
+        yield
+        _start_thread(self._keep_watching, first)
+
+    def _watch_new_connections(self) -> list[StatementGuard]:
+        new = [guard for guard in self.list_guards() if not guard.is_watched]
+        if not self.still_runs():  # They may be those of the thread's next attempt.
+            return []
+        for guard in new:
+            guard.watch()
+        return new
+
+    def _keep_watching(self, new: list[StatementGuard]) -> None:
+        while self.still_runs():
+            for guard in new:  # A database that hangs must not hold up the others.
+                _start_thread(self._keep_cancelling, guard)
+            new = self._watch_new_connections()
             threading.Event().wait(_CHECK_INTERVAL_SECONDS)
 
-    thread = threading.Thread(
-        target=keep_cancelling, args=[watch_connections()], name="backwave-cancel", daemon=True
-    )
-    yield
+    def _keep_cancelling(self, guard: StatementGuard) -> None:
+        while self.still_runs() and guard in self.list_guards():
+            guard.cancel_lingering_statement()
+            if guard.abort_transaction(only_if=lambda: self.must_abort(guard.alias)):
+                return
+            threading.Event().wait(_CHECK_INTERVAL_SECONDS)
+
+
+def _start_thread(target: Callable[[Any], None], argument: object) -> None:
     with suppress(RuntimeError):  # The system has no thread left.
-        thread.start()
+        threading.Thread(
+            target=target, args=[argument], name="backwave-cancel", daemon=True
+        ).start()

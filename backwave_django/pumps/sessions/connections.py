@@ -22,10 +22,12 @@ from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
+from backwave_django.pumps.sessions.cancelling import StatementGuard
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.pumps.sessions.session import Parameters, ServerSession
 from backwave_django.store.backends import backend_for_connection
+from backwave_django.store.pooled import has_pool
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 logger = SafeLogger("backwave.job")
@@ -72,7 +74,7 @@ class BorrowedConnection:
         self.wrapper = wrapper
         self._source, self._churn = pools.get_session_source(wrapper)
         self._slots = slots
-        self._session: ServerSession | None = None
+        self.guard: Final = StatementGuard(wrapper.alias)
         self._last_used_at = time.perf_counter()
         # Django still sets the time zone and the role, and sends connection_created.
         self._open = wrapper.get_new_connection
@@ -80,11 +82,9 @@ class BorrowedConnection:
             connect=self._connect,
             get_new_connection=self._lend,
             init_connection_state=self._init_connection_state,
+            commit=self._commit,
             close=self._close,
         )
-        #: Held while a cancellation is on its way; see ``cancelling``.
-        self._cancelling = threading.Lock()
-        self._is_watched = self._may_be_busy = self._has_new_statement = False
         wrapper.execute_wrappers.append(self._track_statement)
 
     def _connect(self) -> None:
@@ -94,13 +94,13 @@ class BorrowedConnection:
         """
         wrapper: Any = self.wrapper
         while True:
-            self._session = None
+            self.guard.session = None
             try:
                 type(wrapper).connect(wrapper)
             except (Error, wrapper.Database.Error):
-                if self._is_watched or not self._is_reused():
+                if self.guard.is_watched or not self._is_reused():
                     raise
-                self._forget_session()
+                self.guard.forget_session()
                 self._churn.note_discard(Obstacle.UNCLEAN, slots=self._slots)
                 _close_and_wait_for_server(wrapper)
             else:
@@ -109,88 +109,51 @@ class BorrowedConnection:
                 return
 
     def _is_reused(self) -> bool:
-        return self._session is not None and self._session.idle_since is not None
+        return self.guard.session is not None and self.guard.session.idle_since is not None
 
     def _init_connection_state(self) -> None:
-        if self._session is None or not self._session.is_initialized:
+        if self.guard.session is None or not self.guard.session.is_initialized:
             type(self.wrapper).init_connection_state(self.wrapper)
 
     def _lend(self, conn_params: Parameters) -> Any:
         acquire_session = partial(self._source.lend, self.wrapper, self._open, conn_params)
-        self._session = acquire_with_backoff(acquire_session, self.wrapper, slots=self._slots)
-        return self._session.raw
-
-    def watch_statements(self) -> None:
-        """Tell later statements from the running one, and rule out reuse. Does not block."""
-        if not self._is_watched:
-            self._is_watched = self._may_be_busy = True
-            self._has_new_statement = False
+        self.guard.session = acquire_with_backoff(acquire_session, self.wrapper, slots=self._slots)
+        return self.guard.session.raw
 
     def _track_statement(self, execute: Callable[..., Any], *arguments: Any) -> Any:
-        with self._cancelling:
-            self._has_new_statement = self._may_be_busy = True
         try:
-            return execute(*arguments)
+            return self.guard.run(execute, *arguments)
         except (DataError, IntegrityError) as error:
             # Django raises these in a reference cycle, which would keep the cursor alive.
             traceback.clear_frames(error.__traceback__)
             raise
         finally:
             self._last_used_at = time.perf_counter()
-            with self._cancelling:
-                self._may_be_busy = False
 
-    def cancel_lingering_statement(self) -> None:
-        """Cancel the running statement, unless it began after the previous call. Raises nothing."""
-        with self._cancelling:
-            is_new, self._has_new_statement = self._has_new_statement, False
-            if (session := self._session) is None:
-                return
-            is_busy = self._may_be_busy if session.is_busy() is None else session.is_busy()
-            if session.locks_whole_database or (is_busy and not is_new):
-                self._cancel(session)
-
-    def halt(self) -> None:
-        """Cancel the running statement, and block the job for good. Only for a process that ends.
-
-        The job must not see the error, or it might clean up what its next run needs.
-        """
-        self._cancelling.acquire()
-        if self._session is not None and self._session.is_busy() is not False:
-            self._cancel(self._session)
-
-    def _cancel(self, session: ServerSession) -> None:
-        self._may_be_busy = False
-        try:
-            session.cancel_statement()
-        except Exception as error:
-            message = "could not cancel a job's SQL on database %r, so it may keep running: %s"
-            logger.warning(message, self.wrapper.alias, error)
-
-    def _forget_session(self) -> ServerSession | None:
-        """Return the session, once no cancellation is on its way. None will follow."""
-        with self._cancelling:
-            session, self._session = self._session, None
-            # An exception such as JobTimedOut can make a job leave its statement behind.
-            if session is not None and session.is_busy():
-                self._cancel(session)
-        return session
+    def _commit(self) -> None:
+        self.guard.run(type(self.wrapper).commit, self.wrapper, is_commit=True)
 
     def _close(self) -> None:
-        # Django's own pool may now lend it to another attempt.
-        if (session := self._forget_session()) is not None:
+        wrapper = self.wrapper
+        wrapper.validate_thread_sharing()
+        if self.guard.session is not None and has_pool(wrapper.alias):
+            # Django would put the session back into its pool as it is.
+            if wrapper.in_atomic_block:
+                self.guard.session.obstacle = Obstacle.CLOSED
+            self.release_to_pool(may_be_in_transaction=True)
+        elif (session := self.guard.forget_session()) is not None:
             self._churn.note_discard(session.obstacle or Obstacle.CLOSED, slots=self._slots)
-        type(self.wrapper).close(self.wrapper)
+        type(wrapper).close(wrapper)
 
     def note_failure(self) -> None:
         """Rule out the reuse of a session that the failed code may not have cleaned up."""
-        if (session := self._session) is not None and session.keeps_state:
+        if (session := self.guard.session) is not None and session.keeps_state:
             session.obstacle = session.obstacle or Obstacle.UNCLEAN
 
     def end(self) -> None:
         """Return the raw connection to its pool, and borrow no more. Raises nothing."""
         # Other code may still refer to the wrapper. A session that it takes would never come back.
-        for name in ("connect", "get_new_connection", "init_connection_state", "close"):
+        for name in ("connect", "get_new_connection", "init_connection_state", "commit", "close"):
             vars(self.wrapper).pop(name, None)
         with suppress(ValueError):  # A job function may have removed it.
             self.wrapper.execute_wrappers.remove(self._track_statement)
@@ -201,7 +164,7 @@ class BorrowedConnection:
 
         This never raises.
         """
-        wrapper, session = self.wrapper, self._forget_session()
+        wrapper, session = self.wrapper, self.guard.forget_session()
         if wrapper.connection is None:
             return
         try:
@@ -220,7 +183,7 @@ class BorrowedConnection:
     ) -> Obstacle | None:
         """Return a raw connection to its pool, or else return what prevents that."""
         wrapper: Any = self.wrapper
-        if session.obstacle or wrapper.errors_occurred or self._is_watched:
+        if session.obstacle or wrapper.errors_occurred or self.guard.is_watched:
             return session.obstacle or Obstacle.UNCLEAN
         wrapper.connection = wrapper.rollback_exc = None  # That error refers to its cursor.
         try:

@@ -12,7 +12,6 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.session import (
-    CANCEL_TIMEOUT_SECONDS,
     PING_TIMEOUT_SECONDS,
     Connect,
     Parameters,
@@ -22,7 +21,8 @@ from backwave_django.pumps.sessions.session import (
 from backwave_django.store.backends.mysql.database import SERVER_RUN_SQL
 from backwave_django.store.sql.connecting import connect_as_django, is_overridden_by_engine
 
-_TIMEOUTS: Final = dict.fromkeys(("connect_timeout", "read_timeout"), CANCEL_TIMEOUT_SECONDS)
+_KILL_TIMEOUTS: Final = {"connect_timeout": 5, "read_timeout": 5}
+_NO_SUCH_THREAD: Final = 1094
 # Each of the two servers reads one of these comments.
 _SELECT_STATE: Final = (
     "SELECT DATABASE(), CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only OR"
@@ -57,13 +57,25 @@ class MySQLSession(ServerSession):
         self._server = _identify_server(raw)
 
     def cancel_statement(self) -> None:
-        """Kill the running statement, if a new connection certainly reaches the same server."""
+        """Kill the running statement."""
+        self._kill("QUERY")
+
+    def abort_transaction(self) -> None:
+        """Kill the session."""
+        self._kill("CONNECTION")
+
+    def _kill(self, target: str) -> None:
+        """Send ``KILL``, if a new connection certainly reaches the same server."""
         if self._server is None:
             raise ConnectionError("a proxy may share its session with other clients")
-        with closing(connect_as_django(self._alias, _TIMEOUTS)) as other:
+        with closing(connect_as_django(self._alias, _KILL_TIMEOUTS)) as other:
             if _identify_server(other) != self._server:
                 raise ConnectionError("a new connection has reached another server")
-            other.query(f"KILL QUERY {self._thread_id:d}")
+            try:
+                other.query(f"KILL {target} {self._thread_id:d}")
+            except other.Error as error:
+                if error.args[0] != _NO_SUCH_THREAD:
+                    raise
 
 
 class PersistentMySQLSession(MySQLSession):

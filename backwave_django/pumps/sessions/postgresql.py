@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections import deque
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final
@@ -10,11 +11,11 @@ import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
+from backwave_django.pumps.sessions.cancel_requests import send_cancel_request
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.poolers import Pooler
 from backwave_django.pumps.sessions.reuse import Reuse
 from backwave_django.pumps.sessions.session import (
-    CANCEL_TIMEOUT_SECONDS,
     PING_TIMEOUT_SECONDS,
     Parameters,
     ServerSession,
@@ -79,6 +80,8 @@ def build_reset(raw: Any, *, restore: bytes = b"") -> bytes:
 class PostgresSession(ServerSession):
     """A psycopg connection, which is reused as ``policy`` says."""
 
+    _was_cancelled = False
+
     def __init__(
         self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters, policy: ReusePolicy
     ) -> None:
@@ -97,7 +100,21 @@ class PostgresSession(ServerSession):
 
     def cancel_statement(self) -> None:
         """Cancel the running statement. A pooler passes that on only to this client's session."""
-        self.raw.cancel_safe(timeout=CANCEL_TIMEOUT_SECONDS)
+        if not self._was_cancelled:
+            self._was_cancelled = True
+            self.raw.add_notice_handler(self._note_unreplicated_commit)
+        send_cancel_request(self.raw)
+
+    def _note_unreplicated_commit(self, notice: psycopg.errors.Diagnostic) -> None:
+        # The server reports success, with a warning whose SQLSTATE is the generic one.
+        if notice.source_function == "SyncRepWaitForLSN":
+            self.has_unreplicated_commit = True
+
+    def abort_transaction(self) -> None:
+        """Shut the socket down. Closing the connection would free memory that the job may use."""
+        if not self.raw.closed:
+            with socket.socket(fileno=socket.dup(self.raw.fileno())) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
 
     def is_healthy(self) -> bool:
         """Return false if this idle connection has broken, or its server has become read-only."""
@@ -126,13 +143,17 @@ class PostgresSession(ServerSession):
             return Obstacle.UNCLEAN
         if self.is_needed_by_others():
             return Obstacle.FULL_POOLER
-        if policy.reset is not None:
-            self._execute(policy.reset, _RESET_TIMEOUT_SECONDS)
+        self.reset(timeout_seconds=_RESET_TIMEOUT_SECONDS)
         if policy.needs_same_settings and self._get_reported_settings() != self._initial_settings:
             return Obstacle.SETTINGS
         if self._reports_read_only() and not self._is_replica:
             return Obstacle.UNCLEAN
         return None if _get_client_state(self.raw) == self._initial_state else Obstacle.UNCLEAN
+
+    def reset(self, *, timeout_seconds: float) -> None:
+        """Reset the session if its policy allows that. Raises ``psycopg.Error``."""
+        if self._policy.reset is not None and _has_expected_internals(self.raw):
+            self._execute(self._policy.reset, timeout_seconds)
 
     def _get_reported_settings(self) -> list[bytes | None]:
         return list(map(self.raw.pgconn.parameter_status, _REPORTED_SETTINGS))

@@ -23,10 +23,12 @@ from backwave_django.pumps.sessions.postgresql import (
 from backwave_django.pumps.sessions.reuse import choose_reuse
 from backwave_django.pumps.sessions.server_settings import ServerSettings
 from backwave_django.pumps.sessions.session import (
+    PING_TIMEOUT_SECONDS,
     Connect,
     Parameters,
     ServerSession,
     identify_parameters,
+    used_outside_attempts,
 )
 from backwave_django.store.backends.postgresql.endpoints import Endpoint, describe_endpoint
 from backwave_django.store.sql.connecting import (
@@ -175,16 +177,28 @@ class DjangoPoolSessionSource:
             self._policies[raw] = self._chooser.choose(raw, wrapper)
         session = PostgresSession(raw, wrapper, parameters, self._policies[raw])
         session.idle_since = self._idle_since.get(raw)
+        if raw in used_outside_attempts and self._policies[raw].resets:
+            used_outside_attempts.discard(raw)
+            try:
+                session.reset(timeout_seconds=PING_TIMEOUT_SECONDS)
+                _repeat_djangos_setup(wrapper, raw)
+            except psycopg.Error:
+                return None
+            return None if raw.closed else session
         return session if session.idle_since is None or session.is_healthy() else None
 
     def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
         """Return a connection to Django's pool, after repeating Django's one-time setup."""
-        session.raw.autocommit = True
-        if configure := getattr(wrapper, "_configure_connection", None):
-            configure(session.raw)
-        else:
-            warn_once_of_library_api_change("Django's _configure_connection", NO_REUSE_MESSAGE)
-            session.raw.close()
+        _repeat_djangos_setup(wrapper, session.raw)
         self._idle_since[session.raw] = session.idle_since
         wrapper.connection = session.raw
         wrapper.close()
+
+
+def _repeat_djangos_setup(wrapper: BaseDatabaseWrapper, raw: Any) -> None:
+    raw.autocommit = True
+    if configure := getattr(wrapper, "_configure_connection", None):
+        configure(raw)
+    else:
+        warn_once_of_library_api_change("Django's _configure_connection", NO_REUSE_MESSAGE)
+        raw.close()

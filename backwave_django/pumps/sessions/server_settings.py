@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from psycopg.pq import DiagnosticField
 
+from backwave_django.conf import get_config
 from backwave_django.store.backends.postgresql.connection import SERVER_KEEPALIVE_SETTINGS
 from backwave_django.store.backends.postgresql.endpoints import (
     is_direct_sql,
@@ -25,7 +26,9 @@ class ServerSettings:
     def __init__(self, alias: str) -> None:
         self._alias = alias
         self._poolers: set[tuple[bytes, bytes]] = set()
-        self.values = {**SERVER_KEEPALIVE_SETTINGS, _CHECK_INTERVAL: "500"}
+        self.values = dict(SERVER_KEEPALIVE_SETTINGS)
+        if get_config().cancel_sql:
+            self.values[_CHECK_INTERVAL] = "500"
         # This one would also end the session of a job that pauses while it reads a large result.
         del self.values["tcp_user_timeout"]
 

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
+from weakref import WeakSet
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -20,10 +21,12 @@ Connect: TypeAlias = "Callable[[Parameters], Any]"
 #: A ``CONN_MAX_AGE`` of 0 is about requests. For attempts this is the maximum instead, so that
 #: ``ALTER ROLE ... SET`` and the like reach them at some time.
 _DEFAULT_MAX_AGE_SECONDS: Final = 300.0
-CANCEL_TIMEOUT_SECONDS: Final = 5
 #: A busy worker saves the ping. A fault within this time is like one during the attempt itself.
 _PING_AFTER_SECONDS: Final = 0.05
 PING_TIMEOUT_SECONDS: Final = 2.0
+
+#: The raw connections of Django's pool that other code than an attempt has used since their reset.
+used_outside_attempts: Final[WeakSet[Any]] = WeakSet()
 
 
 def count_raw_connection_references(holder: Any) -> int:
@@ -40,6 +43,8 @@ class ServerSession:
     locks_whole_database = False
     #: Whether a job's state stays in the session, although closing the connection would remove it.
     keeps_state = False
+    #: Whether a cancellation has ended a commit's wait for a synchronous standby.
+    has_unreplicated_commit = False
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         self.raw = raw
@@ -81,6 +86,9 @@ class ServerSession:
 
     def cancel_statement(self) -> None:
         """Cancel the statement that another thread runs, if the driver can. May block and raise."""
+
+    def abort_transaction(self) -> None:
+        """Roll back another thread's transaction, and let it write no more. May block and raise."""
 
     def is_in_transaction(self, wrapper: Any, *, may_give_up: bool = False) -> bool:  # noqa: ARG002 - for subclasses
         """Return whether a transaction is open, even one that began without Django's knowledge.

@@ -62,6 +62,11 @@ class SqliteSession(ServerSession):
         with suppress(sqlite3.ProgrammingError):  # the job function has closed it
             self.raw.interrupt()
 
+    def abort_transaction(self) -> None:
+        """Roll back, and refuse further writes. Closing it under another thread could crash."""
+        self.raw.execute("PRAGMA query_only = ON")
+        self.raw.rollback()
+
     def prepare_for_reuse(self) -> Obstacle | None:
         """Return an obstacle unless the connection is unchanged. SQLite cannot reset it."""
         is_unchanged = _snapshot_connection_state(self.raw) == self._initial_state

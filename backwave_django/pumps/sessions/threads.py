@@ -11,6 +11,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from backwave_django.pumps.sessions.connections import thread_connections
+from backwave_django.pumps.sessions.session import used_outside_attempts
+from backwave_django.store.pooled import has_pool
 
 
 class _ThreadConnectionSet(set["BaseDatabaseWrapper"]):
@@ -25,11 +27,15 @@ def close_connections_on_thread_exit() -> None:
 
     Without this, it keeps its slot in Django's pool forever.
     """
-    connection_created.connect(_register_close_at_thread_exit)
+    connection_created.connect(_track_connection)
 
 
-def _register_close_at_thread_exit(*, connection: BaseDatabaseWrapper, **_: object) -> None:
-    if thread_connections.lend is not None or threading.current_thread() is threading.main_thread():
+def _track_connection(*, connection: BaseDatabaseWrapper, **_: object) -> None:
+    if thread_connections.lend is not None:
+        return
+    if connection.vendor == "postgresql" and has_pool(connection.alias):
+        used_outside_attempts.add(connection.connection)
+    if threading.current_thread() is threading.main_thread():
         return
     if connection not in connections.all(initialized_only=True):
         return  # The code that made it by hand closes it.

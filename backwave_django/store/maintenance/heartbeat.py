@@ -220,7 +220,12 @@ def _iter_lease_updates(
     logs = ((lease, make_storable(log)) for lease, log in beat.logs if lease in lease_ids)
     yield _UPDATE_LEASE_LOG, [{"lease": lease, "log": log, "now": now} for lease, log in logs]
     timeouts = [
-        {"lease": outcome.lease_id, "timeout": encode_timeout(outcome)}
+        {
+            "lease": outcome.lease_id,
+            "timeout": encode_timeout(
+                outcome, in_transaction=outcome.lease_id in beat.in_transaction
+            ),
+        }
         for outcome in beat.timeouts
         if outcome.lease_id in lease_ids
     ]

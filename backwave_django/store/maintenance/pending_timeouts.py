@@ -23,21 +23,23 @@ class _StoredTimeout(Struct):
     due_at: datetime | None
     retrying_since: datetime | None
     retry_until: datetime | None
+    #: Whether the job's own code has a transaction open.
+    in_transaction: bool = False
 
 
-def encode_timeout(outcome: Outcome) -> str:
+def encode_timeout(outcome: Outcome, *, in_transaction: bool = False) -> str:
     """Return the outcome of a timeout as JSON."""
     assert outcome.failure is not None, "a timeout is a failure"
-    values = outcome._asdict() | outcome.failure._asdict()
+    values = outcome._asdict() | outcome.failure._asdict() | {"in_transaction": in_transaction}
     return json.encode({name: values[name] for name in _StoredTimeout.__struct_fields__}).decode()
 
 
 def decode_timeout(text: str | None, *, lease_id: UUID, job_id: UUID) -> Outcome | None:
     """Return the outcome that a lease stores, or ``None`` if it has none that can be read."""
-    try:
-        values = structs.asdict(json.decode(text or "", type=_StoredTimeout))
-    except DecodeError:
+    if (stored := _decode(text)) is None:
         return None
+    values = structs.asdict(stored)
+    del values["in_transaction"]
     failure, is_final = (
         Failure(values.pop("error_class"), values.pop("message")),
         not values["due_at"],
@@ -51,3 +53,16 @@ def decode_timeout(text: str | None, *, lease_id: UUID, job_id: UUID) -> Outcome
         failure=failure,
         **values,
     )
+
+
+def has_open_transaction(text: str | None) -> bool:
+    """Return whether a lease's stored timeout says that the job has a transaction open."""
+    stored = _decode(text)
+    return stored is not None and stored.in_transaction
+
+
+def _decode(text: str | None) -> _StoredTimeout | None:
+    try:
+        return json.decode(text or "", type=_StoredTimeout)
+    except DecodeError:
+        return None

@@ -2,14 +2,14 @@
 
 import asyncio
 import threading
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from datetime import timedelta
 from unittest import mock
 from urllib.parse import urlsplit
 
 import pytest
 from django.contrib.auth.models import Group
-from django.db import OperationalError, connection, connections
+from django.db import Error, OperationalError, connection, connections
 from django.db.backends.signals import connection_created
 
 import backwave_django as backwave
@@ -161,7 +161,7 @@ def test_timeout_and_locked_key_affect_no_other_call(options, patient_callers):
 
 
 @on_servers
-def test_connections_that_ended_during_the_paid_call_are_replaced():
+def test_tokens_count_but_the_jobs_dead_session_is_not_replaced():
     sessions, is_calling, has_answer = [], threading.Event(), threading.Event()
 
     @declare
@@ -171,19 +171,34 @@ def test_connections_that_ended_during_the_paid_call_are_replaced():
         is_calling.set()
         has_answer.wait(PATIENCE_SECONDS)
         ctx.spend(TOKENS, 100)
-        session_id(connection)
+        with pytest.raises(Error):
+            session_id(connection)
 
     handle = ask.enqueue("a")
     kill = "KILL %s" if connection.vendor == "mysql" else "SELECT pg_terminate_backend(%s, 9000)"
     with on_writer_connection(lambda new: sessions.append(session_id(new))), RunningNode():
         until(is_calling.is_set)
         for session in sessions:
-            # On a busy machine, the idle writer may have closed its session already.
-            with suppress(OperationalError), connection.cursor() as cursor:
+            with connection.cursor() as cursor:
                 cursor.execute(kill, [session])
         has_answer.set()
         assert states(handle) == ["succeeded"]
     assert used_tokens() == 201
+
+
+@on_servers
+def test_calls_with_pauses_share_a_connection():
+    opened = []
+
+    @declare
+    def ask(customer, ctx=backwave.context()):
+        ctx.spend(TOKENS, 1)
+        ctx.wait(1.5)
+        ctx.spend(TOKENS, 1)
+
+    with on_writer_connection(opened.append), RunningNode():
+        assert states(ask.enqueue("a")) == ["succeeded"]
+    assert len(opened) == 1
 
 
 @on_servers

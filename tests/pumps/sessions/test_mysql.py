@@ -1,8 +1,14 @@
 """What an attempt leaves in its session of MySQL or MariaDB does not reach the next one."""
 
-import pytest
+import threading
 
+import pytest
+from django.db import OperationalError, connection
+
+import backwave_django as backwave
 from tests.support.pumps.dirty_mysql import STATE_LEAKS, connection_number, snapshot_session
+from tests.support.pumps.running import RunningNode
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.database("mysql")
 
@@ -16,3 +22,26 @@ def test_nothing_reaches_the_next_attempt(slot, way):
 
 def test_each_attempt_has_a_new_session(slot):
     assert slot.output(connection_number) != slot.output(connection_number)
+
+
+@pytest.mark.cost("slow")
+def test_refused_cancellation_is_tried_again_and_logged_once(transactional_db, on_connect, caplog):
+    refusals, has_ended = [], threading.Event()
+
+    @backwave.job("mysql.sleeps", timeout=1, retry=backwave.Retry(1))
+    def sleeps():
+        try:
+            connection.cursor().execute("SELECT SLEEP(90)")
+        finally:
+            has_ended.set()
+
+    @on_connect
+    def refuse_twice():
+        if threading.current_thread().name == "backwave-cancel" and len(refusals) < 2:
+            refusals.append(True)
+            raise OperationalError(1040, "Too many connections")
+
+    sleeps.enqueue()
+    with RunningNode():
+        until(has_ended.is_set)
+    assert (len(refusals), caplog.text.count("Too many connections")) == (2, 1)

@@ -17,10 +17,10 @@ def behind_pooler(need_program, database_url):
     """A function that starts PgBouncer, and returns the environment of a worker that uses it."""
     with ExitStack() as stack:
 
-        def start(mode, **options):
+        def start(mode, *, url=database_url, **options):
             folder = Path(stack.enter_context(TemporaryDirectory()))
             program = need_program("pgbouncer")
-            pooler = PgBouncer(program, url=database_url, directory=folder, mode=mode, **options)
+            pooler = PgBouncer(program, url=url, directory=folder, mode=mode, **options)
             return {"DATABASE_URL": stack.enter_context(pooler).url}
 
         yield start

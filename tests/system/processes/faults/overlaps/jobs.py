@@ -2,11 +2,13 @@
 
 import asyncio
 import logging
+from contextlib import nullcontext
 from pathlib import Path
+from unittest import mock
 
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
-from django.db import connection
+from django.db import connection, connections, transaction
 
 import backwave_django as backwave
 from tests.system.processes.app import ledger
@@ -105,3 +107,42 @@ def read_slowly(seconds):
     with connection.cursor() as cursor, cursor.copy(query) as rows:
         sleep_for(seconds)
         return sum(1 for _ in rows)
+
+
+@backwave.job("overlaps.confirm", retry=ONCE)
+def confirm(*, in_transaction):
+    ctx = backwave.current()
+    try:
+        with transaction.atomic("direct") if in_transaction else nullcontext():
+            connections["direct"].cursor().execute("INSERT INTO payment VALUES (1)")
+            transaction.on_commit(lambda: ledger.write(ctx, "confirmed"), using="direct")
+    finally:
+        ledger.write(ctx, "finish")
+
+
+@backwave.job("overlaps.second_database", retry=ONCE)
+def second_database(*, has_old_libpq):
+    if has_old_libpq:
+        mock.patch("psycopg.capabilities.has_cancel_safe", return_value=False).start()
+    with connections["direct"].cursor() as cursor:
+        cursor.execute("INSERT INTO auth_group (name) SELECT 'second' FROM pg_sleep(300)")
+
+
+def _lock_and_hang(path):
+    Group.objects.update(name="locked")
+    _run_until(path)
+    Group.objects.create(name="late")
+
+
+@backwave.job("overlaps.atomic_hang", retry=ONCE, atomic=True)
+def atomic_hang(path):
+    try:
+        _lock_and_hang(path)
+    finally:
+        ledger.write(backwave.current(), "cleanup")
+
+
+@backwave.job("overlaps.transaction_hang", retry=ONCE, unique="transaction")
+def transaction_hang(path):
+    with transaction.atomic():
+        _lock_and_hang(path)

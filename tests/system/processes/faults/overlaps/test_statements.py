@@ -2,12 +2,15 @@
 
 from contextlib import suppress
 
+import psycopg
 import pytest
 from django.contrib.auth.models import Group
 from django.db import DatabaseError, connection
 
 from backwave_django.models import Job
 from tests.system.processes.faults.overlaps import jobs
+from tests.system.processes.faults.pausing import sleep_for
+from tests.system.processes.faults.proxies import DatabaseProxy
 from tests.system.processes.faults.servers import fetch
 
 pytestmark = pytest.mark.database("postgresql", "mysql")
@@ -108,3 +111,68 @@ def test_shutdown_cancels_the_statements_that_it_abandons(runner, ledger, behind
     runner.until(lambda: not find_inserts())
     assert not Group.objects.exists()
     assert not Job.objects.exclude(spent=0).exists()
+
+
+def test_statement_runs_on_without_cancel_sql(runner):
+    handle = jobs.raising_sql.options(timeout=1).enqueue("timed out")
+    jobs.sql.enqueue("abandoned")
+    top = {"CANCEL_SQL": False}
+    worker = runner.start_pump(top=top, POOL_SIZE=2, SHUTDOWN_TIMEOUT=0, LEASE_DURATION=60)
+    runner.until(lambda: handle.refresh().cause == "timed_out")
+    runner.stop(worker)
+    if connection.vendor == "postgresql":
+        sleep_for(1)  # The server would have noticed by now that its client has gone.
+    assert len(find_inserts()) == 2
+
+
+@ON_POSTGRESQL
+def test_commit_that_waits_for_a_standby_is_confirmed_only_by_it(runner, ledger, postgres_server):
+    with psycopg.connect(postgres_server.url("postgres"), autocommit=True) as admin:
+
+        def require_standby(name):
+            admin.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{name}'")
+            admin.execute("ALTER SYSTEM SET synchronous_commit = on")
+            admin.execute("SELECT pg_reload_conf()")
+
+        admin.execute("CREATE TABLE payment (amount int)")
+        require_standby("away")
+        for in_transaction in (True, False):
+            jobs.confirm.options(timeout=2).enqueue(in_transaction=in_transaction)
+        runner.runpumps(environ={"GROUND_DIRECT": postgres_server.url("postgres")}, POOL_SIZE=2)
+        runner.until(lambda: ledger.of("finish"))
+        sleep_for(0.5)
+        assert (len(ledger.of("finish")), len(ledger.of("confirmed"))) == (1, 0)
+        require_standby("")
+        runner.until(lambda: len(ledger.of("finish")) == 2)
+        assert len(ledger.of("confirmed")) == 1
+
+
+@ON_POSTGRESQL
+def test_worker_with_an_old_libpq_outlasts_a_database_that_hangs(runner, database_url):
+    with DatabaseProxy(database_url) as proxy:
+        handle = jobs.second_database.options(timeout=2).enqueue(has_old_libpq=True)
+        runner.runpumps(environ={"GROUND_DIRECT": proxy.url}, POOL_SIZE=2)
+        runner.until(find_inserts)
+        proxy.hang()
+        runner.until(lambda: handle.refresh().cause == "timed_out")
+        other = jobs.free.enqueue(__file__)
+        runner.until(lambda: other.refresh().state == "succeeded")
+        proxy.resume()
+        runner.until(lambda: not find_inserts())
+
+
+@ON_POSTGRESQL
+@LONG
+def test_pooler_survives_a_server_that_stalls_around_a_timeout(runner, database_url, behind_pooler):
+    with DatabaseProxy(database_url) as proxy:
+        url = behind_pooler("transaction", url=proxy.url)["DATABASE_URL"]
+        handle = jobs.second_database.options(timeout=2).enqueue(has_old_libpq=False)
+        runner.runpumps(environ={"GROUND_DIRECT": url})
+        runner.until(find_inserts)
+        proxy.hang()
+        runner.until(lambda: handle.refresh().cause == "timed_out")
+        sleep_for(7)
+        proxy.resume()
+        runner.until(lambda: not find_inserts())
+        with psycopg.connect(url) as site:
+            assert site.execute("SELECT 1").fetchone() == (1,)

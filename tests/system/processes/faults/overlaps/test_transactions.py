@@ -1,0 +1,43 @@
+"""A job hangs past its timeout while its transaction holds a lock."""
+
+import pytest
+from django.contrib.auth.models import Group
+from django.db import connection, transaction
+
+from tests.system.processes.faults.overlaps import jobs
+from tests.system.processes.faults.pausing import sleep_for
+
+
+def is_row_free():
+    with transaction.atomic():
+        return bool(Group.objects.select_for_update(skip_locked=True))
+
+
+def names():
+    return sorted(Group.objects.values_list("name", flat=True))
+
+
+@pytest.mark.database(each=True)
+def test_atomic_job_loses_its_locks_and_commits_nothing(runner, ledger, tmp_path):
+    Group.objects.create(name="before")
+    handle = jobs.atomic_hang.options(timeout=1).enqueue(str(tmp_path / "go"))
+    runner.start_pump()
+    runner.until(lambda: ledger.of("cancelled") and handle.refresh().cause == "timed_out")
+    runner.until(lambda: connection.vendor == "sqlite" or is_row_free())
+    (tmp_path / "go").touch()
+    runner.until(lambda: ledger.of("cleanup"))
+    assert names() == ["before"]
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_jobs_own_transaction_is_named_but_not_ended(runner, tmp_path):
+    Group.objects.create(name="before")
+    handle = jobs.transaction_hang.options(timeout=1).enqueue(str(tmp_path / "go"))
+    worker = runner.start_pump()
+    runner.until(lambda: "open transaction" in " ".join(each.text for each in handle.explain()))
+    runner.until(lambda: handle.refresh().cause == "timed_out")
+    sleep_for(1.2)
+    assert "open transaction on database 'default'" in worker.log
+    assert not is_row_free()
+    (tmp_path / "go").touch()
+    runner.until(lambda: names() == ["late", "locked"])
