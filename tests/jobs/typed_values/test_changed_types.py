@@ -48,6 +48,9 @@ HEADS = [
 ]
 SPLIT = "Annotated[list[Cents], BeforeValidator(lambda one: [one])]"
 DECORATED = "int; cents = pydantic.field_validator('value', mode='before')(to_cents)"
+MODEL_VALIDATOR = (
+    "check = pydantic.model_validator(mode='before')(lambda data: {k: %s for k, v in data.items()})"
+)
 SLUG = "Annotated[str, AfterValidator(Slug)]"
 
 
@@ -61,12 +64,7 @@ SLUG = "Annotated[str, AfterValidator(Slug)]"
         ("Cents = Field(le=9)", "5", "Cents | None = Field(le=9)", "500"),
         ("list[Cents]", "[5]", "tuple[Cents, ...] | None", "(500,)"),
         ("Cents", "5", "Annotated[float, *Cents.__metadata__]", "500.0"),
-        ("Cents", "5", SPLIT, "[500]"),
         ("Json[list[int]]", "'[1]'", "Json[list[int | None]]", "[1]"),
-        ("float", "5.0", "FromEuros", "500"),
-        ("float", "5.5", "FromEuros | None", "550"),
-        ("float", "5.0", "Scaled", "500"),
-        ("float", "5.0", DECORATED, "500"),
         ("int | float", "500", "FromEuros", "500"),
         ("list[dict]", "[{'url': 'x'}]", "list[Mail] | list[Hook]", "[Hook(url='x')]"),
         ("float", "0.1", "Decimal", "Decimal('0.1')"),
@@ -163,15 +161,14 @@ def test_generated_change_gives_an_equal_value_or_a_refusal(deploy, data):
 @pytest.mark.parametrize(
     ("before", "value", "validator", "after", "expected"),
     [
-        ("float", 1999, "v: Decimal(str(v)) / 100", "Decimal", "Decimal('19.99')"),
-        ("int", 5, "v: v * 100", "float", "500.0"),
+        ("float", 19.99, "v: Decimal(str(v))", "Decimal", "Decimal('19.99')"),
         ("int", 5, "v, info: info.data.get('other', v)", "Decimal", "Decimal('5')"),
         ("int", 5, "v, info: {'value': v}[info.field_name]", "Decimal", "Decimal('5')"),
-        ("list[str]", "a", "v: v.split(',')", "set[str]", "{'a'}"),
-        ("float", "1,5", "v: v.replace(',', '.')", "Decimal", "Decimal('1.5')"),
+        ("list[str]", "a", "v: [v] if isinstance(v, str) else v", "set[str]", "{'a'}"),
+        ("float", "1,5", "v: str(v).replace(',', '.')", "Decimal", "Decimal('1.5')"),
     ],
 )
-def test_unchanged_validator_is_skipped(deploy, *, before, value, validator, after, expected):
+def test_value_with_one_reading_fits(deploy, *, before, value, validator, after, expected):
     field = f"{MODEL}value: Annotated[%s, BeforeValidator(lambda {validator})]"
     old = deploy(TYPES, field % before, JOB)
     payload = old.charge.encode((old.Line(value=value),), {})
@@ -187,6 +184,12 @@ def test_unchanged_validator_is_skipped(deploy, *, before, value, validator, aft
         ("int", 5, "v * 100 if isinstance(v, int) else v", "Decimal"),
         ("float", 50.0, "v / 100 if isinstance(v, float) else v", "Decimal"),
         ("float", 5.0, "round(v * 100)", "int"),
+        ("float", 5.0, "to_cents(v)", "int"),
+        ("float", 0.125, "v * 100 if isinstance(v, float) else v", "int"),
+        ("list[float]", [5.0], "[*map(to_cents, v)]", "list[int] | None"),
+        ("float", 1999, "Decimal(str(v)) / 100", "Decimal"),
+        ("int", 5, "v * 100", "float"),
+        ("list[str]", "a", "v.split(',')", "set[str]"),
     ],
 )
 def test_value_with_two_readings_is_refused(deploy, *, before, value, validator, after):
@@ -197,20 +200,41 @@ def test_value_with_two_readings_is_refused(deploy, *, before, value, validator,
         deploy(TYPES, field % after, JOB).charge.decode(payload, 1)
 
 
+@pytest.mark.parametrize("head", [HEADS[0], HEADS[2]])
 @pytest.mark.parametrize(
-    ("name", "validator"),
+    "after",
     [
-        ("net", "model_validator(mode='before')(lambda data: {'net': to_cents(data['net'])})"),
-        ("tax", "field_validator('tax', mode='before')(lambda text: text.strip())"),
+        "FromEuros | None",
+        "Scaled | Decimal",
+        SPLIT,
+        DECORATED,
+        "Annotated[int, pydantic.PlainValidator(to_cents)]",
+        "Annotated[int, pydantic.WrapValidator(lambda v, handler: handler(to_cents(v)))]",
+        f"int; {MODEL_VALIDATOR % 'to_cents(v)'}",
+        "int = Field(alias='v'); " + MODEL_VALIDATOR % "to_cents(v) if k == 'v' else v",
     ],
 )
-def test_conversion_without_a_new_validator_warns(deploy, caplog, name, validator):
-    old = deploy(TYPES, f"{MODEL}{name}: float", JOB)
-    payload = old.charge.encode((old.Line(**{name: 5.0}),), {})
-    deploy(TYPES, f"{MODEL}{name}: int; cents = pydantic.{validator}", JOB).charge.decode(
-        payload, 1
-    )
-    assert f"Line.{name} was converted" in caplog.text
+def test_new_validator_cannot_be_told_from_an_old_one(deploy, head, after):
+    old = deploy(TYPES, f"{head}value: float", JOB)
+    payload = old.charge.encode((old.Line(value=5.0),), {})
+    with pytest.raises(WrongArguments, match=r"\.value: it may already .* upcast"):
+        deploy(TYPES, f"{head}value: {after}", JOB).charge.decode(payload, 1)
+
+
+def test_model_validator_that_leaves_the_value_alone_is_no_obstacle(deploy):
+    old = deploy(TYPES, f"{MODEL}value: float", JOB)
+    payload = old.charge.encode((old.Line(value=5.0),), {})
+    new = deploy(TYPES, f"{MODEL}value: int; {MODEL_VALIDATOR % 'v or None'}", JOB)
+    assert repr(new.charge.decode(payload, 1).kwargs["line"].value) == "5"
+
+
+def test_renaming_a_field_does_not_choose_between_two_readings(deploy):
+    old = deploy(TYPES, f"{MODEL}amount: Annotated[float, BeforeValidator(to_cents)]", JOB)
+    payload = old.charge.encode((old.Line(amount=5.0),), {})
+    charge = deploy(TYPES, f"{MODEL}value: FromEuros", JOB).charge
+    charge.upcast(from_version=1)(lambda old: {"line": {"value": old["line"]["amount"]}})
+    with pytest.raises(WrongArguments, match="may already have been through"):
+        charge.decode(payload, 1)
 
 
 #: Former types with their values, and new types that don't allow those values as they are.

@@ -167,3 +167,18 @@ def test_preflight_warns_of_plain_values_for_a_class(deploy, caplog):
     deploy(MODE, "Options = Mode", JOB)
     assert "can run" in preflight()
     assert "tests.typed.ingest will get plain data for argument 'options'" in caplog.text
+
+
+@pytest.mark.parametrize("repair", ["Options(size=int(old['size']))", "{'size': int(old['size'])}"])
+def test_value_with_two_readings_is_kept_for_an_upcast(deploy, repair):
+    to_cents = "pydantic.BeforeValidator(lambda v: round(v * 100) if type(v) is float else v)"
+    model = f"class Options(BaseModel): size: Annotated[%s, {to_cents}]"
+    old = deploy(model % "float", JOB)
+    _, job, _ = (old.ingest.enqueue([old.Options(size=euros)]) for euros in (0.0, 5.0, 0.0))
+    deploy(model % "int", JOB)
+    assert "convert it in an upcast" in preflight()
+    assert job.wait(600).state == "quarantined"
+    assert "convert it in an upcast" in job.history().attempts[-1].failure.message
+    deploy(model % "int", JOB, UPCAST % repair)
+    job.requeue(actor="ada")
+    assert repr(job.wait(1).output) == "[Options(size=500)]"

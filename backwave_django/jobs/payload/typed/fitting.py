@@ -6,7 +6,6 @@ only check its constraints, and convert those parts of the value whose type is n
 """
 
 from collections import abc
-from contextlib import suppress
 from copy import deepcopy
 from datetime import date, datetime
 from decimal import Decimal
@@ -21,7 +20,7 @@ from backwave_django.jobs.payload.typed.annotations import (
     unwrap_alias,
 )
 from backwave_django.jobs.payload.typed.classes import COLLECTIONS, MAPPINGS
-from backwave_django.jobs.payload.typed.libraries import check_constraints, convert_with_pydantic
+from backwave_django.jobs.payload.typed.libraries import check_constraints
 
 #: The class that a value gets if it is not an instance of the annotated collection.
 _COLLECTION_CLASSES: Final[dict[Any, Any]] = {
@@ -31,7 +30,6 @@ _COLLECTION_CLASSES: Final[dict[Any, Any]] = {
     abc.MutableSet: set,
 }
 _NUMBERS: Final = frozenset({int, float, Decimal})
-_NO_RESULT: Final[Any] = object()
 _INPUT_VALIDATORS: Final = frozenset({"BeforeValidator", "PlainValidator", "WrapValidator"})
 
 
@@ -52,7 +50,7 @@ class Fitter:
     ) -> None:
         self._convert = convert
         self._config = pydantic_config
-        #: Whether a value was converted without the validators that its input normally gets.
+        #: Whether a part of another type has bypassed validators that its input normally gets.
         self.has_skipped_validators = False
 
     def fit(self, value: Any, annotation: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
@@ -84,40 +82,12 @@ class Fitter:
         return converted
 
     def _fit_annotated(self, value: Any, inner: Any, metadata: tuple[Any, ...]) -> Any:
-        validators = [item for item in metadata if type(item).__name__ in _INPUT_VALIDATORS]
-        may_validate = validators and self._convert is not None and self._config is not None
-        if may_validate and not fits(value, inner, pydantic_config=self._config):
-            fitted = self._fit_through_validators(value, inner, Annotated[Any, *validators])
-        else:
-            fitted = self.fit(value, inner)
+        has_validators = any(type(item).__name__ in _INPUT_VALIDATORS for item in metadata)
+        if has_validators and not fits(value, inner, pydantic_config=self._config):
+            self.has_skipped_validators = True
+        fitted = self.fit(value, inner)
         check_constraints(fitted, metadata, pydantic_config=self._config)
         return fitted
-
-    def _fit_through_validators(self, value: Any, inner: Any, validators: Any) -> Any:
-        """Fit a value of a former type, which a new validator may be there to convert.
-
-        The validator may also be an old one, which the value has been through. If that matters, it
-        runs only where fractions need it to become an ``int``, and it leaves its own result alone.
-        If neither holds, it is skipped. Otherwise the value is refused.
-        """
-        validated, is_stable = _NO_RESULT, False
-        with suppress(Exception):  # It may need its model, or expect only raw input.
-            validated = self.fit(convert_with_pydantic(deepcopy(value), validators), inner)
-            again = self.fit(convert_with_pydantic(deepcopy(validated), validators), inner)
-            is_stable = again == validated
-        try:
-            plain = self.fit(value, inner)
-        except ValueRefused:
-            if validated is _NO_RESULT or (type(validated) is type(value) and not is_stable):
-                raise
-            return validated
-        is_needed = type(value) in {float, Decimal} and type(validated) is int
-        if validated == plain or (is_stable and is_needed):
-            return validated
-        if is_stable or is_needed:
-            raise ValueRefused("it may already have been through a validator that would change it")
-        self.has_skipped_validators = True
-        return plain
 
     def _fit_union(self, value: Any, union: Any) -> Any:
         members = split_generic(union)[1]

@@ -5,7 +5,7 @@ from copy import deepcopy
 from enum import Enum, Flag
 from functools import partial, reduce
 from operator import or_
-from typing import Any, Final
+from typing import Any
 
 from msgspec import Struct
 
@@ -27,12 +27,11 @@ from backwave_django.jobs.payload.typed.libraries import (
     convert_with_pydantic,
     has_model_input_validator,
 )
-from backwave_django.jobs.payload.typed.validation import complete_added_fields, validate_edit
-from backwave_django.logs import warn_once
-
-_SKIPPED_VALIDATOR_WARNING: Final = (
-    "a stored value of %s.%s was converted to the field's new type without a validator, which it "
-    "may have been through already: if it needs that validator, convert it in an upcast"
+from backwave_django.jobs.payload.typed.validation import (
+    AmbiguousValue,
+    check_conversions,
+    complete_added_fields,
+    validate_edit,
 )
 
 
@@ -139,10 +138,13 @@ class _Loader:
     def _load_state(self, stored: StoredObject, layout: Layout) -> State:
         remaining, unset, class_name = dict(stored.fields or {}), [], layout.cls.__name__
         fields: dict[str, Any] = {}
+        originals: dict[str, object] = {}
         for name, field in layout.fields.items():
             if name in remaining:
                 item = remaining.pop(name)
-                fields[name] = at_key(name, self._load_field, item, field, layout, stored)
+                fields[name] = at_key(
+                    name, self._load_field, item, field, layout, stored, originals
+                )
             elif field.make_default is not None:
                 fields[name] = field.make_default(fields)
                 unset.append(name)
@@ -159,19 +161,32 @@ class _Loader:
             if name not in fields and not name.startswith("__")
         }
         state = State(fields, attributes, [*stored.unset, *unset])
+        if originals:
+            check_conversions(layout, state, originals)
         return _validate_changes(layout, state, stored, added=unset, notes=self._converter.notes)
 
-    def _load_field(self, item: object, field: Field, layout: Layout, stored: StoredObject) -> Any:
+    def _load_field(
+        self,
+        item: object,
+        field: Field,
+        layout: Layout,
+        stored: StoredObject,
+        originals: dict[str, object],
+    ) -> Any:
         value, config = self.load(item, field.classes), layout.pydantic_config
-        if isinstance(item, Edited):  # Pydantic validates it with the whole object.
-            return self._converter.convert(value, field.annotation) if config is None else value
+        if isinstance(item, Edited):
+            if config is None:
+                return self._converter.convert(value, field.annotation)
+            if not item.is_renamed or fits(value, field.annotation, pydantic_config=config):
+                return value  # Pydantic validates it with the whole object.
+            return _load_pydantic_field(value, field, layout, stored, originals)
         if field.checksum in stored.types or field.narrower_checksums & {*stored.types.split()}:
             return value
         if config is None:
             return Fitter(self._converter.convert, pydantic_config=None).fit(
                 value, field.annotation
             )
-        return _load_pydantic_field(value, field, layout, stored)
+        return _load_pydantic_field(value, field, layout, stored, originals)
 
 
 def _find_field_classes(owners: tuple[type, ...], name: str) -> tuple[type, ...]:
@@ -181,11 +196,15 @@ def _find_field_classes(owners: tuple[type, ...], name: str) -> tuple[type, ...]
     return tuple(dict.fromkeys(cls for field in fields for cls in field.classes))
 
 
-def _load_pydantic_field(value: Any, field: Field, layout: Layout, stored: StoredObject) -> Any:
+def _load_pydantic_field(
+    value: Any, field: Field, layout: Layout, stored: StoredObject, originals: dict[str, object]
+) -> Any:
     """Load a field whose checksum was not stored.
 
     Either its annotation has changed, or it has a custom type. Pydantic has serialized such a
     field, which has no checksum, and only its validators can restore it.
+
+    If the conversion has bypassed a validator, the stored value is added to ``originals``.
     """
     convert = partial(convert_with_pydantic, config=layout.pydantic_config)
     checksums = set(stored.types.split())
@@ -198,12 +217,17 @@ def _load_pydantic_field(value: Any, field: Field, layout: Layout, stored: Store
                 return converted
     annotation = add_field_validators(field.annotation, owner=layout.cls, name=field.name)
     fitter = Fitter(convert, pydantic_config=layout.pydantic_config)
-    fitted = fitter.fit(value, annotation)
+    try:
+        fitted = fitter.fit(deepcopy(value), annotation)
+    except ValueRefused as error:
+        if fitter.has_skipped_validators:
+            raise AmbiguousValue from error
+        raise
     if fitter.has_skipped_validators or (
         has_model_input_validator(layout.cls)
         and not fits(value, annotation, pydantic_config=layout.pydantic_config)
     ):
-        warn_once(_SKIPPED_VALIDATOR_WARNING, layout.cls.__name__, field.name)
+        originals[field.name] = value
     return fitted
 
 

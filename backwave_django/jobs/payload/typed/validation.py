@@ -4,9 +4,26 @@ from collections.abc import Collection
 from contextlib import suppress
 from copy import deepcopy
 
-from backwave_django.jobs.payload.errors import ValueRefused
+from backwave_django.jobs.payload.errors import ValueRefused, format_path_segment
 from backwave_django.jobs.payload.typed.layouts import Layout, State
-from backwave_django.jobs.payload.typed.libraries import convert_with_pydantic
+from backwave_django.jobs.payload.typed.libraries import (
+    convert_with_pydantic,
+    has_model_input_validator,
+)
+
+
+class AmbiguousValue(ValueRefused):
+    """A value of a former type may or may not need a validator.
+
+    Nothing that is stored tells an old validator, which has already scaled the value, from a new
+    one that is there to scale it.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(
+            "it may already have been through a validator, and its type has changed",
+            "convert it in an upcast that returns a new instance",
+        )
 
 
 def validate_edit(layout: Layout, state: State, changed: Collection[str]) -> State:
@@ -15,19 +32,7 @@ def validate_edit(layout: Layout, state: State, changed: Collection[str]) -> Sta
     The fields that have not ``changed`` were validated before, and must stay as they are: a
     validator that hashes or scales one would do so twice.
     """
-    declared = getattr(layout.cls, "__dataclass_fields__", {})
-    derived = {name for name, field in declared.items() if not field.init}
-    defaults = {
-        name: field.make_default(state.fields)
-        for name, field in layout.fields.items()
-        if field.make_default
-    }
-    # Pydantic does not validate defaults, so they need not be valid.
-    omitted = derived | {name for name in defaults if defaults[name] is state.fields[name]}
-    if hasattr(layout.cls, "model_fields_set"):
-        omitted &= set(state.unset)
-    arguments = {name: item for name, item in state.fields.items() if name not in omitted}
-    new = layout.read(_construct(layout, deepcopy(arguments)))
+    derived, new = _find_derived_fields(layout), _create_anew(layout, state)
     fields = dict(state.fields)
     for name, item in new.fields.items():
         if name in derived or name in changed or name not in fields:
@@ -47,6 +52,49 @@ def complete_added_fields(layout: Layout, state: State, added: Collection[str]) 
         fields = state.fields | {name: new.fields[name] for name in added}
         return State(fields, new.attributes | state.attributes, state.unset)
     return state
+
+
+def check_conversions(layout: Layout, state: State, originals: dict[str, object]) -> None:
+    """Raise ``AmbiguousValue`` unless validating the ``originals`` gives the fields in ``state``.
+
+    These fields were converted to their new types without their validators.
+    """
+    validated = {}
+    with suppress(Exception):  # A validator may expect only raw input, which confirms nothing.
+        validated = _create_anew(layout, state._replace(fields=state.fields | originals)).fields
+    for name in originals:
+        is_same = name in validated and validated[name] == state.fields[name]
+        if not is_same or _may_be_validated_by_alias(layout, name):
+            error = AmbiguousValue()
+            error.steps.append(format_path_segment(name))
+            raise error
+
+
+def _may_be_validated_by_alias(layout: Layout, name: str) -> bool:
+    """Return whether a model's validator may have missed a field, which we pass by its name."""
+    fields = getattr(layout.cls, "model_fields", None) or layout.cls.__pydantic_fields__
+    has_alias = fields[name].validation_alias not in (None, name)
+    return has_alias and has_model_input_validator(layout.cls)
+
+
+def _find_derived_fields(layout: Layout) -> set[str]:
+    declared = getattr(layout.cls, "__dataclass_fields__", {})
+    return {name for name, field in declared.items() if not field.init}
+
+
+def _create_anew(layout: Layout, state: State) -> State:
+    derived = _find_derived_fields(layout)
+    defaults = {
+        name: field.make_default(state.fields)
+        for name, field in layout.fields.items()
+        if field.make_default
+    }
+    # Pydantic does not validate defaults, so they need not be valid.
+    omitted = derived | {name for name in defaults if defaults[name] is state.fields[name]}
+    if hasattr(layout.cls, "model_fields_set"):
+        omitted &= set(state.unset)
+    arguments = {name: item for name, item in state.fields.items() if name not in omitted}
+    return layout.read(_construct(layout, deepcopy(arguments)))
 
 
 def _construct(layout: Layout, arguments: dict[str, object]) -> object:
