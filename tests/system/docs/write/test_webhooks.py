@@ -131,10 +131,22 @@ def test_time_while_an_operator_has_it_off_does_not_count(site, server, harness)
     assert received(server) == [0, 0, 0, 1]
 
 
-def test_rejected_event_holds_up_no_other(site, server, harness):
+@pytest.mark.parametrize("hours_down", [0, 3])
+def test_endpoint_that_rejects_everything_for_an_hour_loses_nothing(
+    site, server, harness, hours_down
+):
+    publish(site, 3)
+    for status, hours in ((503, hours_down), (400, 1), (200, 2)):
+        server.answer = lambda _, status=status: status
+        harness.advance(hours=hours)
+    assert states() == ["succeeded"] * 3
+
+
+def test_event_that_is_always_rejected_is_cancelled(site, server, harness):
     server.answer = lambda request: 422 if request.body["data"]["n"] == 1 else 200
     publish(site, 3)
-    harness.run_until_idle()
+    harness.advance(hours=2)
+    assert received(server).count(1) == 10
     assert states() == ["succeeded", "cancelled", "succeeded"]
 
 
