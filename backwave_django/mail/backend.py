@@ -56,7 +56,8 @@ class EmailBackend(BaseEmailBackend):
 
     The messages of one call are enqueued atomically. With ``MAILERS``, ``using`` is the alias that
     sends the messages, and ``queue`` is the queue for the jobs. Otherwise, ``BACKWAVE["MAIL"]``
-    sets them. Mail from logging handlers is sent directly.
+    sets them. Mail from logging handlers is sent directly. A message's ``backwave_about`` attribute
+    becomes its job's ``about``.
 
     Translations use the language that is active at ``send()``, and all attempts have the same
     ``Date`` and ``Message-ID``. A subclass's own methods, ``request`` and other attributes that
@@ -99,7 +100,10 @@ class EmailBackend(BaseEmailBackend):
         if send_directly.get() or _is_called_by_log_handler():
             return self._send_now(email_messages)
         addressed = [message for message in email_messages if message.recipients()]
-        messages = [serialize_message(message) for message in addressed]
+        messages = [
+            (serialize_message(message), getattr(message, "backwave_about", None))
+            for message in addressed
+        ]
         delivery_backend = None
         with suppress(Exception):  # Only the pumps may have the settings that it needs.
             delivery_backend = get_delivery_backend(self.using)
@@ -124,14 +128,14 @@ class EmailBackend(BaseEmailBackend):
                 raise
             return 0
 
-    def _enqueue_all(self, messages: Sequence[dict[str, Any]]) -> None:
+    def _enqueue_all(self, messages: Sequence[tuple[dict[str, Any], Any]]) -> None:
         with transaction.atomic(using=get_config().database):
-            for fields in messages:
-                self._enqueue(fields)
+            for fields, about in messages:
+                self._enqueue(fields, about=about)
 
-    def _enqueue(self, fields: dict[str, Any]) -> None:
+    def _enqueue(self, fields: dict[str, Any], *, about: Any) -> None:
         encoded = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
-        enqueue = send_mail.options(queue=self.queue).enqueue
+        enqueue = send_mail.options(queue=self.queue, about=about).enqueue
         if len(encoded) <= _PART_CHARS:
             extra_kwargs = {} if is_readable_by_old_pumps(fields, encoded) else {"packed": True}
             enqueue(self.using, encrypt_if_configured(fields), **extra_kwargs)

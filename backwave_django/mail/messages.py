@@ -37,6 +37,7 @@ _TRANSIENT_ATTRIBUTES: Final = {
     "connection",
     "_connection",
     "anymail_status",
+    "backwave_about",
     "request",
     "_stamps",
     "_lost",

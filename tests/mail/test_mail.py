@@ -21,7 +21,7 @@ from django.utils.log import AdminEmailHandler
 from django.utils.translation import gettext_lazy
 
 import backwave_django as backwave
-from backwave_django import monitor
+from backwave_django import monitor, operations
 from backwave_django.checks.mail import check_email_backend_settings
 from backwave_django.mail import EmailBackend
 from backwave_django.mail.backend import get_delivery_backend
@@ -279,3 +279,21 @@ assert read_job_type_view("backwave.send_mail", clock=timezone.now()).declared.p
 
 def test_options_reach_the_mail_type_before_its_first_use():
     subprocess.run([sys.executable, "-c", BEFORE_ANY_MAIL], check=True)
+
+
+@pytest.mark.parametrize("size", [1, 200_000])
+def test_encrypted_mail_is_erased_with_the_person_it_is_about(smtp, harness, settings, size):
+    settings.BACKWAVE = {**settings.BACKWAVE, "SECRET_KEYS": [Fernet.generate_key()]}
+    ada, message = User.objects.create(username="ada"), hello(body="x" * size)
+    message.backwave_about = ada
+
+    @backwave.job("mail.greet")
+    def greet():
+        hello("staff@example.com").send()
+        message.send()
+        mails = backwave.find_jobs(about=ada, type="backwave.send_mail")
+        operations.delete(mails, unfinished=True, actor="erasure")
+
+    greet.options(about=ada).enqueue()
+    harness.run_until_idle()
+    assert smtp.recipients == [["staff@example.com"]]
