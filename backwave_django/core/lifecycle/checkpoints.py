@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 from hashlib import sha256
+from itertools import count, takewhile
 from sys import maxsize
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -183,6 +184,36 @@ def checkpoints_to_delete_from_step(
         ReplayMarker.OVER.key(name),
     ]
     return max(first_id, id_by_name.get(event_key(name), first_id)), names
+
+
+def find_unused_gather_snapshots(kept: Sequence[StoredCheckpoint]) -> dict[str, list[str]]:
+    """Return the names of the snapshots that no step or position in ``kept`` has followed.
+
+    A snapshot is saved just before the next step, and is only needed while that step stays. The
+    keys of the result are the checkpoint names of the gathers.
+    """
+    by_name = {row.name: row for row in kept}
+    bookkeeping = (
+        WAITING_CHECKPOINT,
+        INPUT_PREFIX,
+        f"{ReplayMarker.PARTS} ",
+        f"{ReplayMarker.OVER} ",
+    )
+    steps = [row for row in kept if row.run and not row.name.startswith(bookkeeping)]
+    last_step_id = max((row.id for row in steps), default=0)
+    # A position is overwritten, so its ID does not say when it was saved.
+    overwrites = [(row.run, row.saved_at) for row in steps if row.saves > 1]
+    prefix, unused = WaitKind.GATHER.key(""), {}
+    for gather in (name for name in by_name if name.startswith(prefix)):
+        keys = (ReplayMarker.PARTS.key(gather.removeprefix(prefix), number) for number in count(1))
+        names = list(takewhile(lambda key: key in by_name, keys))
+        if (
+            names
+            and (first := by_name[names[0]]).id > last_step_id
+            and all(each < (first.run, first.saved_at) for each in overwrites)
+        ):
+            unused[gather] = names
+    return unused
 
 
 def requeue_start_audit_fields(*, from_beginning: bool, from_step: str | None) -> dict[str, object]:

@@ -1,5 +1,6 @@
 """Actions on the steps of a job: send an event, end a wait, delete steps and events."""
 
+import json
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
@@ -22,6 +23,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     encode_wait_deadline,
     encode_waits,
     event_key,
+    find_unused_gather_snapshots,
     requeue_from_step_problem,
 )
 from backwave_django.core.lifecycle.job import to_stored_version
@@ -33,7 +35,7 @@ from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import UPDATE_DUE_TIME, job_gone_result, refusal_for_state
 from backwave_django.store.sql.faults import database_errors, is_unique_violation
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import delete_where
 
 _INSERT_CHECKPOINT: Final = Statement(
@@ -52,6 +54,9 @@ _DELETE_NAMED_CHECKPOINTS: Final = delete_where(
 )
 _DELETE_CHECKPOINTS_FROM_STEP: Final = delete_where(
     "checkpoint", "job_id = %(job)s AND run > 0 AND (id + 0 >= %(first)s OR name {any:names})"
+)
+_SELECT_EXISTING_JOBS: Final = Statement(
+    "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}", IdRow
 )
 
 
@@ -193,6 +198,21 @@ def delete_checkpoints_from_step(session: Session, job_id: UUID, name: str) -> N
     session.executor.execute(
         _DELETE_CHECKPOINTS_FROM_STEP, {"job": job_id, "first": first, "names": names}
     )
+    _delete_unused_gather_snapshots(session, job_id)
+
+
+def _delete_unused_gather_snapshots(session: Session, job_id: UUID) -> None:
+    """Let a job read its latest parts again, because an operator may have repaired them.
+
+    If a part was deleted, the snapshot is all that is left of it, and stays.
+    """
+    unused = find_unused_gather_snapshots(read_checkpoints(session, job_id=job_id))
+    for gather in read_checkpoints(session, job_id=job_id, names=list(unused)) if unused else ():
+        part_ids = sorted(set(map(UUID, json.loads(gather.value))))
+        if len(session.executor.fetch(_SELECT_EXISTING_JOBS, {"jobs": part_ids})) == len(part_ids):
+            session.executor.execute(
+                _DELETE_NAMED_CHECKPOINTS, {"job": job_id, "names": unused[gather.name]}
+            )
 
 
 def delete_all_checkpoints(session: Session, job_ids: Sequence[UUID]) -> None:

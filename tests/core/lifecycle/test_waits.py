@@ -21,6 +21,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     encode_wait_deadline,
     encode_waits,
     event_key,
+    find_unused_gather_snapshots,
     requeue_from_step_problem,
     requeue_start_audit_fields,
 )
@@ -97,6 +98,17 @@ def test_a_requeue_from_a_timeout_keeps_what_was_saved_beside_the_wait():
     first, names = checkpoints_to_delete_from_step("approval", rows)
     assert (first, asked in names, "remind" in names) == (4, True, False)
     assert checkpoints_to_delete_from_step("remind", rows)[0] == 3
+
+
+def test_a_snapshot_is_unused_until_a_step_or_position_follows_it():
+    gather, pieces = WaitKind.GATHER.key("a"), [ReplayMarker.PARTS.key("a", n) for n in (1, 2)]
+    rows = [saved(2, gather), saved(3, pieces[0], run=2), saved(4, pieces[1], run=2)]
+    position = saved(1, "")._replace(saves=2)
+    for other in (position, saved(5, event_key("b"), run=0), saved(5, ReplayMarker.OVER.key("b"))):
+        assert find_unused_gather_snapshots([*rows, other]) == {gather: pieces}
+    for later in (position._replace(run=2), saved(5, "b"), saved(5, ReplayMarker.RAISED.key("b"))):
+        assert find_unused_gather_snapshots([*rows, later]) == {}
+    assert find_unused_gather_snapshots(rows[:1]) == {}
 
 
 def test_the_text_of_a_saved_value_leaves_the_value_out():

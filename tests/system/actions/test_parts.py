@@ -166,3 +166,40 @@ def test_job_with_the_most_parts_has_a_short_page_and_can_be_erased(
     job.cancel(actor="ada")
     assert len(job.delete(with_parts=True, actor="ada").parts) == 10_000
     assert not Job.objects.exists()
+
+
+@pytest.fixture
+def failed_after_steps(world):
+    """A job that has saved two steps after its gather, and then failed because its part had."""
+
+    @backwave.job("actions.summarize", give_up_on=ValueError)
+    def summarize(ctx=backwave.context()):
+        (part,) = ctx.gather("parts", [world.helper.s("part")])
+        ctx.remember("next", lambda: part)
+        if ctx.remember("last", lambda: str(part.state)) != "succeeded":
+            give_up()
+
+    world.hooks["part"] = give_up
+    job = summarize.enqueue()
+    world.finish()
+    world.hooks.clear()
+    return job
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize(("step", "state"), [("next", "succeeded"), ("last", "dead_lettered")])
+def test_requeue_sees_repaired_parts_unless_it_keeps_a_later_step(
+    world, failed_after_steps, step, state
+):
+    manage("backwave_requeue", str(failed_after_steps.id), "--with-parts", f"--from-step={step}")
+    world.finish()
+    assert (world.done, failed_after_steps.refresh().state) == (["part"], state)
+
+
+def test_requeue_from_a_step_keeps_the_results_of_deleted_parts(world, failed_after_steps):
+    (part,) = backwave.find_jobs(type=world.helper)
+    assert part.delete(actor="ada").result == "done"
+    failed_after_steps.requeue(from_step="next", actor="ada")
+    world.finish()
+    *_, before, after = failed_after_steps.history().attempts
+    assert after.failure.message == before.failure.message
