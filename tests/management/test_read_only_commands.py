@@ -145,6 +145,20 @@ def test_doctor_finds_rows_that_should_not_be(live_pump, clock):
     ]
 
 
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("child_state", ["scheduled", "dead_lettered"])
+def test_doctor_demands_no_purge_of_a_job_that_is_still_needed(live_pump, clock, child_state):
+    ended_at = clock if child_state == "dead_lettered" else None
+    DependencyFactory.create(
+        parent=JobFactory.create(state="succeeded", terminal_at=clock - timedelta(days=9)),
+        child=JobFactory.create(state=child_state, terminal_at=ended_at),
+        settled=True,
+    )
+    assert "purge" not in codes(clock)
+    JobFactory.create(state="succeeded", terminal_at=clock - timedelta(days=8))
+    assert "purge" in codes(clock)
+
+
 def test_doctor_finds_jobs_past_their_retention(live_pump, clock):
     JobFactory.create(state="succeeded", terminal_at=clock - timedelta(days=7, hours=2))
     JobFactory.create(state="cancelled", terminal_at=clock - timedelta(days=7, minutes=2))

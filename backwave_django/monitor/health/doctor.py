@@ -27,7 +27,8 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.pumps import read_pump_views
 from backwave_django.monitor.remedies import format_manage_command
-from backwave_django.store.maintenance.purge import find_purge_targets
+from backwave_django.store import default_store
+from backwave_django.store.maintenance.purge import find_purge_targets, has_jobs_to_purge
 from backwave_django.store.opening import DjangoExecutor, connection
 from backwave_django.store.reads.server import find_oldest_transaction, has_asynchronous_standby
 
@@ -177,7 +178,7 @@ def _overdue_purge_alerts(clock: datetime) -> Iterator[Alert]:
         DjangoExecutor(config.database), config.retention, now=cutoff
     )
     for entry in overdue:
-        if entry.queue:
+        if entry.queue and has_jobs_to_purge(default_store(), entry, now=cutoff):
             text = _("Queue %(queue)s has %(state)s jobs older than RETENTION allows.")
             remedy = _("Start a pump, or run: %(command)s")
             params = {

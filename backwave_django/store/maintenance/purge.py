@@ -347,6 +347,15 @@ def find_purge_targets(
     return targets, rows[0].clock
 
 
+def has_jobs_to_purge(session: Session, target: _PurgeTarget, *, now: datetime) -> bool:
+    """Return whether a purge has work to do among a target's jobs. This only reads."""
+    rows = _find_purge_candidates(session, target, set(), since=None, limit=PURGE_BATCH, now=now)
+    jobs = [EndedJob(row.id, row.workflow) for row in rows]
+    if len(jobs) >= PURGE_BATCH:  # Even if these must stay, no purge has looked at them.
+        return True
+    return len(_find_jobs_still_needed(session, jobs, {}, now=now)) < len(jobs)
+
+
 def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """Delete rows past their retention; see ``Store.purge``."""
     for statement, kept_for in _LIMIT_STATE_CLEANUPS:
