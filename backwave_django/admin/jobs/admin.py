@@ -154,6 +154,11 @@ class JobAdmin(RowActionsAdmin):
         )
         return [replacements.get(column, column) for column in super().get_list_display(request)]
 
+    def get_list_display_links(self, request: HttpRequest, list_display: Any) -> Any:
+        """Return the columns that link to the job: its ID, if a subclass lacks the usual ones."""
+        links = super().get_list_display_links(request, list_display)
+        return ("short_id",) if links and set(links).isdisjoint(list_display) else links
+
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Return the class of the list, which reads pages by key instead of by offset."""
         from backwave_django.admin.jobs.changelist import JobChangeList  # noqa: PLC0415

@@ -329,3 +329,10 @@ def test_job_of_an_observer_names_the_job_that_it_is_about(admin_client, message
     text = checked_html(admin_client.get(LIST, {"type": "listed.notify"}))
     assert f"event=&lt;listed.charge {handle.id}&gt;" in text
     assert "hunter2" not in text
+
+
+def test_list_without_the_job_type_links_the_id(admin_client, monkeypatch):
+    monkeypatch.setattr("backwave_django.admin.JobAdmin.list_display", ("attempt", "short_id"))
+    job = JobFactory.create()
+    link = reverse("admin:backwave_job_change", args=[job.pk])
+    assert f'field-short_id"><a href="{link}' in admin_client.get(LIST).text
