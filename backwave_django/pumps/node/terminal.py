@@ -22,6 +22,14 @@ def has_terminal() -> bool:
     return os.isatty(_STDIN)
 
 
+def is_in_background() -> bool:
+    """Return whether reading its terminal would suspend this process, as after a shell's ``&``."""
+    try:
+        return os.name == "posix" and os.tcgetpgrp(_STDIN) != os.getpgrp()
+    except OSError:
+        return False
+
+
 def save_terminal_modes() -> None:
     """Remember the terminal's modes, if this process is in its foreground."""
     if _is_in_foreground():

@@ -15,6 +15,7 @@ from typing import Final
 
 from django.utils.autoreload import get_child_arguments
 
+from backwave_django.pumps.node.terminal import is_in_background
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.supervisor.forking import ForkedProcess, ForkTemplate
 from backwave_django.store.hints import Hint, hub
@@ -37,7 +38,7 @@ class ChildProcess:
     parent dies, and the child drains then too.
 
     With ``shares_terminal``, the child keeps this process's group and standard input instead. It
-    needs both to read from the terminal.
+    needs both to read from the terminal. If this process is in the background, it gets no input.
 
     While the child sends no reports, the parent calls ``is_busy`` every 2 s. A true result resets
     ``silent_seconds``.
@@ -164,7 +165,7 @@ def _start_child_process(
         [*get_child_arguments(), CHILD_OPTION, str(descriptor)],
         pass_fds=(descriptor,),
         # A terminal suspends a background group if a job's program, such as ffmpeg, uses it.
-        stdin=None if shares_terminal else subprocess.DEVNULL,
+        stdin=None if shares_terminal and not is_in_background() else subprocess.DEVNULL,
         process_group=None if shares_terminal else 0,
     )
 

@@ -1,4 +1,4 @@
-"""A management command in the foreground of a real pseudo-terminal."""
+"""A management command in a real pseudo-terminal."""
 
 import os
 import select
@@ -20,14 +20,19 @@ _SHELL = """
 import os, signal, subprocess, sys
 os.login_tty(0)
 signal.signal(signal.SIGINT, lambda *_: None)
-print(f"[exit code {subprocess.call(sys.argv[1:])}]", flush=True)
+command = [word for word in sys.argv[1:] if word != "&"]
+code = subprocess.call(command, process_group=0 if "&" in sys.argv else None)
+print(f"[exit code {code}]", flush=True)
 while True:
     signal.pause()
 """
 
 
 class Terminal:
-    """A terminal in which one command runs. ``screen`` is all that it has shown."""
+    """A terminal in which one command runs. ``screen`` is all that it has shown.
+
+    The argument ``&`` starts the command in the background.
+    """
 
     def __init__(self, arguments: Sequence[str], *, environ: Mapping[str, str]) -> None:
         self._keyboard, self._device = os.openpty()

@@ -81,3 +81,8 @@ async def nap() -> None:
 def pay(gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
     until(Path(gate).exists)
     ctx.raise_if_cancelled()
+
+
+@backwave.job("buggy.read_input")
+def read_input():
+    subprocess.run(["/bin/cat"], check=True)
