@@ -38,7 +38,7 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_if_in_other_database_transaction
-from backwave_django.jobs.runtime.context import current
+from backwave_django.jobs.runtime.context import current, note_enqueue
 from backwave_django.logs import warn_once
 
 
@@ -79,6 +79,7 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
     )
     if step is not None and step.try_defer_message(job, message):
         return
+    note_enqueue([job])
     patch_result_backend(app.backend)
     try:
         if options.publishes_outside_transaction(name) and not (step and step.is_ending):

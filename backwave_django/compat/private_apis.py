@@ -258,6 +258,9 @@ PATCHES: Final = (
     ),
     # With Celery
     *_apis_from_paths(
+        "a debugger may see no variables in Celery's tasks", "celery.app.trace.traceback_clear"
+    ),
+    *_apis_from_paths(
         "the arguments of Celery's tasks may appear in logs", "celery.app.amqp.saferepr"
     ),
     *_apis_from_paths("a chord may read its results from a replica", "django.db:router.routers"),

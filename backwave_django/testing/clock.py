@@ -10,13 +10,6 @@ from unittest import mock
 from django.utils import timezone
 
 
-class _FakeDatetimeMeta(type):
-    """The metaclass of a stand-in for ``datetime``, so that ``isinstance`` accepts real ones."""
-
-    def __instancecheck__(cls, instance: object) -> bool:
-        return isinstance(instance, datetime)
-
-
 class VirtualClock:
     """The clock of a test ``Harness``. It stands still until the test moves it.
 
@@ -38,9 +31,15 @@ class VirtualClock:
             local = self._now.astimezone(tz)
             return local if tz else local.replace(tzinfo=None)
 
+        # Under freezegun, ``datetime`` is a subclass with a metaclass of its own.
+        class StandInMeta(type(datetime)):  # type: ignore[misc]  # known only at run time
+            def __instancecheck__(cls, instance: object) -> bool:
+                return isinstance(instance, datetime)
+
         # The function itself stays, because fields and other modules hold references to it.
-        stand_in = _FakeDatetimeMeta("datetime", (datetime,), {"now": staticmethod(now)})
-        return mock.patch.object(timezone, "datetime", stand_in)
+        stand_in = StandInMeta("datetime", (datetime,), {"now": staticmethod(now)})
+        # freezegun caches what to replace in a module until the module's set of names changes.
+        return mock.patch.multiple(timezone, datetime=stand_in, backwave_clock=self, create=True)
 
     def move_to(self, instant: datetime) -> None:
         """Move forward to ``instant``. A time in the past changes nothing."""

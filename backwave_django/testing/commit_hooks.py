@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.calls import current_remembered_call
+from backwave_django.jobs.runtime.context import JobContext, current, set_current_context
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
@@ -23,6 +25,7 @@ class _RunOnceCallback:
         self.function = function
         self.has_run = False
         self.is_from_step = current_remembered_call.get() is not None
+        self.job_context = _find_context_at_commit()
         self.open_context: Callable[[], AbstractContextManager[object]] = nullcontext
         update_wrapper(self, function, updated=())
 
@@ -30,7 +33,8 @@ class _RunOnceCallback:
         if self.has_run:
             return None
         self.has_run = True
-        with self.open_context():
+        in_job = set_current_context(self.job_context) if self.job_context else nullcontext()
+        with in_job, self.open_context():
             return self.function()
 
     def __getattr__(self, name: str) -> Any:
@@ -112,6 +116,16 @@ def forbid_locks_outside_atomic(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
         yield
     finally:
         del vars(wrapper.ops)["for_update_sql"]
+
+
+def _find_context_at_commit() -> JobContext | None:
+    """Return what ``current()`` would be in a worker, for a callback that is registered now.
+
+    The commit happens inside the job function, unless the job is atomic.
+    """
+    ctx = current()
+    job_type = registry.find(ctx.wire_name) if ctx else None
+    return None if job_type and job_type.atomic else ctx
 
 
 def _register_run_once_callback(

@@ -4,16 +4,25 @@ The job is released instead of being left to its lease, so that no virtual time 
 after a real death, it is claimed again under its limits, and has not used up an attempt.
 """
 
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Iterable
+from typing import Final, TypeVar
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
+from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 
 End = TypeVar("End", bound=e.AttemptEnded)
+
+#: Backwave's own jobs that send something. A project cannot make them idempotent.
+_SPARED_TYPES: Final = frozenset({MAIL_TYPE, CELERY_BEAT_JOB_TYPE})
+_SECOND_RUN_NOTE: Final = (
+    "This job had already succeeded, and run_twice ran it again, as if its worker had died. "
+    "Make it idempotent, for example with ctx.remember() or atomic=True."
+)
 
 
 class WorkerDeaths:
@@ -25,13 +34,19 @@ class WorkerDeaths:
 
     def lose_first_success(self, job: LeasedJob, ended: End) -> End | e.AttemptReleased:
         """Return a release in place of a job's first success, and any other end as it is."""
-        is_spared = not self.is_enabled or job.at_most_once or job.job_id in self._victims
-        if is_spared or not isinstance(ended, e.AttemptSucceeded):
+        is_spared = not self.is_enabled or job.at_most_once or job.wire_name in _SPARED_TYPES
+        if is_spared or job.job_id in self._victims or not isinstance(ended, e.AttemptSucceeded):
             return ended
         self._victims.add(job.job_id)
         return e.AttemptReleased(
             lease_id=job.lease_id, started_at=ended.started_at, ran=True, log=ended.log
         )
+
+    def annotate_errors(self, job: LeasedJob, errors: Iterable[BaseException]) -> None:
+        """Add a note to an attempt's errors if the job's first success was lost."""
+        if job.job_id in self._victims:
+            for error in errors:
+                error.add_note(_SECOND_RUN_NOTE)
 
 
 class DyingAtomicRunner(AtomicRunner, frozen=True, kw_only=True):

@@ -89,7 +89,7 @@ class Harness:
 
     With ``run_twice``, each job runs as if its worker had died just before recording its first
     success. Saved steps and chunks are not repeated, an atomic job's writes are rolled back, and
-    ``at_most_once`` jobs run once. Both runs count as attempts here, and against rate limits.
+    mail and ``at_most_once`` jobs run once. Both runs count as attempts and against rate limits.
 
     With ``strict``, a warning of a likely mistake raises ``AssertionError``, once the jobs have run
     or when the harness closes.

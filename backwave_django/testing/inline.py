@@ -42,6 +42,7 @@ from backwave_django.pumps.attempts.execution import make_failure_event
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.attempts.scope import AttemptScopes
 from backwave_django.pumps.attempts.setup import load_middleware
+from backwave_django.pumps.integrations.celery import keep_frames_of_celery_tasks
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.progress import ProgressBuffer
@@ -223,11 +224,14 @@ class InlineAttemptRunner:
         self._advance_time(assignment, timedelta(0))  # jobs of the same claim may have waited
         in_transaction = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
         savepoints = [_AttemptSavepoint(wrapper) for wrapper in in_transaction]
+        raised = self._errors.raised
+        earlier_errors = len(raised)
         with ExitStack() as stack:
             for savepoint in savepoints:
                 stack.enter_context(savepoint.wrapper.execute_wrapper(savepoint))
                 stack.enter_context(forbid_locks_outside_atomic(savepoint.wrapper))
             stack.enter_context(self._replays.watch(job))
+            stack.enter_context(keep_frames_of_celery_tasks())
             ended = copy_context().run(self._run_attempt, assignment)
         for savepoint in savepoints:
             if not savepoint.try_commit() and savepoint.has_writes:
@@ -236,12 +240,12 @@ class InlineAttemptRunner:
                     "earlier writes are lost here, but a pump would keep them; put "
                     "transaction.atomic() around the statement, or use TransactionTestCase"
                 )
-        raised = self._errors.raised
         for error in self._run_commit_callbacks(job):
             raised.append(error)
             if isinstance(ended, e.AttemptSucceeded):  # Its function would have raised this.
                 ended = self._build_failure_event(job, error)
         self._spender.flush()
+        self.deaths.annotate_errors(job, raised[earlier_errors:])
         if raised and isinstance(raised[-1], KeyboardInterrupt):
             raise raised.pop()
         return (*events, self.deaths.lose_first_success(job, ended))

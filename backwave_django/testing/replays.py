@@ -1,10 +1,12 @@
 """Warns of a replay that sends mail again, or gathers other calls than its first attempt did."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from copy import copy
 from enum import Enum
 from functools import partial
+from inspect import getattr_static, getgeneratorlocals, isgenerator
+from operator import length_hint
 from typing import Final
 from unittest import mock
 from uuid import UUID
@@ -17,11 +19,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.payload.typed.classes import is_typed_class
 from backwave_django.jobs.runtime.context import note_effect
-from backwave_django.jobs.runtime.durable.parts import (
-    find_max_length,
-    find_source_iterators,
-    get_first_loop_source,
-)
+from backwave_django.jobs.runtime.durable.parts import find_source_iterators
 from backwave_django.jobs.runtime.durable.waits import (
     CHANGED_CALLS_WARNING,
     REPEATED_EFFECT_WARNING,
@@ -30,7 +28,6 @@ from backwave_django.jobs.runtime.durable.waits import (
 from backwave_django.logs import warn_of_mistake
 from backwave_django.testing.commit_hooks import OnCommitEmulator
 
-_SENT_MAIL: Final = "sent mail"
 #: The arguments have not been validated yet, so they may contain themselves.
 _MAX_DEPTH: Final = 6
 _REPEATABLE_SOURCES: Final = (list, tuple, type(iter([0])), type(iter(())))
@@ -49,29 +46,50 @@ class ReplayWatcher:
         listener = partial(self._check_wait, job)
         wait_listeners.append(listener)
         try:
-            with _watch_mail(partial(note_effect, _SENT_MAIL)):
+            with _watch_mail():
                 yield
         finally:
             wait_listeners.remove(listener)
 
-    def _check_wait(self, job: LeasedJob, name: str, calls: object, *, is_replay: bool) -> None:
-        summary = _peek_at_sources(calls) if isinstance(calls, Iterator) else _extract_ids(calls)
+    def _check_wait(
+        self, job: LeasedJob, name: str, calls: object, *, effects: set[str], is_replay: bool
+    ) -> None:
+        summary = _summarize_calls(calls)
         if not is_replay:
             self._first_calls[job.job_id, name] = summary
             return
         if self._first_calls.get((job.job_id, name), summary) != summary:
             warn_of_mistake(CHANGED_CALLS_WARNING, job.wire_name, name)
         # In a TestCase, the callbacks from before this wait run only after the attempt.
-        warn = partial(warn_of_mistake, REPEATED_EFFECT_WARNING, job.wire_name, _SENT_MAIL, name)
-        self._hooks.wrap_pending_outside_steps(partial(_watch_mail, warn))
+        self._hooks.wrap_pending_outside_steps(partial(_warn_of_effects, job, name, effects))
 
 
-def _peek_at_sources(calls: Iterator[object]) -> object:
-    """Describe the lists and querysets that an iterator reads, without advancing it."""
+@contextmanager
+def _warn_of_effects(job: LeasedJob, wait_name: str, effects: set[str]) -> Iterator[None]:
+    """Warn that the replay has repeated whatever the block adds to ``effects``."""
+    effects.clear()
+    with _watch_mail():
+        yield
+    for effect in sorted(effects):
+        warn_of_mistake(REPEATED_EFFECT_WARNING, job.wire_name, effect, wait_name)
+
+
+def _summarize_calls(calls: object) -> object:
+    """Describe a gather's calls, or the sources of their iterator, without advancing it."""
     iterators = find_source_iterators(calls).values()
-    sources = (*iterators, *map(get_first_loop_source, iterators))
-    rows = [list(copy(each)) for each in sources if isinstance(each, _REPEATABLE_SOURCES)]
-    return find_max_length(calls), _extract_ids(rows)
+    # From Python 3.15 on, a generator expression holds its first iterable, not an iterator of it.
+    iterables = [getgeneratorlocals(each).get(".0") for each in iterators if isgenerator(each)]
+    return [
+        _extract_ids(list(copy(each))) if isinstance(each, _REPEATABLE_SOURCES) else _measure(each)
+        for each in (calls, *iterators, *iterables)
+    ]
+
+
+def _measure(source: object) -> int:
+    """Return the number of items in a source, or 0 if it is unknown."""
+    with suppress(Exception):  # A wrapper such as a progress bar may have no length after all.
+        return length_hint(source)
+    return 0
 
 
 def _extract_ids(value: object, depth: int = _MAX_DEPTH) -> object:
@@ -92,13 +110,15 @@ def _extract_ids(value: object, depth: int = _MAX_DEPTH) -> object:
     return None
 
 
-def _watch_mail(on_mail: Callable[[], None]) -> AbstractContextManager[object]:
-    """Return a context manager in which each mail to the test's outbox calls ``on_mail``."""
-    send_messages = EmailBackend.send_messages
+def _watch_mail() -> AbstractContextManager[object]:
+    """Return a context manager in which each mail to the test's outbox is noted as an effect."""
+    original = getattr_static(EmailBackend, "send_messages")
 
-    def note_and_send(self: EmailBackend, messages: Sequence[EmailMessage]) -> int:
+    def note_and_send(self: EmailBackend, messages: Sequence[EmailMessage]) -> object:
         if messages:
-            on_mail()
-        return send_messages(self, messages)
+            note_effect("sent mail")
+        # Unlike a function, a test's mock is not bound to the instance.
+        send = original.__get__(self) if hasattr(type(original), "__get__") else original
+        return send(messages)
 
     return mock.patch.object(EmailBackend, "send_messages", note_and_send)

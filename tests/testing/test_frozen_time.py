@@ -40,3 +40,25 @@ def test_frozen_test_leaves_no_reader_of_rows_that_drops_time_zones(frozen):
         read = build_row_factory(StoredCheckpoint, StoredCheckpoint._fields, converters)
     row = read((1, "accept", "1", 1, 1, 1, 0, "2027-01-05 12:00:00"))
     assert row.saved_at == datetime(2027, 1, 5, 12, tzinfo=UTC)
+
+
+def test_virtual_now_moves_on_from_the_frozen_time():
+    with freeze_time("2027-01-05"):
+        with Harness(virtual_now=True, schedules=False) as harness:
+            harness.advance(days=1)
+            assert timezone.now() == timezone.datetime(2027, 1, 6, tzinfo=UTC)
+            assert stamp.enqueue(None).wait(86_400).output[1] == timezone.localdate(
+                datetime(2027, 1, 6, tzinfo=UTC)
+            )
+        assert timezone.now() == datetime(2027, 1, 5, tzinfo=UTC)
+
+
+def test_virtual_now_outlasts_a_freeze_inside_the_harness():
+    start = datetime(2020, 1, 1, tzinfo=UTC)
+    for _ in range(2):
+        with Harness(now=start, virtual_now=True, schedules=False):
+            with freeze_time("2027-01-05"):
+                assert timezone.now() == start
+            assert timezone.now() == start
+        with freeze_time("2027-01-05"):
+            assert timezone.now() == datetime(2027, 1, 5, tzinfo=UTC)

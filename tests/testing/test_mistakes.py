@@ -1,6 +1,7 @@
 """Each likely mistake fails a strict harness, and its deliberate spelling does not."""
 
 from contextlib import contextmanager, nullcontext, suppress
+from unittest import mock
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -99,6 +100,77 @@ def test_generators_with_nested_loops_or_filters_are_no_mistake():
         declare(bill_all).enqueue().wait(5, raises=True)
 
 
+class ProgressBar:
+    """Like ``tqdm``, this has a ``__len__`` that raises if it wraps a generator."""
+
+    def __init__(self, items):
+        self.items = items
+
+    def __iter__(self):
+        yield from self.items
+
+    def __len__(self):
+        return len(self.items)
+
+
+@pytest.mark.parametrize(
+    "build_calls",
+    [
+        lambda count: (bill.s(row) for row in range(count)),
+        lambda count: map(bill.s, set(range(count))),
+        lambda count: ProgressBar([bill.s(1)] * count),
+    ],
+)
+def test_replay_gathers_from_a_shorter_source(is_meant, build_calls):
+    def bill_all(ctx=CONTEXT):
+        ctx.gather("bills", build_calls(2 if is_meant or ctx.lease_token == 1 else 1))
+
+    with failing_with("other calls for the gather 'bills'", unless=is_meant):
+        declare(bill_all).enqueue().wait(5)
+
+
+def test_calls_of_unknown_length_are_no_mistake():
+    def bill_all(ctx=CONTEXT):
+        return [part.output for part in ctx.gather("a", ProgressBar(map(bill.s, [1, 3])))]
+
+    with Harness(strict=True):
+        assert declare(bill_all).enqueue().wait(5).output == [1, 3]
+
+
+@pytest.mark.parametrize("autospec", [None, True])
+def test_mock_of_the_mail_backend_is_called_as_without_a_harness(autospec):
+    target = "django.core.mail.backends.locmem.EmailBackend.send_messages"
+    with mock.patch(target, autospec=autospec) as send_messages:
+        greet()
+        with Harness():
+            declare(greet).enqueue().wait(5)
+    outside, inside = ([*map(type, call.args)] for call in send_messages.call_args_list)
+    assert inside == outside
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_keyed_children_on_commit_are_no_mistake(atomic):
+    def body(ctx=CONTEXT):
+        bill.options(unique="first").on_commit(1)
+        transaction.on_commit(lambda: bill.options(unique="second").enqueue(1))
+        if not atomic:
+            ctx.snooze("rest", 1)
+
+    with Harness(strict=True, run_twice=True) as harness:
+        declare(body, atomic=atomic).enqueue()
+        harness.advance(seconds=5)
+    assert [job.state for job in backwave.find_jobs(type=bill)] == ["succeeded"] * 2
+
+
+@pytest.mark.parametrize("on_commit", [False, True])
+@pytest.mark.parametrize("good_runs", [0, 1])
+def test_only_an_error_of_the_second_run_mentions_run_twice(good_runs, on_commit):
+    take = ([None] * good_runs).pop
+    with Harness(run_twice=True), pytest.raises(IndexError) as caught:
+        declare(lambda: transaction.on_commit(take) if on_commit else take()).enqueue().wait(5)
+    assert str(getattr(caught.value, "__notes__", "")).count("run_twice") == good_runs
+
+
 def test_output_of_a_failed_part(is_meant):
     def collect(ctx=CONTEXT):
         parts = ctx.gather("bills", map(bill.s, [1, 2, 3]))
@@ -161,6 +233,7 @@ def test_key_of_another_type(is_meant):
         (lambda _ctx: bill.enqueue(1).id, "enqueued mistakes.bill"),
         (lambda _ctx: bill.on_commit(1).id, "enqueued mistakes.bill"),
         (lambda _ctx: backwave.chain(bill.s(1), bill.s(3)).enqueue().id, "enqueued mistakes.bill"),
+        (lambda _ctx: transaction.on_commit(bill.s(1).enqueue), "enqueued mistakes.bill"),
         (lambda _ctx: greet(), "sent mail again"),
         (lambda _ctx: transaction.on_commit(greet), "sent mail again"),
     ],

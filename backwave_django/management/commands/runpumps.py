@@ -10,7 +10,7 @@ import socket
 import sys
 import threading
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
 from io import StringIO
@@ -42,6 +42,7 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.attempts.setup import import_urlconf
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
+from backwave_django.pumps.integrations.celery import keep_frames_of_celery_tasks
 from backwave_django.pumps.limitations import IS_LINUX, SERVER_CHECK_TAG
 from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
 from backwave_django.pumps.node.node import Node
@@ -283,7 +284,8 @@ class Command(BaseCommand):
                 warn("runpumps --health-file", "pass --http-bind, and probe /readyz")
                 plan = replace(plan, health_file=Path(options["health_file"]))
             _require_migrated_database(config)
-            code = self._run_plan(plan, config, options)
+            with keep_frames_of_celery_tasks() if plan.is_debugging else nullcontext():
+                code = self._run_plan(plan, config, options)
         except ConfigurationError as error:
             raise CommandError(str(error)) from error
         finally:

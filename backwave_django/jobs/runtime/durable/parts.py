@@ -4,14 +4,11 @@ This module builds these jobs, and saves a snapshot of how they ended.
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence, Sized
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import fields
-from dis import get_instructions
 from gc import get_referents
 from inspect import getgeneratorlocals, isgenerator
 from itertools import count, islice
-from operator import length_hint
 from sys import maxsize
 from typing import Any, Final
 
@@ -47,40 +44,6 @@ def build_gather_jobs(calls: Iterable[Any]) -> list[NewJob]:
         if not hasattr(call, "new_step"):
             raise InvalidOption("calls", type(call).__name__, hint)
     return [call.new_step() for call in signatures]
-
-
-def is_count_different(calls: object, saved_count: int) -> bool:
-    """Return whether a replayed gather surely has another number of ``calls`` than it enqueued.
-
-    A replay must not consume a generator, which may have side effects. But its source may show
-    that it has too few items.
-    """
-    if isinstance(calls, Sized):
-        return len(calls) != saved_count
-    return find_max_length(calls) < saved_count
-
-
-def find_max_length(items: object) -> int:
-    """Return the most items that an iterator can still yield, without advancing it."""
-    if isgenerator(items):
-        loops = sum(each.opname == "FOR_ITER" for each in get_instructions(items.gi_code))
-        return find_max_length(get_first_loop_source(items)) if loops == 1 else maxsize
-    if isinstance(items, map | zip | filter | enumerate):
-        sources = find_source_iterators(items, depth=2).values()
-        return min(
-            (find_max_length(each) for each in sources if each is not items), default=maxsize
-        )
-    with suppress(OverflowError):
-        return length_hint(items, maxsize)
-    return maxsize
-
-
-def get_first_loop_source(items: object) -> object:
-    """Return what the first loop of a generator expression reads, or ``None`` for other objects.
-
-    That is the iterable as written from Python 3.15 on, and its iterator in earlier versions.
-    """
-    return getgeneratorlocals(items).get(".0") if isgenerator(items) else None
 
 
 def consume_islices_on_replay(calls: Iterable[Any]) -> dict[int, object]:

@@ -44,7 +44,6 @@ from backwave_django.jobs.runtime.durable.parts import (
     build_gather_jobs,
     consume_islices_on_replay,
     find_source_iterators,
-    is_count_different,
     read_gather_snapshot,
 )
 from backwave_django.jobs.runtime.progress import AttemptProgress
@@ -71,7 +70,8 @@ _DESCRIPTIONS_BY_WAIT_KIND: Final = {
     WaitKind.GATHER: "waiting for the jobs of {name!r}",
 }
 
-#: Each gets a wait's name, its calls if it is a gather, and ``is_replay``. A ``Harness`` adds one.
+#: Each gets a wait's name, its calls if it is a gather, the set in which the attempt notes its
+#: ``effects``, and ``is_replay``. A ``Harness`` adds one.
 wait_listeners: Final[list[Callable[..., None]]] = []
 
 
@@ -198,7 +198,8 @@ class DurableWaits:
             ids = self._enqueue_gathered_jobs(name, build_gather_jobs(calls))
             return PendingWait(wait, parts=_read_gathered_jobs(ids), raises=raises)
         hex_ids = cast("list[str]", decode(saved.value))
-        if is_count_different(calls, len(hex_ids)):
+        # Measuring other iterables would run the project's code, so only a harness does that.
+        if (type(calls) is list or type(calls) is tuple) and len(calls) != len(hex_ids):
             warn_of_mistake(CHANGED_CALLS_WARNING, self._wire_name, name)
         self._unconsumed_iterators |= consume_islices_on_replay(calls)
         if (snapshot := read_gather_snapshot(self._checkpoints, name)) is not None:
@@ -299,7 +300,7 @@ class DurableWaits:
         self._calls.mark_errors_handled_at_wait()
         saved = checkpoints.take(kind.key(name))
         for listener in wait_listeners:
-            listener(name, calls, is_replay=saved is not None)
+            listener(name, calls, effects=self._effects, is_replay=saved is not None)
         if saved is None:
             checkpoints.raise_if_cannot_continue()
             checkpoints.raise_if_cancel_requested()

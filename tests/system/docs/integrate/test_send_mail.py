@@ -40,6 +40,6 @@ def test_mail_is_sent_by_a_job_unless_its_transaction_rolls_back(
 
 def test_the_guides_test_passes(monkeypatch, tmp_path, settings, db, mailoutbox):
     given = Project(monkeypatch, tmp_path).run(GUIDE.block("def test_mail"), send_mail=send_mail)
-    with Harness() as harness:
+    with Harness(run_twice=True, strict=True) as harness:
         given.test_mail_waits_for_a_pump(settings, harness, mailoutbox)
     assert mailoutbox[0].to == ["ada@example.com"]

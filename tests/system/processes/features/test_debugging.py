@@ -15,6 +15,20 @@ from tests.system.processes.processes import await_death
 from tests.system.processes.terminals import CTRL_C, Terminal
 
 GUIDE = Guide("write/debug-a-job.md")
+CELERY_TASK = """
+import backwave_django as backwave
+from celery import Celery
+
+app = Celery("orders")
+
+@app.task
+def parse(word):
+    return int(word)
+
+@backwave.job("orders.start")
+def start():
+    parse.delay("tea")
+"""
 
 
 @pytest.fixture
@@ -180,3 +194,20 @@ def test_guide_leads_from_a_failure_to_its_fix(runpumps, save):
     assert_shows(debug.shown, terminal.screen)
     save(code.replace("[country]", "[country.upper()]"))
     until(lambda: outcomes(job) == ["failed", "released", "succeeded"])
+
+
+@pytest.mark.cost("long")
+def test_program_that_reads_its_input_does_not_suspend_a_background_worker(runpumps):
+    handle = jobs.read_input.enqueue()
+    runpumps("--reload", "&")
+    until(lambda: outcomes(handle) == ["succeeded"])
+
+
+@pytest.mark.cost("long")
+def test_pdb_sees_the_variables_of_a_celery_task(runpumps, save, child_environ):
+    child_environ["CELERY_BROKER_URL"] = "backwave://"
+    save(CELERY_TASK)
+    JobFactory.create(wire_name="orders.start", payload='{"args": [], "kwargs": {}}')
+    terminal = runpumps("--pdb")
+    terminal.read_until("(Pdb) ")
+    assert terminal.ask_debugger("p word") == "'tea'"

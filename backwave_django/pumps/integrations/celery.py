@@ -1,0 +1,21 @@
+"""Lets a debugger see the variables of a Celery task that has raised."""
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def keep_frames_of_celery_tasks() -> Iterator[None]:
+    """Keep Celery from clearing the frames of a failed task, in the whole process."""
+    if "backwave_django.celery_broker" not in sys.modules:
+        yield
+        return
+    from celery.app import trace  # noqa: PLC0415 - Celery is optional.
+
+    original = getattr(trace, "traceback_clear", None)
+    trace.traceback_clear = lambda *_args, **_kwargs: None
+    try:
+        yield
+    finally:
+        trace.traceback_clear = original
