@@ -15,6 +15,7 @@ from celery import VERSION, exceptions, signals, states
 from celery.backends.base import DisabledBackend
 from msgspec.structs import replace
 
+from backwave_django import telemetry
 from backwave_django.celery_broker.apps import BrokerOptions, primary_celery_app
 from backwave_django.celery_broker.job_type import CeleryTaskJobType
 from backwave_django.celery_broker.messages import Message, revocation_key, termination_signal_key
@@ -31,6 +32,7 @@ from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.runtime.context import current
 from backwave_django.store import celery_results as tables
 
@@ -72,6 +74,7 @@ def report_outcome_to_celery(event: OutcomeEvent) -> None:
     )
     if event.state is JobState.CANCELLED or event.cause is Cause.EXPIRED:
         report = _report_revoked
+    _show_stack_in_sentry(history)
     headers = {"id": request.id, "task": task.name} | message.headers | {"retries": retries}
     _report_and_enqueue_follow_ups(report, request, event, replace(message, headers=headers))
 
@@ -107,6 +110,15 @@ def _report_and_enqueue_follow_ups(
             with tables.transaction():
                 if tables.try_create_marker(task_ended_marker_key(event.job_id)):
                     insert_jobs([job for job, _message in step.held_messages])
+
+
+def _show_stack_in_sentry(history: JobHistory) -> None:
+    """Add the task's last stack to the event that Celery's own log line causes."""
+    failure = history.attempts[-1].failure if history.attempts else None
+    if failure and failure.traceback and telemetry.reports_to_sentry():
+        from backwave_django.sentry.events import add_traceback_to_scope  # noqa: PLC0415
+
+        add_traceback_to_scope(failure.traceback)
 
 
 def _report_revoked(request: Any, event: OutcomeEvent) -> None:

@@ -38,6 +38,9 @@ class Lease(PartiallyIndexedModel):
     trial = models.CharField(max_length=16, null=True)  # noqa: DJ001
     #: The timeout of an exclusive job whose function is still running, as JSON.
     pending_timeout = models.TextField(null=True)  # noqa: DJ001 - NULL is "has not timed out"
+    #: The frames of the attempt's last stack sample, and when that was taken.
+    stack = models.TextField(null=True)  # noqa: DJ001 - NULL is "not sampled"
+    sampled_at = models.DateTimeField(null=True)
 
     class Meta:
         default_permissions = ("view",)

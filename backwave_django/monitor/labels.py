@@ -12,6 +12,7 @@ from backwave_django.core.lifecycle.interruptions import was_interrupted_too_oft
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause
+from backwave_django.core.signals import GiveUp
 from backwave_django.models import Job, Outcome
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.formats import format_duration
@@ -159,8 +160,15 @@ def describe_how_job_ended(job: Job, last_outcome: Outcome | None) -> str:
         text = _("The job is %(state)s: %(cause)s.")
     sentence = text % params
     if params["error"] and cause != Cause.CRASHED:
-        sentence = f"{sentence} {_('The last attempt raised %(error)s.') % params}"
+        sentence = f"{sentence} {describe_last_error(str(params['error']))}"
     return sentence
+
+
+def describe_last_error(error_class: str) -> str:
+    """Return a sentence that names the exception of a job's last attempt."""
+    if error_class == f"{GiveUp.__module__}.{GiveUp.__name__}":
+        return _("The job gave up.")
+    return _("The last attempt raised %(error)s.") % {"error": error_class}
 
 
 def _has_run_out_of_time(job: Job) -> bool:

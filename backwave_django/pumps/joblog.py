@@ -12,14 +12,15 @@ its ``INFO`` lines are made for the attempt alone, and no handler sees them.
 from __future__ import annotations
 
 import logging
-import re
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import lru_cache
 from io import TextIOBase
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -32,7 +33,8 @@ from backwave_django.jobs.masking.quotes import JobSecrets, get_attempt_secrets
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.logs import current_job_log
 from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_fields
-from backwave_django.pumps.reporting.tracebacks import truncate_middle
+from backwave_django.pumps.reporting.output import LineStream
+from backwave_django.pumps.reporting.tracebacks import describe_exception, truncate_middle
 
 if TYPE_CHECKING:
     from backwave_django.pumps.reporting.progress import ProgressBuffer
@@ -40,42 +42,12 @@ if TYPE_CHECKING:
 #: A log is read next to the outcome. Longer logs belong in a logging system.
 MAX_LOG_CHARS: Final = 16_000
 _MAX_LINE_CHARS: Final = 1_000
-#: Later lines are only counted, so that a verbose job cannot grow the process.
+#: Beyond this, lines in the middle are only counted, so that a verbose job cannot grow the process.
 _MAX_LINES: Final = 500
+_GAP_NOTE_CHARS: Final = 40
 #: Lines that people see while the attempt is running.
 _LIVE_TAIL_LINES: Final = 10
-#: Output that does not end with a line break is held back only up to this length.
-_MAX_PENDING_CHARS: Final = 100_000
-#: Django's commands colour their output if the worker has a terminal, whatever stream they get.
-_COLOUR_CODE_PATTERN: Final = re.compile(r"\x1b\[[\d;]*m")
 _stream_creation_lock: Final = threading.Lock()
-
-
-class _LineStream(TextIOBase):
-    """A text stream that passes on only whole lines, so that no secret is cut in two."""
-
-    encoding = "utf-8"
-
-    def __init__(self, add_lines: Callable[[str], None]) -> None:
-        self._add_lines = add_lines
-        self._pending = ""
-        self._lock = threading.RLock()
-
-    def writable(self) -> bool:
-        return True
-
-    def write(self, text: str) -> int:
-        with self._lock:
-            self._pending += text
-            if text.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
-                self.end_line()
-        return len(text)
-
-    def end_line(self) -> None:
-        """Pass on what has been written, even if its last line is incomplete."""
-        with self._lock:
-            text, self._pending = self._pending, ""
-            self._add_lines(text)
 
 
 class JobLog:
@@ -90,7 +62,6 @@ class JobLog:
         "_pump",
         "_secrets",
         "_stream",
-        "_tail",
     )
 
     def __init__(
@@ -101,10 +72,9 @@ class JobLog:
         self._lines: list[str] = []
         self._dropped_count = 0
         self._progress_buffer = progress_buffer
-        self._tail: tuple[str, ...] = ()
         self._secrets: JobSecrets | None = None
         self._mistakes: tuple[tuple[str, str], ...] = ()
-        self._stream: _LineStream | None = None
+        self._stream: LineStream | None = None
 
     @property
     def lease_id(self) -> UUID:
@@ -122,15 +92,17 @@ class JobLog:
     def stream(self) -> TextIOBase:
         """The stream behind ``ctx.stdout``."""
         with _stream_creation_lock:
-            self._stream = self._stream or _LineStream(self._add_output)
+            self._stream = self._stream or LineStream(
+                add_line=lambda line: self.add(_make_output_record(line)),
+                show_line=self._show_output,
+                mask=lambda text: self.secrets.mask_for_storage(text, max_chars=0),
+            )
         return self._stream
 
-    def _add_output(self, text: str) -> None:
-        text = _COLOUR_CODE_PATTERN.sub("", text)
-        if len(text.splitlines()) > 1:  # Splitting cuts a secret that has several lines.
-            text = self.secrets.mask_for_storage(text, max_chars=0)
-        for line in filter(None, text.splitlines()):
-            self.add(logging.LogRecord("stdout", logging.INFO, "", 0, line, None, None))
+    def _show_output(self, line: str) -> None:
+        if get_config().history == "detail":
+            tail = [*self._lines[1 - _LIVE_TAIL_LINES :], self._format(_make_output_record(line))]
+            self._progress_buffer.set_log_lines(self._job.lease_id, tail)
 
     def add_mistake(self, key: tuple[str, str], message: str) -> None:
         """Add a warning of ``warn_of_mistake``, once for each text and subject in ``key``."""
@@ -146,20 +118,25 @@ class JobLog:
         is_known_mistake = any(record.msg is text for text, _subject in self._mistakes)
         if is_known_mistake or get_config().history != "detail":
             return
+        self._lines.append(self._format(record))
+        if len(self._lines) > _MAX_LINES:
+            del self._lines[_MAX_LINES // 2]
+            self._dropped_count += 1
+        self._progress_buffer.set_log_lines(self._job.lease_id, self._lines[-_LIVE_TAIL_LINES:])
+
+    def _format(self, record: logging.LogRecord) -> str:
         timestamp = datetime.fromtimestamp(record.created, UTC).time().isoformat("milliseconds")
         prefix = f"{timestamp} {record.levelname} {record.name}: "
         try:
-            max_chars = _MAX_LINE_CHARS - len(prefix)
-            message = self.secrets.mask_for_storage(record.getMessage(), max_chars=max_chars)
+            message = record.getMessage()
+            if isinstance(record.exc_info, tuple) and record.exc_info[1] is not None:
+                message += f"\n{describe_exception(record.exc_info[1])}"
+            message = self.secrets.mask_for_storage(
+                message, max_chars=_MAX_LINE_CHARS - len(prefix)
+            )
         except Exception:  # the handlers report it
             message = "<a message that has no text form>"
-        line = truncate_middle(make_storable(prefix + message), maximum=_MAX_LINE_CHARS)
-        if len(self._lines) < _MAX_LINES:
-            self._lines.append(line)
-        else:
-            self._dropped_count += 1
-        self._tail = (*self._tail[1 - _LIVE_TAIL_LINES :], line)
-        self._progress_buffer.set_log_lines(self._job.lease_id, self._tail)
+        return truncate_middle(make_storable(prefix + message), maximum=_MAX_LINE_CHARS)
 
     def should_capture_info_from(self, logger: logging.Logger) -> bool:
         """Return whether to keep the ``INFO`` lines of a logger that would drop them by default.
@@ -184,18 +161,31 @@ class JobLog:
         return job_log_fields(self._job, pump=self._pump)
 
     def text(self) -> str | None:
-        """Return the attempt's log as one string, or ``None`` if nothing was logged."""
-        if self._stream is not None:
-            self._stream.end_line()
-        if not self._lines:
-            return None
-        dropped_note = (
-            [f"... {self._dropped_count:,} more lines ..."] if self._dropped_count else []
-        )
-        text = "\n".join([*self._lines, *dropped_note])
-        if len(text) > MAX_LOG_CHARS:
-            text = self.secrets.mask_for_storage(text, max_chars=MAX_LOG_CHARS)
-        return truncate_middle(text, maximum=MAX_LOG_CHARS)
+        """Return the log so far, or ``None`` if it is empty. Safe from any thread."""
+        lines = self._lines.copy()
+        if self._stream is not None and get_config().history == "detail":
+            unfinished = self._stream.list_unfinished_lines()
+            lines += [self._format(_make_output_record(line)) for line in unfinished]
+        return _join_start_and_end(lines, dropped=self._dropped_count) if lines else None
+
+
+def _make_output_record(line: str) -> logging.LogRecord:
+    return logging.LogRecord("stdout", logging.INFO, "", 0, line, None, None)
+
+
+def _join_start_and_end(lines: list[str], *, dropped: int) -> str:
+    """Join as many of the first and last lines as fit. ``dropped`` are missing from the middle."""
+    text = "\n".join(lines)
+    if not dropped and len(text) <= MAX_LOG_CHARS and len(lines) <= _MAX_LINES:
+        return text
+    first, last = _count_lines_in_half(lines), _count_lines_in_half(reversed(lines))
+    note = f"... {dropped + len(lines) - first - last:,} more lines ..."
+    return "\n".join([*lines[:first], note, *lines[-last:]])
+
+
+def _count_lines_in_half(lines: Iterable[str]) -> int:
+    sizes = list(accumulate(len(line) + 1 for line in lines))
+    return min(bisect_right(sizes, (MAX_LOG_CHARS - _GAP_NOTE_CHARS) // 2), _MAX_LINES // 2)
 
 
 def _has_configured_level(logger: logging.Logger) -> bool:

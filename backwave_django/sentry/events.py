@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +22,7 @@ from backwave_django.telemetry.sentry import continue_trace, is_celery_task, log
 if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
 
+_FRAME_PATTERN: Final = re.compile(r'(?m)^  File "(.*)", line (\d+), in (.*)\n(?:    (.*))?')
 #: What to report for the causes that may have no exception.
 _FAILURE_BY_CAUSE: Final = {
     Cause.INTERRUPTED: Failure(
@@ -65,21 +67,42 @@ def _exception_mechanism(*, is_final: bool) -> dict[str, object]:
 def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None:
     """Send a failure that has no exception object, such as a timeout or a crash."""
     module, _dot, name = failure.error_class.rpartition(".")
-    exception = {
+    exception: dict[str, object] = {
         "module": module or None,
         "type": name,
         "value": mask_text(failure.message),
         "mechanism": _exception_mechanism(is_final=is_final),
     }
+    if frames := _parse_frames(failure.traceback):
+        exception["stacktrace"] = {"frames": frames}
     event: Event = {
         "level": "error" if is_final else "warning",
         "exception": {"values": [exception]},
         "transaction": wire_name,
-        # Without a stack trace, Sentry would group the timeouts of all job types together.
+        # Sentry would group by the stack, but samples differ, and there may be none.
         "fingerprint": ["backwave", wire_name, failure.error_class],
         "extra": {"traceback": mask_traceback(failure.traceback)} if failure.traceback else {},
     }
     sentry_sdk.capture_event(event)
+
+
+def _parse_frames(traceback: str) -> list[dict[str, object]]:
+    return [
+        {
+            "abs_path": file,
+            "filename": file,
+            "lineno": int(line),
+            "function": function,
+            "context_line": source,
+        }
+        for file, line, function, source in _FRAME_PATTERN.findall(traceback)
+    ]
+
+
+@log_and_suppress_errors()
+def add_traceback_to_scope(traceback: str) -> None:
+    """Put a stored traceback on the events that others send from the current isolation scope."""
+    sentry_sdk.set_extra("traceback", mask_traceback(traceback))
 
 
 @log_and_suppress_errors()

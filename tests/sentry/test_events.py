@@ -105,11 +105,13 @@ def test_a_timeout_is_one_event(init_sentry, inbox, mode):
 
     init_sentry()
     options = {"timeout_mode": "raise"} if mode == "raise" else {}
-    with temporary_job_type(wait, retry=TWICE, timeout=0.05, **options) as job:
+    with temporary_job_type(wait, retry=TWICE, timeout=0.3, **options) as job:
         job.enqueue()
         run_jobs()
     assert summary(inbox) == [("JobTimedOut", "error", "2")]
     assert job.wire_name in inbox.events[0]["fingerprint"]
+    frames = inbox.events[0]["exception"]["values"][0]["stacktrace"]["frames"]
+    assert (frames[0]["abs_path"], frames[0]["function"]) == (__file__, "wait")
 
 
 def give_up():

@@ -121,6 +121,7 @@ class JobPageBuilder:
         attempts = [
             self._build_attempt_row(item, clock) for item in detail.attempts_excluding_waits
         ]
+        last_error = next((attempt for attempt in attempts if attempt.error_class), None)
         return {
             "title": f"{readable_job_name(job.wire_name)} {job.pk}",
             "detail": detail,
@@ -145,14 +146,12 @@ class JobPageBuilder:
             )
             if self._may_see_sensitive
             else "",
-            "live_log": self._secrets.mask(detail.lease.log or "")
-            if detail.lease and self._may_see_sensitive
-            else "",
+            **self._live_context(clock),
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": draw_attempts_timeline(detail, clock=clock),
             "attempts": attempts,
-            "last_error": next((attempt for attempt in attempts if attempt.traceback), None),
-            "is_failing": detail.lease is None and bool(attempts and attempts[0].traceback),
+            "last_error": last_error if self._may_see_sensitive else None,
+            "is_failing": detail.lease is None and bool(attempts and attempts[0] is last_error),
             "created": cells.relative_time_html(job.created_at, now=clock),
             "relations": self._build_relations(),
             **self._parts_context(),
@@ -163,6 +162,15 @@ class JobPageBuilder:
             ),
             "payload": self._build_displayed_value(job, "payload"),
             "output": self._build_displayed_value(job, "output"),
+        }
+
+    def _live_context(self, clock: datetime) -> dict[str, Any]:
+        if (lease := self._detail.lease) is None or not self._may_see_sensitive:
+            return {}
+        return {
+            "live_log": self._secrets.mask(lease.log or ""),
+            "live_stack": self._secrets.mask_traceback(lease.stack or ""),
+            "sampled": lease.sampled_at and cells.relative_time_html(lease.sampled_at, now=clock),
         }
 
     def _build_relations(self) -> list[tuple[str, list[DependencyRow]]]:
@@ -275,7 +283,6 @@ class JobPageBuilder:
             return
         yield _("Pump"), lease.pump_id if pump is None else f"{pump.pump} ({pump.label})"
         yield _("Running since"), cells.relative_time_html(lease.acquired_at, now=clock)
-        yield _("Expires, unless renewed"), cells.relative_time_html(lease.expires_at, now=clock)
 
     def _build_attempt_row(self, attempt: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
         job, outcome, ran = self._detail.job, attempt.outcome, attempt.ran_for

@@ -11,6 +11,7 @@ from msgspec import Struct, field
 
 from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.stacks import StackSample
 
 #: The problem of a pump whose process another one has found dead.
 PUMP_DIED_MESSAGE: Final = "its process has died"
@@ -134,6 +135,8 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
     progress: tuple[Progress, ...] = ()
     #: Leases whose attempts have logged something new, each with its last lines.
     logs: tuple[tuple[UUID, str], ...] = ()
+    #: New stack samples, each with the leases of the attempts that were found there.
+    stacks: tuple[tuple[StackSample, tuple[UUID, ...]], ...] = ()
     #: The timeouts of exclusive jobs whose functions are still running.
     timeouts: tuple[Outcome, ...] = ()
     #: The leases of those among them whose own code has a transaction open.
@@ -147,7 +150,7 @@ class HeartbeatResult(Struct, frozen=True, kw_only=True):
 
     ``unlisted`` are leases that this pump owns in the database but did not list. ``registered`` is
     false when the pump's row is gone and must be written again. ``stored`` is false when the
-    progress and the log lines have to be sent again.
+    progress, the log lines and the stacks have to be sent again.
     """
 
     renewals: tuple[LeaseRenewal, ...]

@@ -38,8 +38,9 @@ class Command(DatabaseCommand):
 
     help = (
         "Explain why a job is not running. The first reason is the decisive one. Also show the "
-        "job's arguments, last error and traceback, with secrets masked. For a workflow, give the "
-        "decisive reason for each job that has not succeeded."
+        "job's arguments, last error and traceback, and a running job's stack and last log lines, "
+        "with secrets masked. For a workflow, give the decisive reason for each job that has not "
+        "succeeded."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -112,6 +113,17 @@ class Command(DatabaseCommand):
             if arguments != "{}":
                 self._print_section("Arguments:", arguments)
             self._print_last_error(details)
+            self._print_running_attempt(details, clock=clock)
+
+    def _print_running_attempt(self, details: monitor.JobDetail, *, clock: datetime) -> None:
+        if (lease := details.lease) is None:
+            return
+        secrets = collect_secrets(details.job, details.saved.steps)
+        if lease.log:
+            self._print_section("Last log lines:", secrets.mask(lease.log))
+        if lease.stack and lease.sampled_at:
+            when = monitor.format_instant(lease.sampled_at, now=clock)
+            self._print_section(f"Stack, sampled {when}:", secrets.mask_traceback(lease.stack))
 
     def _print_last_error(self, details: monitor.JobDetail) -> None:
         outcome = next(

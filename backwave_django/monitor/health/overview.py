@@ -160,7 +160,7 @@ def _read_longest_running_leases(alias: str) -> list[tuple[Lease, JobProgress | 
     job = Job.objects.filter(pk=OuterRef("job_id"))
     leases = (
         Lease.objects.using(alias)
-        .defer("log")
+        .defer("log", "stack")
         .annotate(
             wire_name=Subquery(job.values("wire_name")),
             earlier_progress=Subquery(job.values("progress")),

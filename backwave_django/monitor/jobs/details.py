@@ -209,7 +209,7 @@ def read_payload_and_error_previews(
 
 def _read_lease(job_id: UUID, *, include_log: bool) -> Lease | None:
     leases = Lease.objects.using(get_config().database).filter(job_id=job_id)
-    return (leases if include_log else leases.defer("log")).first()
+    return (leases if include_log else leases.defer("log", "stack")).first()
 
 
 def _read_recent_outcomes(job_id: UUID, *, include_failure_details: bool) -> list[Outcome]:

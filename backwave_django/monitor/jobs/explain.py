@@ -42,7 +42,7 @@ from backwave_django.monitor.formats import format_duration, format_instant, for
 from backwave_django.monitor.jobs.checkpoints import get_open_waits, read_position_saved_at
 from backwave_django.monitor.jobs.lines import read_line, read_line_labels
 from backwave_django.monitor.jobs.superseded import find_superseded_jobs
-from backwave_django.monitor.labels import describe_how_job_ended
+from backwave_django.monitor.labels import describe_how_job_ended, describe_last_error
 from backwave_django.monitor.pumps import (
     ENDED_PUMP_STATES,
     PumpView,
@@ -128,7 +128,7 @@ def summarize_unfinished_job(job: Job, clock: datetime, context: JobStartConditi
     outcome = _read_last_outcome(job) if job.fingerprint else None
     if outcome is None or not outcome.error_class or outcome.error_class in text:
         return text
-    return f"{text} {_('The last attempt raised %(error)s.') % {'error': outcome.error_class}}"
+    return f"{text} {describe_last_error(outcome.error_class)}"
 
 
 def iter_job_state_reasons(
@@ -578,7 +578,8 @@ def _explain_waiting_for_unique_key(
 
 
 def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
-    lease = Lease.objects.using(get_config().database).filter(job_id=job.pk).defer("log").first()
+    leases = Lease.objects.using(get_config().database).defer("log", "stack")
+    lease = leases.filter(job_id=job.pk).first()
     if lease is None:
         yield Reason(
             "no_lease", _("The job has no lease. The next maintenance sweep makes it due again.")
@@ -603,33 +604,36 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
             "attempt."
         )
         yield Reason("pump_gone", text % params)
-    elif has_open_transaction(lease.pending_timeout):
-        text = _(
-            "The job has timed out, but its function is still running in pump %(pump)s, inside an "
-            "open transaction. That transaction keeps its locks until the function ends or you "
-            "restart the worker."
-        )
-        yield Reason("running", text % params, blocks=False)
-    elif lease.pending_timeout:
-        text = _(
-            "The job has timed out, but its function is still running in pump %(pump)s. It keeps "
-            "its lock until the function ends, for up to LEASE_DURATION."
-        )
-        yield Reason("running", text % params, blocks=False)
-    elif lease.trial == TrialStage.WAITING:
-        text = _(
-            "The job has been waiting for its turn in pump %(pump)s for %(length)s. After a crash, "
-            "a worker runs only a few of the interrupted jobs at a time."
-        )
-        yield Reason("running", text % params, blocks=False)
     else:
-        text = _(
-            "Pump %(pump)s has been running this job for %(length)s. The lease has %(left)s left."
-        )
+        text = _describe_live_lease(lease, pump.pump, clock)
         yield Reason("running", text % params, blocks=False)
     if lease.cancel_requested:
         text = _("Cancellation requested. The job stops when its code next checks.")
         yield Reason("cancel_requested", f"{text} {hanging_job_advice()}", blocks=False)
+
+
+def _describe_live_lease(lease: Lease, pump: Pump, clock: datetime) -> str:
+    """Return what a running pump is doing with a job, as a template."""
+    if has_open_transaction(lease.pending_timeout):
+        return _(
+            "The job has timed out, but its function is still running in pump %(pump)s, inside an "
+            "open transaction. That transaction keeps its locks until the function ends or you "
+            "restart the worker."
+        )
+    if lease.pending_timeout:
+        return _(
+            "The job has timed out, but its function is still running in pump %(pump)s. It keeps "
+            "its lock until the function ends, for up to LEASE_DURATION."
+        )
+    if lease.trial == TrialStage.WAITING:
+        return _(
+            "The job has been waiting for its turn in pump %(pump)s for %(length)s. After a crash, "
+            "a worker runs only a few of the interrupted jobs at a time."
+        )
+    text = _("Pump %(pump)s has been running this job for %(length)s.")
+    if (lease.expires_at - clock).total_seconds() < pump.lease_seconds / 3:
+        text += " " + _("The lease has not been renewed lately, and has %(left)s left.")
+    return text
 
 
 def _read_last_outcome(job: Job) -> Outcome | None:

@@ -119,7 +119,7 @@ def _build_history(
 
 def _jobs_with_leases(using: str) -> QuerySet[Job]:
     # An attempt's end moves its progress from the lease to the job, so two reads could miss it.
-    return Job.objects.using(using).select_related("lease").defer("lease__log")
+    return Job.objects.using(using).select_related("lease").defer("lease__log", "lease__stack")
 
 
 def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAttempt:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import UTC, datetime
 from threading import Thread
 from typing import TYPE_CHECKING, Final
@@ -25,7 +25,12 @@ from backwave_django.pumps.sessions.cancelling import StatementCanceller, Statem
 from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+    from backwave_django.core.lifecycle.stacks import StackSample
     from backwave_django.pumps.attempts.permits import CallPermit
+    from backwave_django.pumps.event_loop.task_groups import AttemptTasks
+    from backwave_django.pumps.joblog import JobLog
     from backwave_django.pumps.reporting.error_tracker import AttemptReporter
 
 
@@ -80,6 +85,23 @@ class Assignment(Struct, eq=False):
     reporter: AttemptReporter | None = None
     #: In a job's own process, what the reporter in the pump has handed over.
     handed_over: str | None = None
+    #: The tasks of an attempt on the event loop.
+    tasks: AttemptTasks | None = None
+    log: JobLog | None = None
+    #: The latest stack sample, the last one for a heartbeat, and the one from the timeout.
+    sample: StackSample | None = None
+    queued_sample: StackSample | None = None
+    timeout_sample: StackSample | None = None
+    #: Set while the attempt runs in its own process. It is done once that process has sent the
+    #: stack of its timeout, or has ended.
+    timeout_stack_sent: Future[None] | None = None
+    #: What the attempt's own process has sent of its log.
+    relayed_log: str | None = None
+
+    @property
+    def is_in_other_process(self) -> bool:
+        """Whether the worker's thread only relays the messages of the attempt's own process."""
+        return self.timeout_stack_sent is not None
 
     @property
     def has_unknown_type(self) -> bool:
@@ -129,6 +151,18 @@ class Assignment(Struct, eq=False):
             if is_open and wrapper.alias != self.atomic_alias:
                 return wrapper.alias
         return None
+
+    def read_log(self) -> str | None:
+        """Return what the attempt has logged so far. Safe from any thread, and raises nothing."""
+        with suppress(Exception):
+            return self.log.text() if self.log else self.relayed_log
+        return None
+
+    def list_calling_threads(self) -> list[int | None]:
+        """Return the IDs of the threads that are running an async attempt's synchronous calls."""
+        connections = self._async_connections
+        owners = (connections, *connections.of_thread_calls) if connections else ()
+        return [owner.thread_id for owner in owners]
 
     def thread_call(self) -> AbstractContextManager[None]:
         """Return the block for a call such as ``asyncio.to_thread``, so its SQL can be stopped."""

@@ -246,6 +246,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
             output=self.context.stored_output,
             log=self.log,
             on_loop=self.assignment.is_task,
+            has_timed_out=self.assignment.signals.timed_out,
         )
 
     def _notify_failure(self, error: BaseException) -> None:
@@ -354,12 +355,14 @@ def make_failure_event(
     output: str | None = None,
     log: JobLog | None = None,
     on_loop: bool = False,
+    has_timed_out: bool = False,
 ) -> e.AttemptFailed:
     """Return the event for an attempt that ``error`` has ended, and log it."""
     log_text = log.text() if log else None  # before our own line about the failure
     holds, invalid_hold = collect_requested_limit_pauses(error, job=job, now=now)
     failure = failure_from_exception(invalid_hold or error, job)
-    end = AttemptEnd(job, OutcomeKind.FAILED, started_at, now)
+    kind = OutcomeKind.TIMED_OUT if has_timed_out else OutcomeKind.FAILED
+    end = AttemptEnd(job, kind, started_at, now)
     attempt_logger.failed(end, invalid_hold or error, failure, decision=decision)
     attempt_logger.clear_exception_frames(error, on_loop=on_loop)
     return e.AttemptFailed(

@@ -1,5 +1,19 @@
 """One attempt: from a leased job to the event that says how it ended.
 
+An attempt passes through these stages. Those of an async job are twins, named with an ``a``.
+
+1. ``run`` imports an unknown job type, and releases a job whose limit keys are out of date.
+2. ``_reporting`` opens the error tracker's scope.
+3. ``_run_in_own_process`` hands the attempt to a process, if it needs one, which starts at 1.
+4. ``AttemptScopes.run`` gives it context variables, services and database connections.
+5. ``_run_with_carried_values`` applies the ``CARRY`` values, such as the tenant.
+6. ``_prepare_execution`` starts the log, decodes and upcasts the arguments, and builds ``ctx``.
+7. ``AtomicRunner.run`` begins the transaction of an atomic job, and commits its success.
+8. ``JobExecution.run`` calls the middleware and the function, and turns the result into an event.
+9. The scope closes, and ``_notify_ended_or_discarded`` tells the observers.
+
+A timeout comes from the pump's thread, at any stage, through ``notify_timed_out``.
+
 Every error in a job function becomes an outcome. No exception of a job function leaves this module.
 """
 
@@ -20,6 +34,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob, to_job_type_version
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.lifecycle.stacks import StackSample
 from backwave_django.jobs.declare.registry import (
     AnyJobType,
     UnrunnableJob,
@@ -55,6 +70,7 @@ from backwave_django.pumps.attempts.rekeying import (
     limits_missing_from_key,
     rekey_jobs,
 )
+from backwave_django.pumps.attempts.sampling import read_stacks
 from backwave_django.pumps.attempts.scope import AttemptScopes, AttemptServices
 from backwave_django.pumps.attempts.spending import TokenSpender
 from backwave_django.pumps.clock import Clock
@@ -225,33 +241,52 @@ class AttemptRunner:
     ) -> None:
         if assignment.is_result_valid or assignment.committing:
             kind = predict_outcome_kind(event, job=assignment.job, signals=assignment.signals)
-            self._call_observers_ended(observers, assignment, kind, event)
+            now = event.finished_at if isinstance(event, e.AttemptSucceeded) else self._clock.now()
+            end = AttemptEnd(
+                assignment.job,
+                kind,
+                assignment.began_at or now,
+                now,
+                event,
+                sample=assignment.sample,
+            )
+            self._call_observers_ended(observers, assignment, end)
         else:
             for observer in observers:
                 observer.on_attempt_discarded(assignment.job)
 
     def notify_timed_out(self, assignment: Assignment) -> None:
-        """Notify the observers that an attempt timed out, even if its function still runs."""
-        is_last_try = is_final_timeout(
-            assignment.job, started_at=assignment.began_at, now=self._clock.now()
-        )
-        # Behind a blocked event loop, an attempt can time out before it has begun.
-        with nullcontext() if assignment.reporter else self._reporting(assignment):
-            self._call_observers_ended(
-                self._observers, assignment, OutcomeKind.TIMED_OUT, is_last_try=is_last_try
+        """Sample an attempt that has timed out, and notify the observers. Does not block.
+
+        Call it before anything interrupts the job function. If that runs in its own process, the
+        observers are notified once its stack has arrived.
+        """
+        job, now = assignment.job, self._clock.now()
+        is_final = is_final_timeout(job, started_at=assignment.began_at, now=now)
+
+        def notify(_sent: object = None) -> None:
+            end = AttemptEnd(
+                job,
+                OutcomeKind.TIMED_OUT,
+                assignment.began_at or now,
+                now,
+                is_final_timeout=is_final,
+                sample=assignment.timeout_sample or assignment.sample,
             )
+            # Behind a blocked event loop, an attempt can time out before it has begun.
+            with nullcontext() if assignment.reporter else self._reporting(assignment):
+                self._call_observers_ended(self._observers, assignment, end)
+
+        if stack_sent := assignment.timeout_stack_sent:
+            stack_sent.add_done_callback(notify)
+            return
+        if frames := read_stacks(assignment):
+            assignment.timeout_sample = StackSample(frames, now, is_at_timeout=True)
+        notify()
 
     def _call_observers_ended(
-        self,
-        observers: Sequence[AttemptObserver],
-        assignment: Assignment,
-        kind: OutcomeKind,
-        event: e.AttemptEnded | None = None,
-        *,
-        is_last_try: bool = False,
+        self, observers: Sequence[AttemptObserver], assignment: Assignment, end: AttemptEnd
     ) -> None:
-        now = event.finished_at if isinstance(event, e.AttemptSucceeded) else self._clock.now()
-        end = AttemptEnd(assignment.job, kind, assignment.began_at or now, now, event, is_last_try)
         if assignment.reporter is not None:
             assignment.reporter.on_attempt_ended(end)
         for observer in observers:
@@ -432,7 +467,9 @@ class AttemptRunner:
         job = assignment.job
         for observer in self._observers:
             observer.on_attempt_started(job)
-        log = JobLog(job, pump=self.attempt_logger.pump, progress_buffer=self._progress)
+        log = assignment.log = JobLog(
+            job, pump=self.attempt_logger.pump, progress_buffer=self._progress
+        )
         current_log.set(log)
         current_signals.set(assignment.signals)
         current_deferred_writes.set(self._deferred_writes)

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import selectors
-import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from traceback import FrameSummary, extract_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from backwave_django.jobs.runtime.libraries import is_library_file
@@ -24,6 +22,7 @@ from backwave_django.pumps.event_loop.task_groups import (
     track_thread_call,
 )
 from backwave_django.pumps.sessions.connections import close_connections
+from backwave_django.pumps.stacks.frames import Stack, can_read_frames, read_thread
 
 if TYPE_CHECKING:
     _AttemptCoroutines = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
@@ -81,12 +80,13 @@ class EventLoop:
         if not seconds or heartbeat_at == self._warned_at:
             return
         task = asyncio.current_task(self._loop)
-        frame = sys._current_frames().get(self._thread.ident or 0)  # noqa: SLF001 - no other way
-        culprit = None if frame is None else _find_blocking_frame(extract_stack(frame))
-        if culprit is None:
+        if can_read_frames():
+            location = _describe_blocking_frame(read_thread(self._thread.ident))
+        else:
+            location = "its line is unknown without the GIL" if task else ""
+        if not location:
             return  # the loop is idle: the whole process was suspended
         self._warned_at = heartbeat_at
-        location = f'File "{culprit.filename}", line {culprit.lineno}, in {culprit.name}'
         for tasks_of_attempt in tuple(self._attempts):
             if task in tasks_of_attempt.all():
                 message = "has blocked the event loop for %.1f s: %s"
@@ -222,13 +222,9 @@ def _raise(error: BaseException) -> None:
     raise error
 
 
-def _find_blocking_frame(stack: Sequence[FrameSummary]) -> FrameSummary | None:
-    """Return the innermost frame of the project's code, or of a library if there is none."""
-    loop_frame_index = max(
-        (i for i, frame in enumerate(stack) if frame.filename == __file__), default=-1
-    )
-    task_frames = [
-        f for f in stack[loop_frame_index + 1 :] if not f.filename.startswith(_ASYNCIO_PATHS)
-    ]
-    project_frames = [frame for frame in task_frames if not is_library_file(frame.filename)]
-    return next(reversed(project_frames or task_frames), None)
+def _describe_blocking_frame(stack: Stack) -> str:
+    """Name the innermost frame of the project's code, or else of a library, or return ``""``."""
+    loop_index = max((i for i, frame in enumerate(stack) if frame[0] == __file__), default=-1)
+    task_frames = [f for f in stack[loop_index + 1 :] if not f[0].startswith(_ASYNCIO_PATHS)]
+    frames = [frame for frame in task_frames if not is_library_file(frame[0])] or task_frames
+    return 'File "{}", line {}, in {}'.format(*frames[-1]) if frames else ""

@@ -23,6 +23,7 @@ from backwave_django.core.driver.verdicts import decide_outcome
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import FAILURE_KINDS, Failure
+from backwave_django.core.lifecycle.stacks import add_stack
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 from backwave_django.pumps.reporting.variables import hide_frame_locals
@@ -158,6 +159,7 @@ def _send_failure_without_exception(end: AttemptEnd) -> None:
     else:
         return
     if events.should_report_failure(job.wire_name, is_final=is_final):
+        failure = add_stack(failure, end.sample)
         events.capture_failure(failure, wire_name=job.wire_name, is_final=is_final)
 
 

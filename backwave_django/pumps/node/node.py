@@ -181,6 +181,8 @@ class Node:
                 announce_shutdown()
             if not self._plan.is_debugging:  # A breakpoint in an async job blocks its loop.
                 self._loops.warn_if_blocked()
+            for pump in remaining:
+                pump.sample_stacks()
             self._report_status()
         if ends_process:
             abandon_running_jobs(self.pumps, using=self._config.database)

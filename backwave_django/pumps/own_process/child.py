@@ -34,6 +34,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.environment import InheritedEnvironment
 from backwave_django.pumps.attempts.execution import Handler
 from backwave_django.pumps.attempts.permits import CallPermit, PermitAnswer
+from backwave_django.pumps.attempts.sampling import read_stacks, sample_if_due
 from backwave_django.pumps.attempts.setup import (
     build_attempt_runner,
     import_urlconf,
@@ -144,7 +145,7 @@ def _run_requested_attempt(
         middleware=(_lift_memory_limit_on_error, *load_middleware(config.middleware)),
     )
     hub.subscribe(lambda hint: hint.settle and channel.send(settle=hint.settle))
-    with _PumpMessageRelay(channel, assignment, progress) as relay:
+    with _PumpMessageRelay(channel, assignment, progress, clock) as relay:
         close_connections()  # The attempt would inherit them, and nothing could cancel their SQL.
         attempts.prepare_worker_thread()
         relay.apply(*later_messages)
@@ -164,10 +165,13 @@ def _send_progress(channel: Channel, progress: Progress) -> None:
 
 
 class _PumpMessageRelay:
-    """A thread in a job's own process that receives stop requests and sends progress."""
+    """A thread in a job's own process that receives stop requests and sends its news."""
 
-    def __init__(self, channel: Channel, assignment: Assignment, progress: ProgressBuffer) -> None:
+    def __init__(
+        self, channel: Channel, assignment: Assignment, progress: ProgressBuffer, clock: SystemClock
+    ) -> None:
         self._channel = channel
+        self._clock = clock
         self._assignment = assignment
         self._signals = assignment.signals
         self._progress = progress
@@ -194,9 +198,13 @@ class _PumpMessageRelay:
             if "stop" in message:
                 self._signals.notify_shutdown(timedelta(seconds=message["stop"]))
             if message.get("cancel") == CancelReason.TIMEOUT and not self._assignment.committing:
+                frames = read_stacks(self._assignment, owns_process=True)
                 self._assignment.time_out()
+                self._channel.send(timeout_stack=frames)
             elif "cancel" in message:
                 self._signals.cancel(CancelReason(message["cancel"]))
+            if "cancel" in message or "halt" in message:
+                self._channel.send(whole_log=self._assignment.read_log())
             if "halt" in message:
                 self._assignment.halt()
                 self._channel.send(halted=True)
@@ -222,6 +230,8 @@ class _PumpMessageRelay:
                 _send_progress(self._channel, progress)
             for _lease_id, log in self._progress.take_logs():
                 self._channel.send(log=log)
+            if sample := sample_if_due(self._assignment, now=self._clock.now(), owns_process=True):
+                self._channel.send(stack=sample.frames)
 
 
 def _limit_memory(wire_name: str) -> None:

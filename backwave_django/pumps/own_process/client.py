@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -40,6 +40,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
+from backwave_django.pumps.own_process.evidence import RelayedEvidence
 from backwave_django.pumps.own_process.headroom import read_memory_headroom
 from backwave_django.pumps.own_process.protocol import Channel, decode_end_event
 from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
@@ -168,6 +169,7 @@ class OwnProcessRunner:
         config = assignment.config
         assert config is not None, "a pump has claimed the job"
         with ExitStack() as stack:
+            evidence = stack.enter_context(closing(RelayedEvidence(assignment, clock)))
             try:
                 job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
                 control, server_control = map(stack.enter_context, socket.socketpair())
@@ -177,7 +179,11 @@ class OwnProcessRunner:
                 child_job_socket.close()
                 server_control.close()
                 child = _AttemptProcess(
-                    assignment, job_socket=job_socket, control=control, progress=progress
+                    assignment,
+                    job_socket=job_socket,
+                    control=control,
+                    progress=progress,
+                    evidence=evidence,
                 )
                 if not child.wait_until_ready():
                     return None
@@ -288,7 +294,9 @@ class _AttemptProcess:
         job_socket: socket.socket,
         control: socket.socket,
         progress: ProgressBuffer,
+        evidence: RelayedEvidence,
     ) -> None:
+        self._evidence = evidence
         self._assignment = assignment
         self._job_channel = Channel(job_socket)
         self._control = Channel(control)
@@ -369,6 +377,7 @@ class _AttemptProcess:
             is_final = is_final_timeout(job, started_at=started_at, now=now)
             fields = failure_log_fields(job, pump=None, is_final=is_final)
         if self._aborted_at is not None:
+            self._evidence.receive_dump(traceback_text)
             logger.warning(
                 "job %s (%s) did not stop, and its process was killed; its stack follows\n%s",
                 job.job_id,
@@ -420,6 +429,7 @@ class _AttemptProcess:
 
     def _handle_child_messages(self) -> None:  # noqa: C901, PLR0912 - one dispatch
         for message in self._job_channel.receive():
+            self._evidence.receive(message)
             if "event" in message:
                 self._event = decode_end_event(message["event"])
             elif "progress" in message:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import selectors
 import socket
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -48,6 +49,8 @@ class Channel:
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
         self._unparsed_bytes = b""
+        #: A long message is sent in pieces, between which no other thread may send.
+        self._sending = threading.RLock()
         #: Whether the other end was closed.
         self.closed = False
 
@@ -57,8 +60,10 @@ class Channel:
 
     def send(self, **message: object) -> bool:
         """Send one message, and return whether that worked. The other end may be closed."""
+        line = json.dumps(message, default=_to_json_value).encode() + b"\n"
         try:
-            self._socket.sendall(json.dumps(message, default=_to_json_value).encode() + b"\n")
+            with self._sending:
+                self._socket.sendall(line)
         except OSError:
             return False
         return True

@@ -195,6 +195,10 @@ class Pump:
         """Whether such a job runs, or may have an unrecorded outcome. Safe from any thread."""
         return any(job.at_most_once for job in self._workers.recent_jobs())
 
+    def sample_stacks(self) -> None:
+        """Sample long-running attempts. Call it every second, from a thread that runs no job."""
+        self._workers.evidence.sample(self.assignments, now=self._clock.now())
+
     def join(self, *, seconds: float) -> None:
         """Wait up to ``seconds`` for the pump's thread to end."""
         self._thread.join(seconds)
@@ -212,7 +216,7 @@ class Pump:
                 deferred_writes=self._deferred_writes,
                 attempt_counter=self._attempt_counter,
                 on_first_connect=self._on_connect,
-                find_own_transaction=self._workers.find_own_transaction,
+                evidence=self._workers.evidence,
             )
             try:
                 if first_events := self._register_with_retries(client):
@@ -572,7 +576,7 @@ class _PumpLoop:
                 workers.abandon(lease_id)
             case c.ReplaceSlot(lease_id=lease_id):
                 message = "did not stop; a new worker takes its slot"
-                if alias := workers.find_own_transaction(lease_id):
+                if alias := workers.evidence.find_own_transaction(lease_id):
                     message += f", but {_OPEN_TRANSACTION_MESSAGE % alias}"
                 self._log_job_warning(
                     workers.get_running_job(lease_id), message, has_timed_out=True
@@ -585,7 +589,7 @@ class _PumpLoop:
         if (job := self._workers.get_running_job(lease_id)) is None:
             return
         extra = job_log_fields(job, pump=self._pump.info)
-        if alias := self._workers.find_own_transaction(lease_id):
+        if alias := self._workers.evidence.find_own_transaction(lease_id):
             message = (
                 "job %s (%s) is still running LEASE_DURATION after its timeout, and "
                 f"{_OPEN_TRANSACTION_MESSAGE}; its retry or the next job may wait for those locks, "

@@ -33,6 +33,7 @@ from backwave_django.core.lifecycle.leases import (
 from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.pump.evidence import EvidenceCollector
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.deferred_writes import DeferredWrites
@@ -118,7 +119,7 @@ class StoreClient:
         attempt_counter: AttemptCounter,
         deferred_writes: DeferredWrites | None = None,
         on_first_connect: Callable[[PumpStore, datetime], object] | None = None,
-        find_own_transaction: Callable[[UUID], str | None] = lambda _lease_id: None,
+        evidence: EvidenceCollector | None = None,
     ) -> None:
         self.store = store
         self._clock = clock
@@ -127,7 +128,7 @@ class StoreClient:
         self._info = replace(info, settings={**info.settings, **named})
         self._health = health_tracker
         self._get_status = status
-        self._find_own_transaction = find_own_transaction
+        self._evidence = evidence or EvidenceCollector()
         self._progress = progress
         self._attempt_counter = attempt_counter
         self._on_connect = on_first_connect
@@ -229,7 +230,10 @@ class StoreClient:
     def _outcomes_ready_to_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
         """Write the deferred values, and return the outcomes that need not wait for theirs."""
         ready = self._deferred_writes.flush(self.store, outcomes)
-        return strip_failure_details(self._progress.attach_progress(ready), history=self._history)
+        return self._add_evidence(self._progress.attach_progress(ready))
+
+    def _add_evidence(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+        return strip_failure_details(self._evidence.attach(outcomes), history=self._history)
 
     def _build_report_event(
         self, report: c.Report | c.Release, result: ReportResult
@@ -323,11 +327,12 @@ class StoreClient:
             status=self._get_status() if command.renews else PumpStatus(),
             progress=self._progress.take(),
             logs=self._progress.take_logs(),
-            timeouts=command.timeouts,
+            stacks=self._evidence.take_stacks(),
+            timeouts=tuple(self._add_evidence(command.timeouts)),
             in_transaction=frozenset(
                 each.lease_id
                 for each in command.timeouts
-                if self._find_own_transaction(each.lease_id)
+                if self._evidence.find_own_transaction(each.lease_id)
             ),
             renews=command.renews,
             is_stopping=command.is_stopping,
@@ -341,15 +346,20 @@ class StoreClient:
             elif self._must_store_environment and command.renews and not result.drain_requested:
                 self._check_environment()
         except (StoreUnavailable, StoreBroken):
-            self._progress.put_back(request.progress, request.logs)
+            self._put_back(request)
             raise
         if not result.stored:
-            self._progress.put_back(request.progress, request.logs)
+            self._put_back(request)
         if command.renews:
             self._progress.keep_only(command.leases)
+            self._evidence.keep_only(command.leases)
             self._deferred_writes.keep_only(command.leases)
             self._flush_attempt_counts()
         return e.HeartbeatReturned(answer=result)
+
+    def _put_back(self, request: HeartbeatRequest) -> None:
+        self._progress.put_back(request.progress, request.logs)
+        self._evidence.put_back(request.stacks)
 
     def _flush_attempt_counts(self) -> None:
         """Store the counts of ended attempts. Keep them if the database is unavailable."""

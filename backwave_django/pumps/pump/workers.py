@@ -17,6 +17,7 @@ from backwave_django.core.driver.commands import CancelReason, Execute
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import (
     AttemptBegan,
+    AttemptCrashed,
     AttemptEnded,
     AttemptLost,
     Event,
@@ -35,12 +36,14 @@ from backwave_django.pumps.attempts.permits import CallPermit, PermitAnswer
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.event_loop.task_groups import AttemptTasks
+from backwave_django.pumps.pump.evidence import EvidenceCollector
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.load import LoadMeter
 from backwave_django.pumps.pump.work_queue import WorkQueue
 
 logger = SafeLogger("backwave.pump")
 
+_PROCESS_DEATHS: Final = (AttemptCrashed, AttemptLost)
 #: Idle threads end immediately. This only bounds a wait that should not happen.
 _JOIN_TIMEOUT_SECONDS: Final = 2.0
 #: How long an idle worker keeps its connections.
@@ -90,6 +93,7 @@ class Workers:
         self._replaced: dict[UUID, Assignment] = {}
         self._recently_ended: deque[LeasedJob] = deque(maxlen=_ENDED_JOBS_KEPT_PER_SLOT * size)
         self._load_meter = LoadMeter()
+        self.evidence: Final = EvidenceCollector(self._find_assignment)
         #: When each job type was last said to be isolated, as the expiry of a lease.
         self._isolation_logged_at: dict[str, datetime] = {}
         #: Held-back jobs with a timeout whose start the driver has not heard of.
@@ -234,13 +238,11 @@ class Workers:
 
     def get_running_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that runs under a lease, or ``None`` if it has ended."""
-        assignment = self._running.get(lease_id) or self._replaced.get(lease_id)
+        assignment = self._find_assignment(lease_id)
         return None if assignment is None or assignment.committing else assignment.job
 
-    def find_own_transaction(self, lease_id: UUID) -> str | None:
-        """Return the alias of a database on which a running job's own code has a transaction."""
-        assignment = self._running.get(lease_id) or self._replaced.get(lease_id)
-        return None if assignment is None else assignment.find_own_transaction()
+    def _find_assignment(self, lease_id: UUID) -> Assignment | None:
+        return self._running.get(lease_id) or self._replaced.get(lease_id)
 
     def assignments(self) -> tuple[Assignment, ...]:
         """Return all jobs that still run.
@@ -323,18 +325,14 @@ class Workers:
                 thread.join(_JOIN_TIMEOUT_SECONDS)
 
     def _start_async_attempts(self, assignments: Sequence[Assignment]) -> None:
-        if assignments:
-            pump = self._attempts.attempt_logger.pump
-            self._loops.current().begin(
-                [
-                    (
-                        AttemptTasks(assignment.job, pump=pump, around_call=assignment.thread_call),
-                        partial(self._run_async_attempt, assignment),
-                    )
-                    for assignment in assignments
-                ],
-                failed=self._halt_pump,
+        pump, attempts = self._attempts.attempt_logger.pump, []
+        for assignment in assignments:
+            assignment.tasks = AttemptTasks(
+                assignment.job, pump=pump, around_call=assignment.thread_call
             )
+            attempts.append((assignment.tasks, partial(self._run_async_attempt, assignment)))
+        if attempts:
+            self._loops.current().begin(attempts, failed=self._halt_pump)
 
     def _queue_for_threads(
         self, assignments: Sequence[Assignment], *, held_back: Mapping[UUID, int]
@@ -380,6 +378,9 @@ class Workers:
 
     def _finish_attempt(self, assignment: Assignment, event: AttemptEnded) -> None:
         lease_id, assignment.has_ended = assignment.job.lease_id, True
+        if assignment.signals.cancel_reason or isinstance(event, _PROCESS_DEATHS):
+            self.evidence.keep(assignment)
+        assignment.tasks = None  # They refer back to it.
         with self._slot_lock:
             self._running.pop(lease_id, None)
             if assignment.replaced:

@@ -21,10 +21,12 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.verdicts import decide_outcome
 from backwave_django.core.durations import format_exact_duration
+from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import RetryDecision, plan_retry
+from backwave_django.core.lifecycle.stacks import StackSample
 from backwave_django.core.signals import RetryAfter
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
 from backwave_django.jobs.payload.extended_types import MASK
@@ -67,6 +69,8 @@ class AttemptEnd(Struct, frozen=True):
     finished_at: datetime
     event: e.AttemptEnded | None = None
     is_final_timeout: bool = False
+    #: Where the attempt was at its timeout, or else where it was last seen.
+    sample: StackSample | None = None
 
     @property
     def wait_seconds(self) -> float:
@@ -150,6 +154,9 @@ class AttemptLogger(AttemptObserver):
             reason = f": {secrets.mask_quotes(event.failure.message)}"
         # Error trackers group lines by this text, so the words are not an argument.
         message = f"job %s (%s) {phrase}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
+        if end.kind is OutcomeKind.TIMED_OUT and end.sample is not None:
+            message = message.removesuffix("%s") + "\n%s"
+            reason = get_attempt_secrets(job).mask_quotes(end.sample.format().rstrip())
         logger.log(
             level,
             message,
@@ -175,8 +182,10 @@ class AttemptLogger(AttemptObserver):
         """Log the exception of a job function, once, and what happens next.
 
         Without a ``decision``, there is no further attempt. A broken log handler does no harm.
+        After a timeout, which has its own line, another exception is only a warning.
         """
         is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - not for the authors of jobs
+        is_logged |= end.kind is OutcomeKind.TIMED_OUT and isinstance(error, JobTimedOut)
         if is_logged or not self._failure_limiter.try_acquire():
             return
         job = end.job
@@ -185,6 +194,9 @@ class AttemptLogger(AttemptObserver):
         # that the traceback masks.
         printable = is_printable(error) and MASK not in traceback
         next_attempt = _describe_next_attempt(end, decision)
+        is_final = not next_attempt
+        if end.kind is OutcomeKind.TIMED_OUT:
+            next_attempt = "after its timeout"
         with hide_frame_locals(error, job):
             logger.log(
                 logging.WARNING if next_attempt else logging.ERROR,
@@ -198,7 +210,7 @@ class AttemptLogger(AttemptObserver):
                 end.wait_seconds,
                 end.run_seconds,
                 exc_info=error if printable else None,
-                extra=failure_log_fields(job, pump=self.pump, is_final=not next_attempt),
+                extra=failure_log_fields(job, pump=self.pump, is_final=is_final),
             )
 
     def clear_exception_frames(self, error: BaseException, *, on_loop: bool) -> None:

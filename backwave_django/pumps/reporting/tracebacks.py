@@ -3,6 +3,7 @@
 Every exception gives a readable result. No function here raises.
 """
 
+import os
 import traceback
 from functools import lru_cache
 from hashlib import blake2b
@@ -22,7 +23,8 @@ from backwave_django.core.strings import is_storable, make_storable
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
 
 #: Backwave's own frames show how a job function was called, never why it failed.
-_BACKWAVE_PATH_PREFIX: Final = f"{Path(backwave_django.__file__).resolve().parent}/"
+#: The path is spelled as in frames, so no symlink is resolved.
+BACKWAVE_PATH_PREFIX: Final = backwave_django.__path__[0] + os.sep
 #: The frames in a fingerprint: enough to tell call paths apart, few enough to group well.
 _FINGERPRINT_FRAMES: Final = 5
 _MAX_CAUSE_CHAIN_LENGTH: Final = 20
@@ -93,6 +95,11 @@ def class_name(error_type: type[BaseException]) -> str:
     return name if module in {None, "builtins"} else f"{module}.{name}"
 
 
+def describe_exception(error: BaseException) -> str:
+    """Return the class and the message of an exception, as in the last line of its traceback."""
+    return f"{class_name(type(error))}: {_safe_error_message(error)}".removesuffix(": ")
+
+
 def truncate_middle(text: str, *, maximum: int) -> str:
     """Return ``text`` shortened to ``maximum`` characters by cutting out its middle."""
     return (
@@ -159,7 +166,7 @@ class _FormattedStack(traceback.StackSummary):
     def __init__(self, tb: TracebackType | None) -> None:
         frames = traceback.extract_tb(tb, limit=-_MAX_FRAMES)
         super().__init__(
-            [frame for frame in frames if not frame.filename.startswith(_BACKWAVE_PATH_PREFIX)]
+            [frame for frame in frames if not frame.filename.startswith(BACKWAVE_PATH_PREFIX)]
             or frames
         )
         self._lines = super().format()
@@ -197,7 +204,7 @@ def _list_innermost_app_frames(error: BaseException) -> list[str]:
     Line numbers are left out, so that an edit further up in the file keeps the fingerprint.
     """
     codes = (frame.f_code for frame, _line in traceback.walk_tb(error.__traceback__))
-    app_codes = [code for code in codes if not code.co_filename.startswith(_BACKWAVE_PATH_PREFIX)]
+    app_codes = [code for code in codes if not code.co_filename.startswith(BACKWAVE_PATH_PREFIX)]
     return [f"{_file_name(c.co_filename)}:{c.co_name}" for c in app_codes[-_FINGERPRINT_FRAMES:]]
 
 

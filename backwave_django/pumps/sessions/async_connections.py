@@ -33,6 +33,8 @@ class AsyncAttemptConnections:
         self.borrowed: list[_AsyncBorrowedConnection] = []
         #: The connections of each running call such as ``asyncio.to_thread``.
         self.of_thread_calls: list[AsyncAttemptConnections] = []
+        #: The thread that has these connections at the moment.
+        self.thread_id: int | None = None
 
     def list_all(self) -> list[BorrowedConnection]:
         """Return the attempt's connections, including those of its calls on other threads."""
@@ -57,6 +59,7 @@ class AsyncAttemptConnections:
     def attach_to_thread(self) -> None:
         """Give the calling thread this attempt's Django connections, and track any new ones."""
         thread_connections.lend = self._track_connection
+        self.thread_id = threading.get_ident()
         for borrowed in self.borrowed:
             borrowed.attach_to_thread()
             connections[borrowed.wrapper.alias] = borrowed.wrapper
@@ -81,7 +84,7 @@ class AsyncAttemptConnections:
             borrowed.release_to_pool(may_be_in_transaction=False)
             with suppress(AttributeError):  # a job function may have deleted it
                 del connections[borrowed.wrapper.alias]
-        thread_connections.lend = None
+        thread_connections.lend = self.thread_id = None
         return True
 
     def end(self) -> None:

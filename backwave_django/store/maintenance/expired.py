@@ -34,6 +34,7 @@ from backwave_django.core.lifecycle.outcomes import (
 )
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.shutdowns import StrandedJob, may_take_over
+from backwave_django.core.lifecycle.stacks import StackSample, add_stack
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.trials import TrialStage
 from backwave_django.core.limits.keys import DeclaredLimits, queue_and_limit_keys
@@ -76,12 +77,15 @@ class _LeaseRow(NamedTuple):
     progress_message: str | None
     progress_data: str | None
     pending_timeout: str | None
+    log: str | None
+    stack: str | None
+    sampled_at: datetime | None
 
 
 _SELECT_LEASES_SQL: Final = (
     "SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue, l.pump_id, l.trial,"
-    " l.progress_done, l.progress_total, l.progress_message, l.progress_data, l.pending_timeout"
-    " FROM {lease} l"
+    " l.progress_done, l.progress_total, l.progress_message, l.progress_data, l.pending_timeout,"
+    " l.log, l.stack, l.sampled_at FROM {lease} l"
 )
 _SELECT_LEASES_OF_PUMPS: Final = Statement(
     _SELECT_LEASES_SQL + " WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", _LeaseRow
@@ -339,7 +343,10 @@ def _end_leases_as_expired(
     rows = session.executor.fetch(_SELECT_SHUTDOWNS, {"pumps": pumps}) if pumps else []
     shutdowns = {row.id: row for row in rows}
     outcomes = [
-        _build_lost_attempt_outcome(session, lease, job, shutdowns.get(lease.pump_id), now=now)
+        _add_last_reports(
+            _build_lost_attempt_outcome(session, lease, job, shutdowns.get(lease.pump_id), now=now),
+            lease,
+        )
         for lease, job in lost
     ]
     ended, clock = _end_leases_with_outcomes(session, outcomes, fence=fence, now=now)
@@ -401,7 +408,7 @@ def _build_lost_attempt_outcome(
         unchanged = NextState(JobState.SCHEDULED, job.due_at)
         return _build_outcome(lease, OutcomeKind.RELEASED, unchanged, now=now)
     if timeout := decode_timeout(lease.pending_timeout, lease_id=lease.id, job_id=job.id):
-        return timeout._replace(progress=_encode_progress(lease))
+        return timeout
     if shutdown is not None:
         return _build_shutdown_outcome(lease, job, shutdown, now=now)
     was_alone = lease.trial == TrialStage.RUNNING_ALONE and all(
@@ -412,7 +419,7 @@ def _build_lost_attempt_outcome(
         LostAttempt(job.id, job.due_at, job.lost, job.at_most_once, lease.retry, was_alone), now=now
     )
     return _build_outcome(lease, OutcomeKind.LAPSED, next_state, now=now)._replace(
-        failure=describe_loss(next_state), progress=_encode_progress(lease)
+        failure=describe_loss(next_state)
     )
 
 
@@ -436,9 +443,20 @@ def _build_shutdown_outcome(
     return _build_outcome(lease, OutcomeKind.RELEASED, next_state, now=now)._replace(
         finished_at=max(shutdown.seen_at, lease.acquired_at),
         failure=failure,
-        progress=_encode_progress(lease),
         is_interruption=True,
         is_blamed=is_blamed,
+    )
+
+
+def _add_last_reports(outcome: Outcome, lease: _LeaseRow) -> Outcome:
+    """Return the outcome with the progress, log lines and stack that heartbeats have stored."""
+    sample = (
+        StackSample(lease.stack, lease.sampled_at) if lease.stack and lease.sampled_at else None
+    )
+    return outcome._replace(
+        progress=_encode_progress(lease),
+        log=outcome.log or lease.log,
+        failure=outcome.failure and add_stack(outcome.failure, sample),
     )
 
 

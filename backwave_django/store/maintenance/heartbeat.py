@@ -128,6 +128,12 @@ _UPDATE_LEASE_LOG: Final = _build_update_skipping_locked(
     "id = %(lease)s",
     lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )
+# A stack is no sign of activity.
+_UPDATE_LEASE_STACKS: Final = _build_update_skipping_locked(
+    "UPDATE {lease} SET stack = %(stack)s, sampled_at = %(sampled_at)s WHERE",
+    "id {any:leases}",
+    lock=_LOCK_RENEWABLE_LEASES_SQL,
+)
 _UPDATE_LEASE_TIMEOUT: Final = _build_update_skipping_locked(
     "UPDATE {lease} SET pending_timeout = %(timeout)s WHERE",
     "id = %(lease)s",
@@ -181,7 +187,7 @@ def _heartbeat_without_renewal(
 ) -> HeartbeatResult:
     """Handle a heartbeat that renews no leases.
 
-    It only reads stop requests, and stores progress and logs.
+    It only reads stop requests, and stores progress, logs and stacks.
     """
     executor, pump = session.executor, {"pump": beat.pump_id}
     cancel_requests = dict(executor.fetch(*SELECT_OWNED_LEASES.bind(session, pump)))
@@ -208,7 +214,7 @@ def _heartbeat_without_renewal(
 def _iter_lease_updates(
     beat: HeartbeatRequest, *, lease_ids: Collection[UUID], now: datetime
 ) -> Iterator[tuple[Statement[Any], list[dict[str, object]]]]:
-    """Yield the statements that store progress, log lines and timeouts, each with its rows."""
+    """Yield the statements that store progress, logs, timeouts and stacks, with their rows."""
     yield (
         _UPDATE_LEASE_PROGRESS,
         [
@@ -230,6 +236,16 @@ def _iter_lease_updates(
         if outcome.lease_id in lease_ids
     ]
     yield _UPDATE_LEASE_TIMEOUT, timeouts
+    stacks: list[dict[str, object]] = [
+        {
+            "pump": beat.pump_id,
+            "leases": list(leases),
+            "stack": sample.frames,
+            "sampled_at": sample.taken_at,
+        }
+        for sample, leases in beat.stacks
+    ]
+    yield _UPDATE_LEASE_STACKS, stacks
 
 
 def _build_lease_renewal(

@@ -23,6 +23,8 @@ class _StoredTimeout(Struct):
     due_at: datetime | None
     retrying_since: datetime | None
     retry_until: datetime | None
+    traceback: str = ""
+    log: str | None = None
     #: Whether the job's own code has a transaction open.
     in_transaction: bool = False
 
@@ -41,7 +43,7 @@ def decode_timeout(text: str | None, *, lease_id: UUID, job_id: UUID) -> Outcome
     values = structs.asdict(stored)
     del values["in_transaction"]
     failure, is_final = (
-        Failure(values.pop("error_class"), values.pop("message")),
+        Failure(values.pop("error_class"), values.pop("message"), values.pop("traceback")),
         not values["due_at"],
     )
     return Outcome(

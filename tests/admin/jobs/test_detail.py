@@ -147,7 +147,7 @@ def test_large_payload_is_cut(admin_client):
 def test_running_job_shows_its_lease_and_progress(login_with):
     lease = LeaseFactory.create(progress_done=1200, progress_total=2000, progress_message="rows")
     text = checked_html(login_with().get(page(lease.job)))
-    assert "Expires, unless renewed" in text
+    assert "Running since" in text
     assert "1,200/2,000<" in text
     assert "1,200/2,000 rows" in checked_html(
         login_with("view_job", "view_job_sensitive").get(page(lease.job))
@@ -236,3 +236,25 @@ def test_post_to_the_page_of_a_job_changes_nothing(admin_client):
 
 def test_page_without_permission_to_view_is_refused(login_with):
     assert login_with("view_queue").get(page(JobFactory.create())).status_code == 403
+
+
+def test_last_error_is_the_newest_even_without_a_traceback(admin_client):
+    job = dead_job()
+    OutcomeFactory.create(job=job, run=2, attempt=2, kind="timed_out", traceback="")
+    assert admin_client.get(page(job)).context["last_error"].number == 2
+
+
+def test_page_says_that_a_job_gave_up(admin_client):
+    job = dead_job(cause="gave_up")
+    job.outcomes.update(kind="gave_up", error_class="backwave_django.core.signals.GiveUp")
+    text = checked_html(admin_client.get(page(job)))
+    assert ("The job gave up." in text, "attempt raised" in text) == (True, False)
+
+
+def test_stack_is_masked_and_needs_the_permission(admin_client, login_with):
+    job = JobFactory.create(state="leased", run=1, payload=SECRETS)
+    stack = '  File "a.py", line 7, in <module>\n    log_in("hunter2")\n'
+    LeaseFactory.create(job=job, stack=stack, sampled_at=timezone.now())
+    text = checked_html(admin_client.get(page(job)))
+    assert ("line 7, in &lt;module&gt;" in text, "hunter2" in text) == (True, False)
+    assert "line 7" not in checked_html(login_with(*VIEW_PERMISSIONS).get(page(job)))

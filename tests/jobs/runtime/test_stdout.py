@@ -56,7 +56,7 @@ def test_output_has_the_limits_of_the_log(db):
         write.enqueue(["x" * 200_000, "a\n" * 600]).wait(1)
     log = Outcome.objects.get().log
     assert len(log) <= MAX_LOG_CHARS
-    assert log.endswith("... 101 more lines ...")
+    assert (log.count(" more lines ..."), log.endswith("stdout: a")) == (1, True)
 
 
 def test_direct_call_writes_to_the_console(capsys):

@@ -198,11 +198,11 @@ def test_awaiting_job_without_open_edges_waits_for_the_sweep():
     assert codes(JobFactory.create(state="awaiting")) == ["unsettled"]
 
 
-def test_running_job_names_its_pump_and_what_is_left_of_the_lease():
+def test_running_job_names_its_pump_but_no_lease_that_is_being_renewed():
     lease = LeaseFactory.create(pump_id=PumpFactory.create(hostname="web-7", pid=7).pk)
     assert codes(lease.job) == ["running"]
     assert "web-7:7" in first(lease.job)
-    assert "50 s left" in first(lease.job)
+    assert first(lease.job).endswith("for 10 s.")
 
 
 def test_lost_lease_says_when_the_job_comes_back():

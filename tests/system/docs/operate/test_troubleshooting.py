@@ -93,9 +93,17 @@ def test_duplicate_of_a_successful_job_has_already_succeeded(charge, harness):
 def test_stuck_job_is_hung_or_has_lost_its_pump(charge):
     handle = charge.enqueue()
     start(handle, live_pump(call_rate=1), ago=2 * HOUR)
+    Lease.objects.update(
+        log="09:14:02.118 INFO orders.jobs: calling the bank",
+        active_at=timezone.now() - 2 * HOUR,
+        stack='  File "orders/jobs.py", line 12, in charge\n    reply = bank.recv(1024)\n',
+        sampled_at=timezone.now(),
+    )
     explain, status = GUIDE.command("backwave_why 01a2b3e2"), GUIDE.command("with a hung job")
     assert_shows(explain.shown, why(explain, handle))
     assert_shows(status.shown, manage(status))
+    Lease.objects.update(expires_at=timezone.now() + HOUR / 240)
+    assert "has not been renewed lately" in why(explain, handle)
     Lease.objects.update(expires_at=timezone.now() - HOUR)
     assert "lease on this job expired" in why(explain, handle)
 

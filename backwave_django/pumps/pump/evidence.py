@@ -1,0 +1,103 @@
+"""Brings the stacks and logs of a pump's attempts into its heartbeats and outcomes.
+
+The driver decides a timeout or a release without the job function, so such an outcome gets its
+evidence here, on its way to the store. Heartbeats put samples into the leases, from which any pump
+takes them if the attempt is lost.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime, timedelta
+from itertools import islice
+from typing import Final, TypeAlias
+from uuid import UUID
+
+from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.outcomes import LOST_ATTEMPT_FAILURE, Outcome, OutcomeKind
+from backwave_django.core.lifecycle.stacks import StackSample, add_stack
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.sampling import sample_if_due
+
+_SampledLeases: TypeAlias = tuple[tuple[StackSample, tuple[UUID, ...]], ...]
+
+#: A stack that has not changed is stored again only this often.
+_REPEAT_EVERY: Final = timedelta(minutes=1)
+#: Each different stack takes a statement. The others wait for the next heartbeat.
+_MAX_STACKS_PER_HEARTBEAT: Final = 10
+_MAX_LEASES_PER_HEARTBEAT: Final = 200
+#: The outcomes that can come about without a word from the job function.
+_CUT_OFF_KINDS: Final = frozenset(
+    {
+        OutcomeKind.TIMED_OUT,
+        OutcomeKind.RELEASED,
+        OutcomeKind.CANCELLED,
+        OutcomeKind.CRASHED,
+        OutcomeKind.LAPSED,
+    }
+)
+
+
+class EvidenceCollector:
+    """The evidence of one pump's attempts. Any thread may call ``sample`` and ``keep``."""
+
+    def __init__(
+        self, find_running: Callable[[UUID], Assignment | None] = lambda _lease_id: None
+    ) -> None:
+        self._find_running = find_running
+        self._kept: dict[UUID, Assignment] = {}
+        self._unsent: dict[UUID, StackSample] = {}
+
+    def sample(self, assignments: Iterable[Assignment], *, now: datetime) -> None:
+        """Sample the attempts that are due, and queue what is new for the next heartbeat."""
+        for assignment in assignments if get_config().history == "detail" else ():
+            sample_if_due(assignment, now=now)
+            new, old = assignment.sample, assignment.queued_sample
+            if new is not None and (
+                old is None
+                or new.frames != old.frames
+                or abs(new.taken_at - old.taken_at) >= _REPEAT_EVERY
+            ):
+                self._unsent[assignment.job.lease_id] = assignment.queued_sample = new
+
+    def take_stacks(self) -> _SampledLeases:
+        """Return the samples that have waited longest, each with its leases."""
+        leases: dict[StackSample, list[UUID]] = {}
+        for lease_id, sample in islice(self._unsent.copy().items(), _MAX_LEASES_PER_HEARTBEAT):
+            if sample in leases or len(leases) < _MAX_STACKS_PER_HEARTBEAT:
+                leases.setdefault(self._unsent.pop(lease_id), []).append(lease_id)
+        return tuple((sample, tuple(lease_ids)) for sample, lease_ids in leases.items())
+
+    def put_back(self, stacks: _SampledLeases) -> None:
+        """Queue samples again that a heartbeat did not store, unless there are newer ones."""
+        for sample, lease_ids in stacks:
+            for lease_id in lease_ids:
+                self._unsent.setdefault(lease_id, sample)
+
+    def keep(self, assignment: Assignment) -> None:
+        """Keep the evidence of an attempt that has ended, until its outcome is recorded."""
+        self._kept[assignment.job.lease_id] = assignment
+
+    def keep_only(self, leases: Iterable[UUID]) -> None:
+        """Forget all attempts except those of ``leases``."""
+        for lease_id in {*self._kept.copy(), *self._unsent.copy()}.difference(leases):
+            self._kept.pop(lease_id, None)
+            self._unsent.pop(lease_id, None)
+
+    def attach(self, outcomes: Sequence[Outcome]) -> list[Outcome]:
+        """Return the outcomes, with a stack and a log for those that lack them."""
+        return [self._attach(each) if each.kind in _CUT_OFF_KINDS else each for each in outcomes]
+
+    def find_own_transaction(self, lease_id: UUID) -> str | None:
+        """Return the alias of a database on which a running job's own code has a transaction."""
+        assignment = self._find_running(lease_id)
+        return None if assignment is None else assignment.find_own_transaction()
+
+    def _attach(self, outcome: Outcome) -> Outcome:
+        assignment = self._find_running(outcome.lease_id) or self._kept.get(outcome.lease_id)
+        if assignment is None:
+            return outcome
+        failure, sample = outcome.failure, assignment.timeout_sample or assignment.sample
+        if sample and outcome.kind is OutcomeKind.LAPSED:
+            failure = failure or LOST_ATTEMPT_FAILURE._replace(fingerprint="")
+        return outcome._replace(
+            failure=failure and add_stack(failure, sample), log=outcome.log or assignment.read_log()
+        )

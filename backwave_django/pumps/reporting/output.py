@@ -1,0 +1,83 @@
+"""The stream behind ``ctx.stdout``, which keeps what a terminal would show in the end."""
+
+import re
+import threading
+from collections.abc import Callable
+from io import TextIOBase
+from typing import Final
+
+#: Output that does not end with a line break is held back only up to this length.
+_MAX_PENDING_CHARS: Final = 100_000
+#: Django's commands colour their output if the worker has a terminal, whatever stream they get.
+_ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
+_REDRAW_PATTERN: Final = re.compile(r"\r(?!\n)")
+_CURSOR_UP: Final = "\x1b[A"
+
+
+class LineStream(TextIOBase):
+    """A text stream that passes on only whole lines, so that no secret is cut in two.
+
+    A carriage return starts its line again, as a progress bar does. Each state of such a line goes
+    to ``show_line``, and only the last one to ``add_line``.
+    """
+
+    encoding = "utf-8"
+
+    def __init__(
+        self,
+        *,
+        add_line: Callable[[str], None],
+        show_line: Callable[[str], None],
+        mask: Callable[[str], str],
+    ) -> None:
+        self._add_line = add_line
+        self._show_line = show_line
+        self._mask = mask
+        self._pending = ""
+        self._lock = threading.RLock()
+
+    def writable(self) -> bool:
+        """Return true."""
+        return True
+
+    def write(self, text: str) -> int:
+        """Write ``text``, and return its length."""
+        with self._lock:
+            self._pending += text
+            if text.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
+                self._pass_on(len(self._pending))
+            elif _REDRAW_PATTERN.search(text):
+                self.flush()
+            elif text.endswith(_CURSOR_UP) and self._pending.startswith("\r"):
+                self._pending = ""  # A nested bar gives way to the one above it.
+        return len(text)
+
+    def flush(self) -> None:
+        """Show the state of a line that is being redrawn."""
+        with self._lock:
+            if not _REDRAW_PATTERN.search(self._pending):
+                return
+            self._pending = self._mask(self._pending)
+            self._pass_on(self._pending.rfind("\n") + 1)
+            last_state_at = self._pending.rstrip().rfind("\r")
+            self._pending = self._pending[max(last_state_at, 0) :]
+            for line in self.list_unfinished_lines():
+                self._show_line(line)
+
+    def list_unfinished_lines(self) -> list[str]:
+        """Return the lines that have not been passed on. This never waits for a writer."""
+        return self._split(self._pending)
+
+    def _pass_on(self, length: int) -> None:
+        text, self._pending = self._pending[:length], self._pending[length:]
+        for line in self._split(text):
+            self._add_line(line)
+
+    def _split(self, text: str) -> list[str]:
+        text = _ESCAPE_SEQUENCE_PATTERN.sub("", text)
+        if len(text.splitlines()) > 1:  # Splitting cuts a secret that has several lines.
+            text = self._mask(text)
+        states = (
+            line.rstrip().rpartition("\r")[2] if "\r" in line else line for line in text.split("\n")
+        )
+        return [line for state in states for line in state.splitlines() if line]

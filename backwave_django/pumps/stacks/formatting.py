@@ -1,0 +1,84 @@
+"""Formats an attempt's stacks like a traceback: without variables, and with a limited size."""
+
+import linecache
+import os
+import re
+import sysconfig
+from collections.abc import Iterable
+from functools import lru_cache
+from itertools import dropwhile
+from typing import Final
+
+import asgiref
+
+from backwave_django.core.strings import make_storable
+from backwave_django.pumps.reporting.tracebacks import BACKWAVE_PATH_PREFIX
+from backwave_django.pumps.stacks.frames import Stack
+
+MAX_STACK_CHARS: Final = 12_000
+_MAX_STACKS: Final = 6
+_MAX_LINE_CHARS: Final = 300
+#: Whatever has called this file has only started the worker.
+_RUNNER_PATH: Final = BACKWAVE_PATH_PREFIX + os.sep.join(["pumps", "attempts", "runner.py"])  # noqa: PTH118 - spelled as in frames
+#: The code that starts threads and tasks, and in which idle ones wait.
+_PLUMBING_PATHS: Final = (
+    asgiref.__path__[0] + os.sep,
+    *(
+        sysconfig.get_path("stdlib") + os.sep + name
+        for name in ("asyncio", "concurrent", "queue.py", "selectors.py", "threading.py")
+    ),
+)
+_DUMPED_FRAME_PATTERN: Final = re.compile(r'File "(.*)", line (\d+) in (.*)')
+
+
+def format_stacks(stacks: Iterable[tuple[str, Stack]]) -> str:
+    """Return the frames of an attempt's threads and tasks, or ``""`` if none runs the job's code.
+
+    Each stack but the first is shown under its heading, and equal ones only once.
+    """
+    headings: dict[Stack, str] = {}
+    for heading, stack in stacks:
+        own = _keep_frames_of_job(stack)
+        if own and not any(shown[-len(own) :] == own for shown in headings):
+            headings[own] = f"{heading}\n" if headings else ""
+    shown, omitted = list(headings)[:_MAX_STACKS], len(headings) - _MAX_STACKS
+    text = "".join(
+        headings[each] + _format_stack(each, MAX_STACK_CHARS // len(shown)) for each in shown
+    )
+    return f"{text}... {omitted:,} more stacks ...\n" if omitted > 0 else text
+
+
+def parse_dump(dump: str) -> list[Stack]:
+    """Return the stacks that ``faulthandler`` has written, that of the oldest thread first."""
+    return [
+        tuple(
+            (file, int(line), name)
+            for file, line, name in _DUMPED_FRAME_PATTERN.findall(thread)[::-1]
+        )
+        for thread in dump.split("\n\n")[::-1]
+    ]
+
+
+@lru_cache(maxsize=256)
+def _keep_frames_of_job(stack: Stack) -> Stack:
+    start = next((index for index, frame in enumerate(stack) if frame[0] == _RUNNER_PATH), 0)
+    frames = (frame for frame in stack[start:] if not frame[0].startswith(BACKWAVE_PATH_PREFIX))
+    return tuple(dropwhile(lambda frame: frame[0].startswith(_PLUMBING_PATHS), frames))
+
+
+@lru_cache(maxsize=256)
+def _format_stack(stack: Stack, max_chars: int) -> str:
+    """Format the outermost frame, and as many of the innermost ones as fit."""
+    first, inner = _format_frame(*stack[0]), ""
+    for index in range(len(stack) - 1, 0, -1):
+        frame = _format_frame(*stack[index])
+        if len(first) + len(frame) + len(inner) > max_chars:
+            return f"{first}  ... {index:,} more frames ...\n{inner}"
+        inner = frame + inner
+    return first + inner
+
+
+def _format_frame(file: str, line: int, function: str) -> str:
+    location = f'  File "{file}", line {line}, in {function}\n'
+    source = linecache.getline(file, line).strip()[:_MAX_LINE_CHARS]
+    return make_storable(f"{location}    {source}\n" if source else location)

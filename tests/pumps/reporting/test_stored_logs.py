@@ -1,0 +1,80 @@
+"""Which part of its log an attempt keeps."""
+
+import logging
+import re
+
+import pytest
+
+import backwave_django as backwave
+from backwave_django.pumps.joblog import MAX_LOG_CHARS, install_job_log_capture
+from tests.support.pumps.attempts import AttemptHarness, call_on_new_thread, temporary_job_type
+
+logger = logging.getLogger(__name__)
+
+
+def log_of(function, *args, **options):
+    install_job_log_capture()
+    with temporary_job_type(function, **options) as job_type:
+        return call_on_new_thread(lambda: AttemptHarness().run(job_type, *args)).log
+
+
+def messages(log):
+    return [line.partition(": ")[2] for line in log.splitlines()]
+
+
+@pytest.mark.parametrize(("count", "width"), [(600, 1), (30, 900), (5_000, 200)])
+def test_long_log_keeps_its_start_and_its_end(count, width):
+    def job():
+        for number in range(count):
+            logger.warning("%s row %d", "x" * width, number)
+
+    log = log_of(job)
+    start, missing, end = re.split(r"\.\.\. ([\d,]+) more lines \.\.\.", log)
+    first, last = ([int(each) for each in re.findall(r"row (\d+)", part)] for part in (start, end))
+    assert (first[0], last[-1]) == (0, count - 1)
+    assert int(missing.replace(",", "")) == last[0] - first[-1] - 1 == count - len(first + last)
+    assert len(log) <= MAX_LOG_CHARS
+
+
+def test_logged_exception_is_kept_without_its_secret():
+    def job(card):
+        try:
+            int(card)
+        except ValueError:
+            logger.exception("row 7")
+
+    log = log_of(job, "hunter2-hunter2", secret=["card"])
+    assert "row 7\nValueError: invalid literal" in log
+    assert "hunter2" not in log
+
+
+@pytest.mark.parametrize(
+    ("writes", "expected"),
+    [
+        ([*(f"\r{n}%" for n in range(1_001)), "\n", "done\n"], ["1000%", "done"]),
+        (["1%", "\r", "2%", "\r"], ["2%"]),
+        (["\r1%", "\r  \r", "note", "\n", "\r2%"], ["note", "2%"]),
+        (["start\n\r1%", "\r\x1b[K2%"], ["start", "2%"]),
+        (["\router", *["\n", "\rinner", "\x1b[A"] * 9, "\n"], ["outer"]),
+        (["a\r\nb\r", "\n"], ["a", "b"]),
+    ],
+)
+def test_bar_that_redraws_itself_takes_one_line(writes, expected):
+    def job():
+        backwave.current().stdout.writelines(writes)
+
+    assert messages(log_of(job)) == expected
+
+
+def test_bar_is_visible_while_it_runs():
+    def run():
+        harness = AttemptHarness()
+
+        def job():
+            backwave.current().stdout.writelines(["start\n", "\r1%", "\r2%"])
+            return [messages(log) for _lease, log in harness.progress.take_logs()]
+
+        with temporary_job_type(job) as job_type:
+            return harness.run(job_type).output
+
+    assert call_on_new_thread(run) == '[["start","2%"]]'

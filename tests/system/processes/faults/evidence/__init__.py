@@ -1,0 +1,1 @@
+"""Jobs that hang, time out or are killed say where they were."""

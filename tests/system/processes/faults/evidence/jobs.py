@@ -1,0 +1,84 @@
+"""Ordinary ways to hang. Each job logs a line first, and hangs at one that is marked."""
+
+import asyncio
+import logging
+import os
+import re
+import socket
+
+from asgiref.sync import sync_to_async
+
+import backwave_django as backwave
+from tests.system.processes.app.jobs import ONCE
+
+logger = logging.getLogger(__name__)
+
+
+def ask_the_bank():
+    logger.warning("calling the bank from %d", os.getpid())
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.recv(1)  # hangs here
+
+
+async def await_the_bank():
+    logger.warning("calling the bank")
+    try:
+        await asyncio.Event().wait()  # hangs here
+    finally:
+        await asyncio.sleep(0.3)
+
+
+def spin_in_c():
+    logger.warning("calling the bank")
+    backwave.current().wait(0.6)  # The line reaches the pump meanwhile.
+    re.match(r"(a+)+$", "a" * 80 + "b")  # hangs here
+
+
+async def in_task_group():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(await_the_bank())
+
+
+async def in_generator():
+    async def responses():
+        yield await await_the_bank()
+
+    return [each async for each in responses()]
+
+
+async def block_the_loop():
+    ask_the_bank()
+
+
+CALLS = {"socket": ask_the_bank, "own loop": lambda: asyncio.run(await_the_bank()), "C": spin_in_c}
+AWAITS = {
+    "await": await_the_bank,
+    "gather": lambda: asyncio.gather(await_the_bank(), asyncio.sleep(0)),
+    "wait_for": lambda: asyncio.wait_for(await_the_bank(), 600),
+    "task group": in_task_group,
+    "generator": in_generator,
+    "sync_to_async": sync_to_async(ask_the_bank),
+    "to_thread": lambda: asyncio.to_thread(ask_the_bank),
+    "blocking": block_the_loop,
+}
+
+
+@backwave.job("evidence.plain", retry=ONCE)
+def plain(way):
+    CALLS[way]()
+
+
+@backwave.job("evidence.isolated", retry=ONCE, own_process=True)
+def isolated(way):
+    CALLS[way]()
+
+
+@backwave.job("evidence.on_loop", retry=ONCE)
+async def on_loop(way):
+    await AWAITS[way]()
+
+
+@backwave.job("evidence.isolated_async", retry=ONCE, own_process=True)
+async def isolated_async(way):
+    await AWAITS[way]()
