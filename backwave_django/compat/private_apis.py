@@ -5,7 +5,7 @@ what a missing one means. Code that has no fallback either fails with an ``Attri
 names it, or calls ``raise_if_apis_missing`` if its failure would be misleading.
 
 ``tests/compat/`` tests each entry, and fails if the source uses a name that is not listed. Names
-that a library documents despite their underscore, such as a model's ``_meta``, are left out. A few
+that a library documents despite their underscore, such as a model's ``_meta``, are left out. Others
 without an underscore are listed because they are undocumented.
 """
 
@@ -113,6 +113,35 @@ PRIVATE_NAMES: Final = (
         "pydantic.root_model:RootModel.__pydantic_root_model__",
     ),
     # Django and asgiref
+    *_apis_from_paths(
+        "enqueues, transactions or the connections of jobs may fail",
+        *(
+            f"django.db.backends.base.base:BaseDatabaseWrapper.{name}"
+            for name in (
+                "allow_thread_sharing",
+                "atomic_blocks",
+                "autocommit",
+                "chunked_cursor",
+                "closed_in_transaction",
+                "commit",
+                "connect",
+                "ensure_connection",
+                "errors_occurred",
+                "execute_wrappers",
+                "get_new_connection",
+                "in_atomic_block",
+                "inc_thread_sharing",
+                "init_connection_state",
+                "is_usable",
+                "needs_rollback",
+                "run_on_commit",
+                "savepoint_ids",
+                "timezone_name",
+                "validate_no_broken_transaction",
+                "validate_thread_sharing",
+            )
+        ),
+    ),
     *_apis_from_paths(
         "the transaction of a TestCase counts as one of the project's",
         "django.db.transaction:Atomic._from_testcase",

@@ -98,7 +98,9 @@ class Retry(SettingsSection):
         ),
     )
     max_age: timedelta | None = setting(
-        _validate_age, None, meaning="How long to keep retrying after the first attempt began."
+        _validate_age,
+        None,
+        meaning="How long to keep retrying after the first failed attempt began.",
     )
 
     if TYPE_CHECKING:

@@ -1,6 +1,24 @@
 """How a process ends.
 
 SIGTERM or SIGINT begins a graceful shutdown, and a second request ends the process immediately.
+The process exits as soon as its jobs have ended. Otherwise, with T for ``SHUTDOWN_TIMEOUT``:
+
+========  ==========================================================================================
+0         Pumps stop claiming, and jobs see that the worker is stopping.
+T - 2 s   Jobs are cancelled (``DRAIN_CANCEL_LEAD_TIME``). A job's own process is killed from a
+          second later (``own_process.client``).
+T         Pumps release the jobs that still run, except exclusive ones, and give them half a second
+          more to end (``pump.pump``).
+T + 1 s   A pump gives up on outcomes that the database has not taken (``EXIT_GRACE``).
+T + 3 s   The node gives up on a pump that is stuck in a database call (``_PUMP_STUCK_AFTER``). It
+          checks once per second, so it can be up to 2 s late.
+then      The node takes up to 3 s to cancel the SQL of the abandoned jobs, and to let the leases of
+          exclusive ones expire in 8 s (``abandoned_jobs``). A job that blocks the event loop
+          costs another 2 s (``event_loop.loops``).
+T + 5 s   Under ``--processes``, the supervisor kills the workers that are left.
+========  ==========================================================================================
+
+If the process is killed on the way, others take over after 8 s; see ``core.lifecycle.shutdowns``.
 """
 
 import os

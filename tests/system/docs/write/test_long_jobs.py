@@ -70,9 +70,9 @@ def test_retry_sends_the_mail_without_charging_again(project, harness):
     project.module("orders", bank=Mock(**{"charge.return_value": "R-1"}))
     jobs = project.run(GUIDE.block("def pay"))
     jobs.send_mail = Mock(side_effect=[ConnectionError, 1])
-    job = jobs.pay.enqueue(42, "ada@example.com").wait(60)
+    jobs.pay.enqueue(42, "ada@example.com").wait(60)
     assert [each.args[0] for each in jobs.send_mail.mock_calls] == ["Receipt R-1"] * 2
-    jobs.bank.charge.assert_called_once_with(42, idempotency_key=str(job.id))
+    jobs.bank.charge.assert_called_once_with(42, idempotency_key="order-42")
 
 
 @pytest.mark.parametrize("state", ["succeeded", "dead_lettered", "cancelled"])
