@@ -49,7 +49,7 @@ from backwave_django.jobs.declare.registry import aenqueue, enqueue
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.enqueue.signatures import Signature
-from backwave_django.jobs.handles import JobHandle, WorkflowHandle
+from backwave_django.jobs.handles import JobHandle, WorkflowHandle, aprogress_of, progress_of
 from backwave_django.jobs.observers import on_outcome
 from backwave_django.jobs.operators import QueueHandle, find_jobs, status
 from backwave_django.jobs.records import (
@@ -58,6 +58,7 @@ from backwave_django.jobs.records import (
     JobProgress,
     JobRecord,
     PastAttempt,
+    ProgressSummary,
     Reason,
 )
 from backwave_django.jobs.runtime.context import JobContext, current
@@ -100,6 +101,7 @@ __all__ = [
     "OutcomeEvent",
     "PastAttempt",
     "PayloadTooLarge",
+    "ProgressSummary",
     "QueueHandle",
     "Reason",
     "Retry",
@@ -123,6 +125,7 @@ __all__ = [
     "WrongArguments",
     "add_schedule",
     "aenqueue",
+    "aprogress_of",
     "chain",
     "context",
     "current",
@@ -134,6 +137,7 @@ __all__ = [
     "job_options",
     "on_outcome",
     "parallel",
+    "progress_of",
     "save_schedule",
     "schedule",
     "service",

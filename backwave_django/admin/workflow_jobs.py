@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Any, Final
+from uuid import UUID
 
 from django.core.paginator import Paginator
 from django.http import HttpRequest
@@ -11,11 +12,14 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
+from backwave_django.core.lifecycle.progress import JobReport
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.core.strings import match_ignoring_case, readable_job_name
 from backwave_django.jobs.records import WorkflowRecord
+from backwave_django.models import Job
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews
+from backwave_django.monitor.jobs.progress import read_job_reports, read_masked_messages
 from backwave_django.monitor.redaction import render_arguments_preview
 from backwave_django.monitor.workflows import (
     WorkflowMember,
@@ -38,6 +42,7 @@ class WorkflowJobRow(Struct, frozen=True, kw_only=True):
     error: str
     message: str
     cause: str
+    progress: JobReport | None
 
 
 def build_job_list_context(
@@ -75,6 +80,7 @@ def _build_rows(
     sees_arguments = sees_messages and has_perm(request, "view_job")
     errors = read_last_errors(jobs, messages=sees_messages)
     previews = read_payload_and_error_previews([job.pk for job in jobs]) if sees_arguments else {}
+    progress = _read_progress(jobs, with_messages=sees_messages)
     for member in members:
         job = member.job
         payload, _message = previews.get(job.pk, (None, None))
@@ -88,4 +94,18 @@ def _build_rows(
             error=error,
             message=message,
             cause=monitor.cause_label(job.cause) if has_problem else "",
+            progress=progress.get(job.pk),
         )
+
+
+def _read_progress(jobs: Sequence[Job], *, with_messages: bool) -> dict[UUID, JobReport]:
+    """Return the progress of the jobs that are running or between attempts, if they have any."""
+    reports = read_job_reports(
+        [job.pk for job in jobs if job.run and job.state in {JobState.LEASED, JobState.SCHEDULED}]
+    )
+    messages = read_masked_messages(reports) if with_messages else {}
+    return {
+        report.id: report._replace(message=messages.get(report.id, ""))
+        for report in reports
+        if report.done or report.total or report.id in messages
+    }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, overload
 from uuid import UUID
 
@@ -30,6 +31,7 @@ from backwave_django.core.lifecycle.workflows import RetryScope, workflow_status
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import parse_id
 from backwave_django.jobs.payload.values import decode_value
+from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.validators import build_actor
 from backwave_django.logs import (
@@ -41,7 +43,7 @@ from backwave_django.logs import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Iterator, Mapping
+    from collections.abc import Coroutine, Iterator
     from datetime import datetime
 
     from typing_extensions import TypeVar
@@ -51,9 +53,9 @@ if TYPE_CHECKING:
     from backwave_django.core.lifecycle.job import EnqueueResult
     from backwave_django.core.lifecycle.workflows import WorkflowStatus
     from backwave_django.jobs.records import (
-        JobHistory,
         JobProgress,
         JobRecord,
+        ProgressSummary,
         Reason,
         WorkflowRecord,
     )
@@ -612,6 +614,52 @@ class WorkflowHandle:
         return app_ports.operations.restart_workflow(
             self.id, repeat_succeeded=repeat_succeeded, actor=audit_actor, now=app_ports.now()
         )
+
+
+def progress_of(
+    work: JobHandle | WorkflowHandle | Iterable[JobHandle | JobHistory | UUID | str],
+) -> ProgressSummary:
+    """Read the progress of a job, a workflow or several jobs, as a dict that is safe for a browser.
+
+    Each job weighs the same. One that reports no total counts as its gathered parts do. In a list,
+    deleted and superseded jobs don't count.
+
+    >>> backwave.progress_of([add.enqueue(1, 2).wait(5), add.enqueue(3, 4)])
+    {'state': 'running', 'finished': False, 'percent': 50, 'message': ''}
+    """
+    monitor = ports.get_ports().monitor
+    if isinstance(work, WorkflowHandle):
+        return monitor.summarize_workflow(work.id)
+    return monitor.summarize_jobs([work.id] if isinstance(work, JobHandle) else _to_job_ids(work))
+
+
+async def aprogress_of(
+    work: JobHandle | WorkflowHandle | Iterable[JobHandle | JobHistory | UUID | str],
+) -> ProgressSummary:
+    """``progress_of`` for async code.
+
+    >>> async def status(handle):
+    ...     return await backwave.aprogress_of(handle)
+    """
+    return await sync_to_async(progress_of)(work)
+
+
+def _to_job_ids(jobs: object) -> list[UUID]:
+    hint = "must be a JobHandle, a WorkflowHandle, or a list of jobs' handles or IDs"
+    if isinstance(jobs, str | bytes | Mapping) or not isinstance(jobs, Iterable):
+        raise InvalidOption("work", jobs, hint)
+    ids = []
+    for job in jobs:
+        match job:
+            case JobHandle():
+                ids.append(job.id)
+            case JobHistory():
+                ids.append(job.record.id)
+            case UUID() | str():
+                ids.append(parse_id(job, option="work"))
+            case _:
+                raise InvalidOption("work", [job], hint)
+    return ids
 
 
 def raise_unless_succeeded(record: JobRecord, error_class: type[JobFailed] = JobFailed) -> None:

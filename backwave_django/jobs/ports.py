@@ -19,7 +19,13 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.limits.keys import LimitChange
 from backwave_django.core.schedules.schedule import ScheduleSpec
-from backwave_django.jobs.records import JobHistory, JobRecord, Reason, WorkflowRecord
+from backwave_django.jobs.records import (
+    JobHistory,
+    JobRecord,
+    ProgressSummary,
+    Reason,
+    WorkflowRecord,
+)
 
 
 class EnqueueStore(Protocol):
@@ -109,6 +115,8 @@ class _MonitorPort(Protocol):
     ) -> list[UUID]: ...
     def read_histories(self, job_ids: Sequence[UUID]) -> list[JobHistory]: ...
     def count_parts(self, job_id: UUID) -> Mapping[JobState, int]: ...
+    def summarize_jobs(self, job_ids: Sequence[UUID]) -> ProgressSummary: ...
+    def summarize_workflow(self, workflow_id: UUID) -> ProgressSummary: ...
     def queue_names(self) -> set[str]: ...
     def status(self, *, clock: datetime) -> dict[str, Any]: ...
 

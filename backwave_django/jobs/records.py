@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 
 from msgspec import Struct
@@ -77,6 +77,25 @@ def build_progress(
 def get_stored_data(progress: JobProgress | None) -> str | None:
     """Return the ``data`` of a job's progress as it is stored."""
     return None if progress is None else progress._stored_data  # noqa: SLF001 - not for users
+
+
+class ProgressSummary(TypedDict):
+    """The result of ``progress_of``.
+
+    - ``state`` is ``waiting``, and then ``running`` until every job has finished. It ends as
+      ``succeeded``, ``failed`` or ``cancelled``, and is ``gone`` if there is no such job.
+    - ``finished`` says whether polling can stop.
+    - ``percent`` is ``None`` if nothing is known, and 100 only after a success.
+    - ``message`` is the progress message of the only job, a failed one, or else a running one.
+
+    >>> backwave.progress_of([])["state"]
+    'gone'
+    """
+
+    state: Literal["waiting", "running", "succeeded", "failed", "cancelled", "gone"]
+    finished: bool
+    percent: int | None
+    message: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,6 +66,11 @@ from backwave_django.monitor.jobs.explain import (
 )
 from backwave_django.monitor.jobs.filters import FILTERS
 from backwave_django.monitor.jobs.parts import count_parts, has_any_parts, read_current_part_ids
+from backwave_django.monitor.jobs.progress import (
+    read_workflow_percent,
+    summarize_jobs,
+    summarize_workflow,
+)
 from backwave_django.monitor.jobs.records import (
     DatabaseAncestors,
     get_job_progress,

@@ -3,7 +3,7 @@
 The public schema reaches all.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from uuid import UUID
 
 from backwave_django.conf import get_config
@@ -15,9 +15,15 @@ from backwave_django.models import Job
 
 def other_tenants_job_ids(**lookups: object) -> set[UUID]:
     """Return the IDs of matching jobs that belong to other tenants, except the running job."""
-    if not (current_tenant := tenant_tags()):
+    if not tenant_tags():
         return set()
     rows = Job.objects.using(get_config().database).filter(**lookups).values_list("pk", "tags")
+    return select_other_tenants_ids(rows)
+
+
+def select_other_tenants_ids(rows: Iterable[tuple[UUID, dict[str, object]]]) -> set[UUID]:
+    """Return ``other_tenants_job_ids`` of jobs whose IDs and tags have already been read."""
+    current_tenant = tenant_tags()
     # Jobs of earlier releases have only the carried tag.
     assumed = {
         name: value for name, value in current_tenant.items() if CARRY_TAG_PREFIX not in name

@@ -1,4 +1,4 @@
-"""``{% load backwave %}``: tags that put Backwave's overview on a project's own admin pages."""
+"""``{% load backwave %}``: a progress bar for any page, and the overview for admin pages."""
 
 import re
 from typing import Any
@@ -9,13 +9,34 @@ from django.forms import Media
 from django.template.context import Context, RequestContext
 from django.template.defaultfilters import stringfilter
 from django.templatetags.static import static
-from django.utils.html import format_html, format_html_join
+from django.utils.functional import Promise
+from django.utils.html import conditional_escape, format_html, format_html_join
 from django.utils.safestring import mark_safe
 
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.strings import readable_job_name
 
 register = template.Library()
 register.filter("backwave_job_name", stringfilter(readable_job_name))
+
+
+@register.inclusion_tag("backwave/progress.html", takes_context=True)
+def backwave_progress(
+    context: Context,
+    status_url: object,
+    next: str | None = None,  # noqa: A002 - Django's name for it
+) -> dict[str, Any]:
+    """Show a bar that polls ``status_url``, and goes to the URL ``next`` after a success."""
+    if not (isinstance(status_url, str | Promise) and status_url):
+        raise InvalidOption(
+            "status_url", status_url, "must be the URL of a view that returns progress_of() as JSON"
+        )
+    # The page may have turned autoescaping off.
+    return {
+        "status_url": conditional_escape(str(status_url)),
+        "next": conditional_escape(next or ""),
+        "csp_nonce": _get_csp_nonce(context),
+    }
 
 
 @register.inclusion_tag("admin/backwave/overview.html", takes_context=True)

@@ -11,6 +11,7 @@ import backwave_django as backwave
 from backwave_django.models import Job, OperatorAction, Workflow
 from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html, confirm_action, flash_messages
+from tests.support.factories import JobFactory, LeaseFactory, WorkflowFactory
 from tests.support.jobs.workflow_jobs import plan_outcomes, work
 
 pytestmark = pytest.mark.django_db
@@ -104,7 +105,7 @@ def test_large_workflow_has_its_failure_first_and_filters_and_pages(admin_client
 
     text = checked_html(admin_client.get(page))
     for words in (
-        '<progress max="30" value="30"',
+        '<progress max="100" value="96"',
         "1 job has failed.",
         "doc-29 was planned to fail",
         'href="?state=dead_lettered#',
@@ -213,3 +214,21 @@ def test_nobody_sees_workflows_without_the_permission(login_with, failed):
     client = login_with("view_job")
     assert client.get(LIST).status_code == 403
     assert client.get(url("change", failed.id)).status_code == 403
+
+
+@pytest.mark.parametrize("permissions", [(), ("view_job_sensitive",)])
+def test_two_half_done_steps_of_four_fill_a_quarter_of_the_bar(login_with, permissions):
+    flow = WorkflowFactory.create().pk
+    JobFactory.create_batch(2, workflow=flow)
+    LeaseFactory.create(job__workflow=flow, job__progress='[4, 8, ""]')
+    LeaseFactory.create(
+        job__workflow=flow,
+        job__payload='{"args": [], "kwargs": {"password": "hunter2"}}',
+        progress_done=5,
+        progress_total=10,
+        progress_message="<b>Tried hunter2",
+    )
+    text = checked_html(login_with(*LOOK, *permissions).get(url("change", flow)))
+    bars = re.findall(r'<progress max="(\d+)" value="(\d+)"', text)
+    assert bars == [("100", "25"), ("8", "4"), ("10", "5")]
+    assert ("&lt;b&gt;Tried" in text, "hunter2" in text) == (bool(permissions), False)

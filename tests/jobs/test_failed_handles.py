@@ -62,6 +62,7 @@ def test_type_is_the_name_that_finds_the_job():
         lambda flow: flow.counts,
         lambda flow: backwave.find_jobs(workflow=flow.id, state="dead_lettered"),
         lambda flow: backwave.find_jobs(workflow=flow.id, with_history=True),
+        backwave.progress_of,
         catch_failure,
     ],
 )

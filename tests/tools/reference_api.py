@@ -23,7 +23,10 @@ PAGES = {
     "enqueue": ("Job types", "JobType BoundOptions enqueue aenqueue job_of Signature"),
     "handles": (
         "Handles",
-        "JobHandle JobProgress JobRecord JobHistory PastAttempt JobState Cause Reason",
+        (
+            "JobHandle progress_of aprogress_of ProgressSummary JobProgress JobRecord JobHistory "
+            "PastAttempt JobState Cause Reason"
+        ),
     ),
     "context": ("The job's context", "JobContext current Snooze RetryAfter GiveUp Cancelled"),
     "schedules": ("Schedules", "schedule add_schedule save_schedule delete_schedule"),

@@ -50,7 +50,12 @@ def read_current_part_ids(job_ids: Collection[UUID]) -> set[str]:
     gathers = Checkpoint.objects.using(get_config().database).filter(
         job_id__in=job_ids, name__startswith=WaitKind.GATHER.key("")
     )
-    return set(_JOB_ID_PATTERN.findall(" ".join(gathers.values_list("value", flat=True))))
+    return set(find_part_ids(" ".join(gathers.values_list("value", flat=True))))
+
+
+def find_part_ids(value: str) -> list[str]:
+    """Return the hexadecimal IDs in the value of a gather's checkpoint."""
+    return _JOB_ID_PATTERN.findall(value)
 
 
 def has_any_parts(job_ids: Collection[UUID]) -> bool:

@@ -3,17 +3,28 @@
 A running job can only be asked to stop, so its stored cause is ``operator``, whoever has asked.
 """
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 from uuid import UUID
 
 from django.db.models import F, Q
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.models import Dependency, Job
 from backwave_django.monitor.labels import cause_label
+
+_HAS_SUCCESSOR: Final = Q(kind="line", child__if_duplicate=IfDuplicate.SUPERSEDE.value)
+_IS_SUPERSEDED_PART: Final = Q(
+    kind="gather",
+    child__cause=Cause.SUPERSEDED.value,
+    child__terminal_at__lte=F("parent__terminal_at"),
+)
+#: SQLite allows 32,766 parameters in a statement.
+_BATCH_SIZE: Final = 30_000
 
 
 def find_superseded_jobs(jobs: Iterable[Job]) -> dict[UUID, Dependency]:
@@ -23,14 +34,32 @@ def find_superseded_jobs(jobs: Iterable[Job]) -> dict[UUID, Dependency]:
     gathered it.
     """
     ids = [job.pk for job in jobs if job.cause == Cause.OPERATOR and job.run]
-    has_successor = Q(kind="line", child__if_duplicate=IfDuplicate.SUPERSEDE.value)
-    is_part = Q(
-        kind="gather",
-        child__cause=Cause.SUPERSEDED.value,
-        child__terminal_at__lte=F("parent__terminal_at"),
-    )
     edges = Dependency.objects.using(get_config().database).filter(parent_id__in=ids)
-    return {edge.parent_id: edge for edge in edges.filter(has_successor | is_part)}
+    return {edge.parent_id: edge for edge in edges.filter(_HAS_SUCCESSOR | _IS_SUPERSEDED_PART)}
+
+
+def find_obsolete_job_ids(causes: Mapping[UUID, str | None]) -> set[UUID]:
+    """Return the jobs that were superseded or replaced, and those that were cancelled with them.
+
+    ``causes`` has the cause of each cancelled job in question.
+    """
+    was_stopped = Q(parent__cause=Cause.OPERATOR.value, parent__run__gt=0)
+    edges = Dependency.objects.using(get_config().database).filter(
+        was_stopped & (_HAS_SUCCESSOR | _IS_SUPERSEDED_PART)
+        | Q(mode=EdgeMode.ON_SUCCESS.value, child__cause=Cause.PARENT.value)
+    )
+    obsolete = [job_id for job_id, cause in causes.items() if cause == Cause.SUPERSEDED]
+    ids, dependents = list(causes), defaultdict(list)
+    for start in range(0, len(ids), _BATCH_SIZE):
+        batch = edges.filter(parent_id__in=ids[start : start + _BATCH_SIZE])
+        for parent, child, kind in batch.values_list("parent_id", "child_id", "kind"):
+            if kind in {"line", "gather"}:
+                obsolete.append(parent)
+            else:
+                dependents[parent].append(child)
+    for job_id in obsolete:  # The loop also visits what it appends.
+        obsolete.extend(dependents.pop(job_id, ()))
+    return set(obsolete)
 
 
 def read_cause_labels(jobs: Sequence[Job]) -> dict[UUID, str]:

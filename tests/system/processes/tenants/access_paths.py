@@ -102,6 +102,10 @@ ACCESS_PATHS = {
             "aexplain",
         ]
     },
+    "backwave.progress_of": lambda it: backwave.progress_of(JobHandle(it.waiting)),
+    "backwave.aprogress_of": lambda it: async_to_sync(backwave.aprogress_of)(
+        WorkflowHandle(it.failed)
+    ),
     "JobHandle.progress": job("progress", "waiting"),
     **{f"JobHandle.{name}": job(name, "done", 1) for name in ("wait", "await_")},
     **{

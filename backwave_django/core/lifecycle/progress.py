@@ -1,0 +1,88 @@
+"""How the states and reports of several jobs add up to one state, percentage and message."""
+
+from collections.abc import Mapping, Sequence
+from functools import cache
+from typing import Final, Literal, NamedTuple, TypeAlias
+from uuid import UUID
+
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
+
+#: Parts that are nested more deeply than this don't move the percentage.
+MAX_PART_DEPTH: Final = 20
+
+OverallState: TypeAlias = Literal["waiting", "running", "succeeded", "failed", "cancelled", "gone"]
+
+
+class JobReport(NamedTuple):
+    """A job's state, and the progress that it last reported."""
+
+    id: UUID
+    state: JobState
+    has_started: bool
+    done: int = 0
+    total: int | None = None
+    message: str = ""
+
+    @property
+    def fraction(self) -> float | None:
+        """How much of the job is done, from 0 to 1, or ``None`` if it has not said."""
+        if self.state is JobState.SUCCEEDED:
+            return 1
+        if self.total is None or self.total <= 0:
+            return None
+        return min(max(self.done, 0), self.total) / self.total
+
+
+def overall_state(jobs: Sequence[JobReport]) -> OverallState:
+    """Return the state of the jobs as a whole. A failure shows only once all have finished."""
+    states = {job.state for job in jobs}
+    if not states:
+        return "gone"
+    if not states <= TERMINAL_JOB_STATES:
+        return "running" if any(job.has_started for job in jobs) else "waiting"
+    if states & FAILED_STATES:
+        return "failed"
+    return "cancelled" if JobState.CANCELLED in states else "succeeded"
+
+
+def overall_percent(
+    jobs: Sequence[JobReport], *, parts: Mapping[UUID, Sequence[JobReport]]
+) -> int | None:
+    """Return the jobs' mean progress, or ``None`` if that of none is known.
+
+    A job without a fraction of its own counts as its ``parts`` do. Only a success gives 100.
+    """
+
+    def mean(group: Sequence[JobReport], depth: int) -> float | None:
+        fractions = (
+            mean_of_parts(job.id, depth + 1)
+            if job.id in parts and job.fraction is None
+            else job.fraction
+            for job in group
+        )
+        known = [fraction for fraction in fractions if fraction is not None]
+        return sum(known) / len(group) if known else None
+
+    @cache  # Through a unique key, several jobs can gather the same part.
+    def mean_of_parts(job_id: UUID, depth: int) -> float | None:
+        return mean(parts[job_id], depth) if depth <= MAX_PART_DEPTH else None
+
+    if overall_state(jobs) == "succeeded":
+        return 100
+    fraction = mean(jobs, 0)
+    # Without round(), 0.29 would be 28 %.
+    return None if fraction is None else min(int(round(100 * fraction, 6)), 99)
+
+
+def choose_job_with_message(jobs: Sequence[JobReport]) -> JobReport | None:
+    """Return the job whose message stands for all: the only one, a failed one or a running one.
+
+    The oldest of equals is chosen, so that the message does not jump between jobs.
+    """
+    ignored = () if len(jobs) == 1 else (JobState.SUCCEEDED, JobState.CANCELLED)
+    return min(
+        (job for job in jobs if job.message and job.state not in ignored),
+        key=lambda job: (job.state not in FAILED_STATES, job.state is not JobState.LEASED, job.id),
+        default=None,
+    )

@@ -1,0 +1,203 @@
+"""Reads the overall progress of jobs; ``core.lifecycle.progress`` has the rules.
+
+Pages poll this, so it takes at most five queries for any number of jobs: the jobs, the superseded
+ones among them, their gathers at all depths, the parts of these, and the arguments with which the
+message is masked. A job is read together with its lease, because an attempt's end moves its
+progress from one to the other.
+"""
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import chain
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.conf import get_config
+from backwave_django.core.bounds import MAX_PROGRESS_MESSAGE_CHARS
+from backwave_django.core.lifecycle.checkpoints import WaitKind
+from backwave_django.core.lifecycle.progress import (
+    MAX_PART_DEPTH,
+    JobReport,
+    choose_job_with_message,
+    overall_percent,
+    overall_state,
+)
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.strings import dict_or_empty
+from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.jobs.records import ProgressSummary
+from backwave_django.jobs.runtime.carried import tenant_tags
+from backwave_django.logs import note_state
+from backwave_django.models import Job
+from backwave_django.monitor.jobs.parts import find_part_ids
+from backwave_django.monitor.jobs.superseded import find_obsolete_job_ids
+from backwave_django.store import default_store
+from backwave_django.store.sql.statements import Statement, fill_sql
+from backwave_django.store.tenant_jobs import select_other_tenants_ids
+
+#: Enough of a stored progress for its numbers and its message, in which JSON spends up to 12
+#: characters on one. The data that follows may have 64 KiB.
+_PROGRESS_PREFIX_CHARS: Final = 50 + 12 * MAX_PROGRESS_MESSAGE_CHARS
+_PROGRESS_PREFIX_PATTERN: Final = re.compile(r'\[-?\d+, ?(?:-?\d+|null), ?"(?:[^"\\]++|\\.)*"')
+
+
+class _JobRow(NamedTuple):
+    id: UUID
+    state: JobState
+    cause: str | None
+    run: int
+    tags: str | None
+    progress: str | None
+    progress_done: int | None
+    progress_total: int | None
+    progress_message: str | None
+
+
+class _GatherRow(NamedTuple):
+    job_id: UUID
+    value: str
+
+
+_JOBS_SQL: Final = fill_sql(
+    """
+SELECT j.id, j.state, j.cause, j.run, CASE WHEN %(with_tags)s THEN {text:j.tags} END AS tags,
+  SUBSTR(j.progress, 1, {prefix_chars}) AS progress,
+  l.progress_done, l.progress_total, l.progress_message
+FROM {job} j{hint} LEFT JOIN {lease} l ON l.job_id = j.id WHERE {condition}
+""",
+    prefix_chars=str(_PROGRESS_PREFIX_CHARS),
+)
+_SELECT_JOBS: Final = Statement(
+    fill_sql(_JOBS_SQL, hint="{index:PRIMARY}", condition="j.id {any:jobs}"), _JobRow
+)
+_SELECT_STEPS: Final = Statement(
+    fill_sql(
+        _JOBS_SQL, hint="{index:backwave_job_workflow}", condition="j.workflow = %(workflow)s"
+    ),
+    _JobRow,
+)
+_GATHER_PREFIX: Final = WaitKind.GATHER.key("")
+#: Unlike LIKE, this keeps planners away from the index of names, which has all jobs' gathers.
+_IS_GATHER_SQL: Final = f"SUBSTR(c.name, 1, {len(_GATHER_PREFIX)}) = %(prefix)s"
+# The checkpoint of a gather lists its parts, and each part is looked up in turn. PostgreSQL follows
+# these lists, because it would scan the dependencies for each part if large gathers filled them.
+_SELECT_GATHERS: Final = Statement(
+    fill_sql(
+        """
+WITH RECURSIVE gather (job_id, value, depth) AS (
+  SELECT c.job_id, c.value, 1 FROM {checkpoint} c WHERE c.job_id {any:jobs} AND {is_gather}
+  UNION
+  SELECT c.job_id, c.value, g.depth + 1 FROM gather g
+  CROSS JOIN LATERAL (
+    SELECT ids[1]::uuid AS id FROM regexp_matches(g.value, '[0-9a-f]{{32}}', 'g') ids OFFSET 0) part
+  CROSS JOIN LATERAL (SELECT * FROM {checkpoint} WHERE job_id = part.id OFFSET 0) c
+  WHERE {is_gather} AND g.depth < %(max_depth)s)
+SELECT DISTINCT job_id, value FROM gather
+""",
+        is_gather=_IS_GATHER_SQL,
+    ),
+    _GatherRow,
+    without_lateral=fill_sql(
+        """
+WITH RECURSIVE gatherer (id, depth) AS (
+  SELECT c.job_id, 1 FROM {checkpoint} c WHERE c.job_id {any:jobs} AND {is_gather}
+  UNION
+  SELECT c.job_id, g.depth + 1 FROM gatherer g
+  CROSS JOIN {dependency} d{index:backwave_dependency_child} ON d.child_id = g.id
+  CROSS JOIN {checkpoint} c ON c.job_id = d.parent_id
+  WHERE d.kind = 'gather' AND {is_gather} AND g.depth < %(max_depth)s)
+SELECT c.job_id, c.value FROM {checkpoint} c
+WHERE c.job_id IN (SELECT id FROM gatherer) AND {is_gather}
+""",
+        is_gather=_IS_GATHER_SQL,
+    ),
+)
+
+
+def summarize_jobs(job_ids: Sequence[UUID]) -> ProgressSummary:
+    """Return the progress of those jobs that exist. Superseded ones count only without others."""
+    rows = _read_visible_jobs(_SELECT_JOBS, jobs=list(job_ids)) if job_ids else []
+    causes = {row.id: row.cause for row in rows if row.state is JobState.CANCELLED}
+    obsolete = find_obsolete_job_ids(causes) if causes else ()
+    return _summarize([row for row in rows if row.id not in obsolete] or rows)
+
+
+def summarize_workflow(workflow_id: UUID) -> ProgressSummary:
+    """Return the progress of a workflow. All its jobs count, as they do for its status."""
+    return _summarize(_read_visible_jobs(_SELECT_STEPS, workflow=workflow_id))
+
+
+def read_workflow_percent(workflow_id: UUID) -> int | None:
+    """Return only the percentage of ``summarize_workflow``, for which no arguments are read."""
+    jobs = list(map(_to_report, _read_visible_jobs(_SELECT_STEPS, workflow=workflow_id)))
+    return overall_percent(jobs, parts=_read_parts(jobs))
+
+
+def read_job_reports(job_ids: Sequence[UUID]) -> list[JobReport]:
+    """Return what each job last reported, unless it has succeeded. The messages are not masked."""
+    rows = _read_visible_jobs(_SELECT_JOBS, jobs=list(job_ids)) if job_ids else []
+    return list(map(_to_report, rows))
+
+
+def read_masked_messages(jobs: Sequence[JobReport]) -> dict[UUID, str]:
+    """Return the jobs' messages without their secrets, by the jobs' IDs."""
+    messages = {job.id: job.message for job in jobs if job.message}
+    rows = Job.objects.using(get_config().database).filter(pk__in=messages)
+    return {
+        pk: JobSecrets(wire_name, payload).mask(messages[pk])
+        for pk, wire_name, payload in rows.values_list("pk", "wire_name", "payload")
+    }
+
+
+def _summarize(rows: Sequence[_JobRow]) -> ProgressSummary:
+    jobs = [_to_report(row, is_only_job=len(rows) == 1) for row in rows]
+    state, chosen = overall_state(jobs), choose_job_with_message(jobs)
+    if state in {"failed", "cancelled"}:
+        for job in jobs:
+            note_state(job.id, job.state)
+    return ProgressSummary(
+        state=state,
+        finished=state not in {"waiting", "running"},
+        percent=overall_percent(jobs, parts=_read_parts(jobs)),
+        message=read_masked_messages([chosen]).get(chosen.id, "") if chosen else "",
+    )
+
+
+def _read_visible_jobs(statement: Statement[_JobRow], **parameters: object) -> list[_JobRow]:
+    is_in_tenant = bool(tenant_tags())
+    rows = default_store().executor.fetch(statement, parameters | {"with_tags": is_in_tenant})
+    if not is_in_tenant:
+        return rows
+    foreign = select_other_tenants_ids(
+        (row.id, dict_or_empty(json.loads(row.tags or "{}"))) for row in rows
+    )
+    return [row for row in rows if row.id not in foreign]
+
+
+def _read_parts(jobs: Sequence[JobReport]) -> dict[UUID, list[JobReport]]:
+    """Return the parts below the jobs that report no fraction, by the job that gathered them."""
+    silent = [job.id for job in jobs if job.has_started and job.fraction is None]
+    if not silent:
+        return {}
+    parameters = {"jobs": silent, "prefix": _GATHER_PREFIX, "max_depth": MAX_PART_DEPTH}
+    part_ids: dict[UUID, list[UUID]] = defaultdict(list)
+    for job_id, value in default_store().executor.fetch(_SELECT_GATHERS, parameters):
+        part_ids[job_id].extend(map(UUID, find_part_ids(value)))
+    parts = {part.id: part for part in read_job_reports(list(chain(*part_ids.values())))}
+    return {job_id: list(filter(None, map(parts.get, ids))) for job_id, ids in part_ids.items()}
+
+
+def _to_report(row: _JobRow, *, is_only_job: bool = False) -> JobReport:
+    has_succeeded = row.state is JobState.SUCCEEDED
+    job = row.id, row.state, row.run > 0 or has_succeeded
+    if has_succeeded and not is_only_job:  # Nobody reads its report, and there may be thousands.
+        return JobReport(*job)
+    if row.progress_done is not None:
+        return JobReport(*job, row.progress_done, row.progress_total, row.progress_message or "")
+    if row.progress and (prefix := _PROGRESS_PREFIX_PATTERN.match(row.progress)):
+        with suppress(ValueError):  # the row was edited outside Backwave
+            return JobReport(*job, *json.loads(prefix[0] + "]"))
+    return JobReport(*job)
