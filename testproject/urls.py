@@ -8,8 +8,9 @@ from testproject.shop import views
 urlpatterns = [
     path("admin/", admin.site.urls),
     path("export/", views.export, name="export"),
-    path("export/progress", views.export_progress, name="export-progress"),
-    path("export/orders.csv", views.export_file, name="export-file"),
+    path("export/<uuid:job_id>/", views.export, name="export"),
+    path("export/<uuid:job_id>/progress", views.export_progress, name="export-progress"),
+    path("export/<uuid:job_id>/orders.csv", views.export_file, name="export-file"),
     path("reply/", views.reply, name="reply"),
     path("reply/progress", views.reply_progress, name="reply-progress"),
     path("reply/review", views.reply_review, name="reply-review"),

@@ -1,5 +1,8 @@
 """Pages that follow a job: an export with a progress bar, and a reply that needs a review."""
 
+from contextlib import suppress
+from uuid import UUID
+
 from django import forms
 from django.contrib.auth.decorators import login_required
 from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
@@ -14,30 +17,39 @@ signed_in = login_required(login_url="admin:login")
 
 
 @signed_in
-def export(request: HttpRequest) -> HttpResponse:
-    """Show the last export of this session; a POST starts a new one."""
+def export(request: HttpRequest, job_id: UUID | None = None) -> HttpResponse:
+    """Show an export. A POST starts one, unless the user's last one is unfinished."""
     if request.method == "POST":
-        request.session["export"] = str(export_orders.enqueue().id)
-        return redirect("export")
-    return render(request, "shop/export.html", {"started": "export" in request.session})
+        owner = str(request.user.pk)
+        once = export_orders.options(
+            unique=f"export:{owner}", if_duplicate="allow", tags={"owner": owner}
+        )
+        return redirect("export", once.enqueue().id)
+    return render(request, "shop/export.html", {"job": job_id and _own_export(request, job_id)})
 
 
 @signed_in
-def export_progress(request: HttpRequest) -> JsonResponse:
-    """Answer the page's question how far the export is."""
-    handle = _job_of(request, "export")
-    done, total, _message = handle.progress or (0, None, "")
-    return JsonResponse({"state": handle.state, "done": done, "total": total})
+def export_progress(request: HttpRequest, job_id: UUID) -> JsonResponse:
+    """Return the export's progress, for the bar on its page."""
+    return JsonResponse(backwave.progress_of(_own_export(request, job_id)))
 
 
 @signed_in
-def export_file(request: HttpRequest) -> HttpResponse:
+def export_file(request: HttpRequest, job_id: UUID) -> HttpResponse:
     """Send the finished export."""
-    handle = _job_of(request, "export")
+    handle = _own_export(request, job_id)
     if handle.state != "succeeded":
         raise Http404
     headers = {"Content-Disposition": 'attachment; filename="orders.csv"'}
     return HttpResponse(handle.output, content_type="text/csv", headers=headers)
+
+
+def _own_export(request: HttpRequest, job_id: UUID) -> backwave.JobHandle:
+    handle = backwave.JobHandle(job_id)
+    with suppress(backwave.JobGone):
+        if handle.record.tags.get("owner") == str(request.user.pk):
+            return handle
+    raise Http404
 
 
 class ComplaintForm(forms.Form):
@@ -58,7 +70,7 @@ def reply(request: HttpRequest) -> HttpResponse:
 @signed_in
 def reply_progress(request: HttpRequest) -> JsonResponse:
     """Return the draft so far, and whether it is ready for its review."""
-    handle = _job_of(request, "reply")
+    handle = _own_reply(request)
     return JsonResponse(
         {
             "draft": handle.progress and handle.progress.data,
@@ -74,13 +86,13 @@ def reply_progress(request: HttpRequest) -> JsonResponse:
 def reply_review(request: HttpRequest) -> HttpResponse:
     """Send the user's verdict to the job."""
     verdict = Verdict.APPROVED if "approve" in request.POST else Verdict.DISCARDED
-    _job_of(request, "reply").send("review", verdict)
+    _own_reply(request).send("review", verdict)
     return redirect("reply")
 
 
-def _job_of(request: HttpRequest, key: str) -> backwave.JobHandle:
+def _own_reply(request: HttpRequest) -> backwave.JobHandle:
     """Return the job from the session, so that users see their own jobs only."""
     try:
-        return backwave.JobHandle(request.session[key]).refresh()
+        return backwave.JobHandle(request.session["reply"]).refresh()
     except (KeyError, backwave.JobGone):
         raise Http404 from None

@@ -1,4 +1,5 @@
 import pytest
+from django.contrib.auth.models import User
 from django.core.management import call_command
 
 from backwave_django.models import Job
@@ -10,11 +11,15 @@ pytestmark = pytest.mark.django_db
 def test_user_starts_an_export_follows_it_and_gets_the_file(admin_client):
     call_command("import_orders", orders=3)
     Job.objects.all().delete()
-    assert admin_client.get("/export/progress").status_code == 404
     with Harness() as harness:
-        assert "<progress" in admin_client.post("/export/", follow=True).content.decode()
-        assert admin_client.get("/export/orders.csv").status_code == 404
+        page = admin_client.post("/export/").url
+        assert admin_client.post("/export/").url == page
+        assert f'data-url="{page}progress"' in admin_client.get(page).content.decode()
+        assert admin_client.get(f"{page}orders.csv").status_code == 404
         harness.run_until_idle()
-    answer = admin_client.get("/export/progress").json()
-    assert answer == {"state": "succeeded", "done": 3, "total": 3}
-    assert len(admin_client.get("/export/orders.csv").content.splitlines()) == 4
+    assert admin_client.get(f"{page}progress").json()["percent"] == 100
+    assert f'href="{page}orders.csv"' in admin_client.get(page).content.decode()
+    assert len(admin_client.get(f"{page}orders.csv").content.splitlines()) == 4
+    admin_client.force_login(User.objects.create(username="eve"))
+    for view in ("", "progress", "orders.csv"):
+        assert admin_client.get(page + view).status_code == 404

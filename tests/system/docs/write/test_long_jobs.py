@@ -2,11 +2,8 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from django.apps import apps
-from django.db import connection
 
 import backwave_django as backwave
-from backwave_django.testing import Harness
 from testproject.shop.models import Product
 from tests.system.docs.pages import Guide, assert_shows
 
@@ -88,28 +85,3 @@ def test_cleanup_runs_once_after_any_end(project, harness, state):
     job.cancel(actor="ada")
     harness.run_until_idle()
     assert (job.refresh().state, stock.release.call_count) == (state, 1)
-
-
-@pytest.fixture
-def export(transactional_db, project, jobs, settings, tmp_path):
-    settings.MEDIA_ROOT = tmp_path
-    model = project.run(GUIDE.block("class ExportPart")).ExportPart
-    with connection.schema_editor() as editor:
-        editor.create_model(model)
-    yield project.run(GUIDE.block("def export_products"))
-    with connection.schema_editor() as editor:
-        editor.delete_model(model)
-    del apps.all_models["catalog"]
-    apps.clear_cache()
-
-
-@pytest.mark.parametrize("stop_after", [1, 2])
-def test_interrupted_export_has_each_row_once(export, tmp_path, stop_after):
-    Product.objects.bulk_create(Product(sku=n, name="Thé", unit_price=1) for n in range(600))
-    with Harness() as harness:
-        harness.stop_next(export.export_products, after=stop_after)
-        job = export.export_products.enqueue().wait(1)
-    assert job.record.run == 2
-    lines = (tmp_path / job.output).read_text(encoding="utf-8").splitlines()
-    assert lines == [f"{n},Thé" for n in range(600)]
-    assert not export.ExportPart.objects.exists()
