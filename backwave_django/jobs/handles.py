@@ -233,8 +233,10 @@ class JobHandle(Generic[R_co]):
         record = self._load_record()
         if record.output is not None:
             return decode_value(record.output, wire_name=record.wire_name, where="output")
-        # A handle that was pickled before version 1.5 does not say what its caller has seen.
-        is_seen = getattr(self, "_seen_state", record.state) == record.state
+        try:
+            is_seen = self._seen_state == record.state
+        except AttributeError:  # The handle was pickled before version 1.5.
+            is_seen = True
         if record.state in _UNSUCCESSFUL_STATES and not (is_seen or is_known_failure(self.id)):
             warn_of_mistake(_UNCHECKED_OUTPUT_WARNING, record.wire_name, self.id, record.state)
         return None
