@@ -50,7 +50,7 @@ def insert_simple_jobs(session: Session, jobs: Sequence[NewJob]) -> list[datetim
         row = build_job_row(jobs[0], now=None)
         return [
             session.executor.fetch(
-                _build_single_insert_returning_time(_non_null_columns([row])), row
+                _build_single_insert_returning_time(non_null_columns([row])), row
             )[0].created_at
         ]
     created = session.database.insert(
@@ -75,13 +75,9 @@ def insert_with_keys_and_parents(
     """
     rows = []
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):
-        held_key = None if job.id in followed else job.unique_key
-        row = build_job_row(job, now=clock) | {
-            "unique_key": job.unique_key,
-            "unique_live": held_key,
-        }
-        policy = "debounce" if job.debounce else job.if_duplicate.value
-        row["if_duplicate"] = policy if job.unique_key else None
+        row = build_keyed_job_row(job, now=clock)
+        if job.id in followed:
+            row["unique_live"] = None
         if job.id in replaced:
             row |= _SUPERSEDED_COLUMNS | {"terminal_at": clock}
         elif job.parents:
@@ -117,6 +113,17 @@ def build_job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
     )
 
 
+def build_keyed_job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
+    """Return the column values of a new job that holds its key, and waits for all its parents."""
+    policy = "debounce" if job.debounce else job.if_duplicate.value
+    return build_job_row(job, now=now) | {
+        "unique_key": job.unique_key,
+        "unique_live": job.unique_key,
+        "if_duplicate": policy if job.unique_key else None,
+        "pending_parents": len(job.parents),
+    }
+
+
 def insert_jobs_one_by_one(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
@@ -125,7 +132,7 @@ def insert_jobs_one_by_one(
     Return their creation times by ID.
     """
     executor = session.executor
-    statement = _build_single_insert(_non_null_columns(rows))
+    statement = _build_single_insert(non_null_columns(rows))
     if keyed:
         return dict(
             new
@@ -140,7 +147,8 @@ def insert_jobs_one_by_one(
     return {row["id"]: row["created_at"] for row in rows}
 
 
-def _non_null_columns(rows: Iterable[NewRow]) -> tuple[str, ...]:
+def non_null_columns(rows: Iterable[NewRow]) -> tuple[str, ...]:
+    """Return the columns for which any of ``rows`` has a value."""
     names = {name for row in rows for name, value in row.items() if value is not None}
     return tuple(filter(names.__contains__, JOB_COLUMNS))
 
@@ -158,11 +166,12 @@ def _build_single_insert(columns: tuple[str, ...]) -> Statement[Any]:
     columns that have values, and the rest stay NULL.
     """
     values = {name: parameter_sql(name) for name in columns}
+    values.setdefault("pending_parents", "0")
     values.setdefault("created_at", "{now}")
     values.setdefault("due_at", values["created_at"])
     return Statement(
-        f"INSERT INTO {{job}} ({', '.join(values)}, run, spent, pending_parents)\n"
-        f"VALUES ({', '.join(values.values())}, 0, 0, 0)"
+        f"INSERT INTO {{job}} ({', '.join(values)}, run, spent)\n"
+        f"VALUES ({', '.join(values.values())}, 0, 0)"
     )
 
 
@@ -189,7 +198,7 @@ def _insert_job_chunk(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
     """Insert jobs in one statement, and return their creation times by ID."""
-    columns = {name: [row[name] for row in rows] for name in _non_null_columns(rows)}
+    columns = {name: [row[name] for row in rows] for name in non_null_columns(rows)}
     varying = tuple(n for n, values in columns.items() if values.count(values[0]) < len(rows))
     parameters: dict[str, Any] = {
         name: values if name in varying else values[0] for name, values in columns.items()
@@ -241,12 +250,13 @@ def _build_bulk_insert_sql(columns: tuple[str, ...], varying: tuple[str, ...]) -
         )
         for name, sql_type in types.items()
     }
+    values.setdefault("pending_parents", "0")
     created_at = values.setdefault("created_at", "statement_timestamp()")
     due_at = values.get("due_at")
     values["due_at"] = created_at if due_at is None else f"COALESCE({due_at}, {created_at})"
     return (
-        f"INSERT INTO {{job}} ({', '.join(values)}, run, spent, pending_parents)\n"
-        f"SELECT {', '.join(values.values())}, 0, 0, 0\n"
+        f"INSERT INTO {{job}} ({', '.join(values)}, run, spent)\n"
+        f"SELECT {', '.join(values.values())}, 0, 0\n"
         f"FROM unnest({', '.join(arrays.values())})"
         f" WITH ORDINALITY AS n({', '.join(arrays)}, ord) ORDER BY n.ord"
     )

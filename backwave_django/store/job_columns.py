@@ -29,7 +29,7 @@ JOB_COLUMNS: Final = {
     "queue": _option("text"),
     "state": JobColumn("text"),
     "priority": _option("smallint"),
-    "due_at": JobColumn("timestamptz", is_overwritten=True),
+    "due_at": JobColumn("timestamptz"),
     "deadline": JobColumn("timestamptz"),
     "payload": _option("text"),
     "payload_version": _option("int"),
@@ -49,6 +49,7 @@ JOB_COLUMNS: Final = {
     "unique_key": JobColumn("text", is_copied=True),
     "unique_live": JobColumn("text"),
     "if_duplicate": JobColumn("text"),
+    "pending_parents": JobColumn("int"),
     "cause": JobColumn("text"),
     "terminal_at": JobColumn("timestamptz"),
 }
@@ -69,7 +70,7 @@ def with_default_sql(name: str, value: str) -> str:
     return f"COALESCE({value}, '')" if name == "share" else value
 
 
-#: The assignments with which a debounce overwrites a job.
+#: The assignments with which a debounce overwrites a job, apart from its due time.
 OVERWRITE_COLUMNS_SQL: Final = ", ".join(
     f"{name} = {parameter_sql(name)}"
     for name, column in JOB_COLUMNS.items()

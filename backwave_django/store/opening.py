@@ -81,6 +81,8 @@ class DjangoExecutor(Executor):
         if statement.steps is not None and self.database.is_stepwise:
             for row in parameters:
                 statement.steps(self, row)
+        elif len(parameters) == 1:  # psycopg's executemany() takes a second round trip.
+            self.execute(statement, parameters[0])
         elif parameters:
             with self._cursor() as cursor:
                 rendered = statement.render(self.database)

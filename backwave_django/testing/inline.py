@@ -311,7 +311,8 @@ class _AttemptSavepoint:
 
     def __call__(self, execute: Callable[..., object], sql: object, *rest: Any) -> object:
         result = execute(sql, *rest)
-        self.has_writes |= not str(sql).lstrip().upper().startswith(_NON_WRITING_SQL_PREFIXES)
+        for statement in str(sql).strip().upper().split(";\n"):  # An enqueue may send several.
+            self.has_writes |= not statement.lstrip().startswith(_NON_WRITING_SQL_PREFIXES)
         return result
 
     def try_commit(self) -> bool:

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.errors import StoreUnavailable, UnknownParent
+from backwave_django.core.errors import UnknownParent
 from backwave_django.core.lifecycle.dependencies import (
     InitialState,
     gather_cycle_error,
@@ -16,11 +16,7 @@ from backwave_django.core.lifecycle.dependencies import (
 )
 from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.enqueue.unique_keys import (
-    UniqueKeyHoldersChanged,
-    UniqueKeyResolution,
-    resolve_unique_keys,
-)
+from backwave_django.store.enqueue.unique_keys import UniqueKeyResolution, resolve_unique_keys
 from backwave_django.store.hints import request_early_sweep
 from backwave_django.store.report.dependents import (
     add_to_settle_queue,
@@ -146,26 +142,12 @@ def _raise_if_gather_cycle(session: Session, job_id: UUID, parents: Sequence[UUI
 
 
 def enqueue_with_keys_and_parents(
-    session: Session, jobs: Sequence[NewJob]
-) -> tuple[EnqueueResult, ...]:
-    """Insert a batch in which some jobs have a unique key or a parent; see ``Store.enqueue``."""
-    try:
-        return session.run_transaction_with_retries(
-            lambda last_try: _try_enqueue_with_dependencies(session, jobs, last_try=last_try),
-            retry_on=UniqueKeyHoldersChanged,
-        )
-    except UniqueKeyHoldersChanged as changed:
-        raise StoreUnavailable(
-            f"the jobs that hold these unique keys keep changing: {changed}"
-        ) from changed
-
-
-def _try_enqueue_with_dependencies(
     session: Session, jobs: Sequence[NewJob], *, last_try: bool
 ) -> tuple[EnqueueResult, ...]:
-    if session.database.take_write_lock is not None:
-        # In a transaction of the caller's that has only read so far.
-        session.executor.execute(session.database.take_write_lock, {})
+    """Insert a batch in which some jobs have a unique key or a parent, in the open transaction.
+
+    Raises ``UniqueKeyHoldersChanged``.
+    """
     clock = session.clock()
     parent_states = _read_existing_parent_states(session, jobs)
     keys = resolve_unique_keys(session, jobs, clock=clock, last_try=last_try)
@@ -185,7 +167,8 @@ def _try_enqueue_with_dependencies(
     )
     keys.states = parent_states | keys.states
     _insert_dependencies(session, edges, kinds)
-    states = _initialize_states_from_parents(session, edges, order, keys, clock=clock)
+    new_jobs = [batch[job_id] for job_id in order]
+    states = _initialize_states_from_parents(session, edges, new_jobs, keys, clock=clock)
     return tuple(_build_enqueue_result(job, keys, states, clock=clock) for job in jobs)
 
 
@@ -231,12 +214,12 @@ def _insert_dependencies(
 def _initialize_states_from_parents(
     session: Session,
     edges: Mapping[UUID, ParentModes],
-    order: Sequence[UUID],
+    jobs: Sequence[NewJob],
     keys: UniqueKeyResolution,
     *,
     clock: datetime,
 ) -> dict[UUID, JobState]:
-    """Set each new job's initial state from its parents.
+    """Set each new job's initial state from its parents, which come before it in ``jobs``.
 
     Return the states of both, by ID.
     """
@@ -244,15 +227,21 @@ def _initialize_states_from_parents(
     # way of the settle queue, because its report cannot see these edges.
     outside = {parent for parent_modes in edges.values() for parent in parent_modes} - edges.keys()
     # A job that was purged since the first read keeps the state that it had then.
-    states = keys.states | read_job_states(session, outside | set(keys.holders.values()))
-    initial_states: dict[UUID, InitialState] = {}
-    for job_id in order:
-        initial_states[job_id] = initial_state_from_parents(
-            (mode, states.get(parent)) for parent, mode in edges[job_id].items()
+    # A holder's state is known, unless a later job of the batch has replaced it.
+    holders = keys.holders.values() if edges else ()
+    states = keys.states | read_job_states(session, outside.union(holders))
+    corrections: dict[UUID, InitialState] = {}
+    for job in jobs:
+        initial = initial_state_from_parents(
+            (mode, states.get(parent)) for parent, mode in edges[job.id].items()
         )
-        replaced = job_id in keys.replaced
-        states[job_id] = JobState.CANCELLED if replaced else initial_states[job_id].state
-    _write_initial_states(session, edges, initial_states, states, keys, clock=clock)
+        states[job.id] = JobState.CANCELLED if job.id in keys.replaced else initial.state
+        # The insert has assumed that the job waits for each parent that it names.
+        if edges[job.id] and initial != InitialState(
+            state=JobState.AWAITING, pending=len(job.parents)
+        ):
+            corrections[job.id] = initial
+    _write_initial_states(session, edges, corrections, states, keys, clock=clock)
     unfinished = {
         parent
         for parent_modes in edges.values()
@@ -292,7 +281,6 @@ def _write_initial_states(
             "pending": initial.pending,
         }
         for job_id, initial in initial_states.items()
-        if edges[job_id]
     ]
     session.executor.execute_many(_SET_INITIAL_STATE, changed)
     if to_cancel:

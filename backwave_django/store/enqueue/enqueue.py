@@ -1,56 +1,99 @@
-"""Enqueueing: new jobs go into the caller's transaction, which this code never commits."""
+"""Enqueueing: new jobs go into the caller's transaction, which this code never commits.
 
-from collections.abc import Sequence
+An enqueue that needs several statements gets its savepoint here. If it loses a race for a unique
+key, it is rolled back as a whole, which releases its locks, and starts again.
+"""
 
-from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.lifecycle.job import LINE_POLICIES, EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_with_keys_and_parents
-from backwave_django.store.enqueue.lines import enqueue_behind_same_key
+from backwave_django.store.enqueue.lines import join_lines, read_last_jobs
 from backwave_django.store.enqueue.supersede import enqueue_and_supersede
+from backwave_django.store.enqueue.unique_keys import UniqueKeyHoldersChanged
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs
-from backwave_django.store.sql.session import Session
+from backwave_django.store.job_locks import take_write_lock
+from backwave_django.store.sql.session import DEFAULT_MAX_TRIES, Session
+
+Results: TypeAlias = tuple[EnqueueResult, ...]
+
+#: A try fails only if another transaction has joined the line, so some enqueue always succeeds.
+_MAX_TRIES_IN_LINE: Final = 10_000
 
 
-def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
+def enqueue(session: Session, jobs: Sequence[NewJob]) -> Results:
     """Insert ``jobs``; see ``Store.enqueue``."""
     if not jobs:
         return ()
-    may_need_sweep = False
-    if any(job.unique_key is not None or job.parents for job in jobs):
-        results = _enqueue_unique_or_dependent(session, jobs)
-        may_need_sweep = _has_job_awaiting_stored_parent(jobs, results)
+    if not any(job.unique_key is not None or job.parents for job in jobs):
+        results = _enqueue_simple_jobs(session, jobs)
+    elif len(jobs) == 1 and (result := session.database.try_enqueue_in_one_query(session, jobs[0])):
+        results = (result,)
     else:
-        results = tuple(
-            EnqueueResult(job.id, created=True, state=JobState.SCHEDULED, created_at=created_at)
-            for job, created_at in zip(jobs, insert_simple_jobs(session, jobs), strict=True)
-        )
-    # A job that is due later wakes no pump. The job of a schedule is always due.
-    announce_due_jobs(
-        session,
-        [
-            (job.queue, job.priority)
-            for job, result in zip(jobs, results, strict=True)
-            if result.created and (job.due_at is None or job.schedule is not None)
-        ],
-        may_need_sweep=may_need_sweep,
-    )
+        return enqueue_in_transaction(session, jobs)
+    _announce_new_jobs(session, jobs, results)
     return results
 
 
-def _has_job_awaiting_stored_parent(
-    jobs: Sequence[NewJob], results: Sequence[EnqueueResult]
-) -> bool:
+def enqueue_in_transaction(
+    session: Session, jobs: Sequence[NewJob], *, finish: Callable[[Results], None] | None = None
+) -> Results:
+    """Insert jobs of any kind. ``finish`` gets the results, and writes in the same transaction."""
+    policies = {job.if_duplicate for job in jobs if job.unique_key is not None}
+
+    def try_enqueue(*, last_try: bool) -> Results:
+        take_write_lock(session)  # The caller's transaction may only have read so far.
+        if IfDuplicate.SUPERSEDE in policies:
+            results = enqueue_and_supersede(session, jobs)
+        elif IfDuplicate.WAIT in policies:
+            results = join_lines(session, jobs, read_last_jobs(session, jobs)).results
+        elif policies or any(job.parents for job in jobs):
+            results = enqueue_with_keys_and_parents(session, jobs, last_try=last_try)
+        else:
+            results = _enqueue_simple_jobs(session, jobs)
+        if finish is not None:
+            finish(results)
+        return results
+
+    try:
+        results = session.run_transaction_with_retries(
+            lambda last_try: try_enqueue(last_try=last_try),
+            retry_on=UniqueKeyHoldersChanged,
+            tries=DEFAULT_MAX_TRIES if policies.isdisjoint(LINE_POLICIES) else _MAX_TRIES_IN_LINE,
+        )
+    except UniqueKeyHoldersChanged as changed:
+        raise StoreUnavailable(
+            f"the jobs that hold these unique keys keep changing: {changed}"
+        ) from changed
+    _announce_new_jobs(session, jobs, results, may_need_sweep=_awaits_stored_parent(jobs, results))
+    return results
+
+
+def _enqueue_simple_jobs(session: Session, jobs: Sequence[NewJob]) -> Results:
+    return tuple(
+        EnqueueResult(job.id, created=True, state=JobState.SCHEDULED, created_at=created_at)
+        for job, created_at in zip(jobs, insert_simple_jobs(session, jobs), strict=True)
+    )
+
+
+def _announce_new_jobs(
+    session: Session, jobs: Sequence[NewJob], results: Results, *, may_need_sweep: bool = False
+) -> None:
+    # A job that is due later wakes no pump. The job of a schedule is always due.
+    levels = [
+        (job.queue, job.priority)
+        for job, result in zip(jobs, results, strict=True)
+        if result.created and (job.due_at is None or job.schedule is not None)
+    ]
+    announce_due_jobs(session, levels, may_need_sweep=may_need_sweep)
+
+
+def _awaits_stored_parent(jobs: Sequence[NewJob], results: Results) -> bool:
+    """Return whether a new job waits for a parent that is not part of the batch."""
     new = {result.id: result.state for result in results if result.created}
     awaiting = (job for job in jobs if new.get(job.id) is JobState.AWAITING)
     return any(parent not in new for job in awaiting for parent, _mode in job.parents)
-
-
-def _enqueue_unique_or_dependent(
-    session: Session, jobs: Sequence[NewJob]
-) -> tuple[EnqueueResult, ...]:
-    if any(job.if_duplicate is IfDuplicate.SUPERSEDE and job.unique_key for job in jobs):
-        return enqueue_and_supersede(session, jobs)
-    if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
-        return enqueue_behind_same_key(session, jobs)
-    return enqueue_with_keys_and_parents(session, jobs)

@@ -15,7 +15,6 @@ from uuid import UUID
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import (
     LINE_POLICIES,
     EdgeMode,
@@ -23,30 +22,33 @@ from backwave_django.core.lifecycle.job import (
     NewJob,
 )
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.store.enqueue.unique_keys import RELEASE_UNIQUE_KEYS, UniqueKeyHoldersChanged
+from backwave_django.store.enqueue.unique_keys import (
+    RELEASE_UNIQUE_KEYS,
+    UniqueKeyHoldersChanged,
+    sorted_unique_keys,
+)
 from backwave_django.store.insert import build_job_row, insert_with_keys_and_parents
 from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL
 from backwave_django.store.job_locks import lock_job_ids
-from backwave_django.store.line_gaps import ADD_TO_PENDING_PARENTS, DELETE_LINE_DEPENDENCIES
+from backwave_django.store.line_gaps import DELETE_LINE_DEPENDENCIES
 from backwave_django.store.report.dependents import add_to_settle_queue
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
-from backwave_django.store.sql.steps import chunked_statement, delete_where
-
-#: A try fails only if another transaction has joined the line, so some enqueue always succeeds.
-_MAX_ENQUEUE_TRIES: Final = 10_000
+from backwave_django.store.sql.steps import chunked_statement, delete_where, lock_by_ids_sql
 
 
-class _LastJobWithKeyRow(NamedTuple):
+class LastJobWithKeyRow(NamedTuple):
     """The newest unfinished job with a unique key, behind which the next job waits."""
 
-    unique_live: str
     id: UUID
+    unique_live: str
     wire_name: str
     state: JobState
     run: int
     workflow: UUID | None
     created_at: datetime
+    pending_parents: int
+    read_at: datetime
 
     def can_be_overwritten_by(self, job: NewJob) -> bool:
         """Return whether the debounced ``job`` may overwrite this one."""
@@ -54,12 +56,17 @@ class _LastJobWithKeyRow(NamedTuple):
         return job.debounce is not None and is_same and self.run == 0
 
 
-SELECT_LAST_IN_LINE: Final = chunked_statement(
-    """
-SELECT j.unique_live, j.id, j.wire_name, j.state, j.run, j.workflow, j.created_at
-FROM {job} j WHERE j.unique_live {any:keys}
-""",
-    _LastJobWithKeyRow,
+_COLUMNS_SQL: Final = """t.unique_live, t.wire_name, t.state, t.run, t.workflow, t.created_at,
+  t.pending_parents, {clock} AS read_at"""
+_SELECT_LAST_JOBS: Final = chunked_statement(
+    f"SELECT t.id, {_COLUMNS_SQL} FROM {{job}} t WHERE t.unique_live {{any:keys}}",  # noqa: S608 - names of columns
+    LastJobWithKeyRow,
+)
+_LOCK_LAST_JOBS: Final = chunked_statement(
+    f"SELECT t.id, {_COLUMNS_SQL} FROM {{job}} t{{index:PRIMARY}}"  # noqa: S608 - names of columns
+    " WHERE t.id {any:jobs} ORDER BY t.id {lock:t}",
+    LastJobWithKeyRow,
+    stepwise=lock_by_ids_sql("job", among="jobs", lock_mode="lock", columns=f", {_COLUMNS_SQL}"),
 )
 _INSERT_LINE_DEPENDENCY: Final = Statement(
     """
@@ -68,7 +75,8 @@ VALUES (%(parent)s, %(child)s, 'on_any', {false}, 'line')
 """
 )
 _OVERWRITE_DEBOUNCED_JOB: Final = Statement(
-    f"UPDATE {{job}} SET {OVERWRITE_COLUMNS_SQL}, shelf = NULL WHERE id = %(id)s"  # noqa: S608 - names of columns
+    f"UPDATE {{job}} SET {OVERWRITE_COLUMNS_SQL}, shelf = NULL,"  # noqa: S608 - names of columns
+    " due_at = {instant:due_at} WHERE id = %(id)s"
 )
 
 
@@ -80,7 +88,7 @@ class _SameKeyEnqueuePlan(Struct):
     be overwritten.
     """
 
-    lasts: dict[str, _LastJobWithKeyRow]
+    lasts: dict[str, LastJobWithKeyRow]
     closed: Collection[UUID]
     clock: datetime
     jobs: dict[UUID, NewJob] = field(default_factory=dict)
@@ -107,8 +115,16 @@ class _SameKeyEnqueuePlan(Struct):
         if last is not None:
             self.before[job.id] = last.id
         if key is not None:
-            self.lasts[key] = _LastJobWithKeyRow(
-                key, job.id, job.wire_name, state, 0, None, self.clock
+            self.lasts[key] = LastJobWithKeyRow(
+                job.id,
+                key,
+                job.wire_name,
+                state,
+                0,
+                None,
+                self.clock,
+                int(last is not None),
+                self.clock,
             )
         return EnqueueResult(job.id, created=True, state=state, created_at=self.clock)
 
@@ -118,71 +134,79 @@ class _SameKeyEnqueuePlan(Struct):
         return replace(job, due_at=job.debounce.due_at(first=first_enqueued_at, last=self.clock))
 
 
-def enqueue_behind_same_key(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
-    """Insert jobs that wait in line behind others with their unique key; see ``Store.enqueue``."""
-    try:
-        return session.run_transaction_with_retries(
-            lambda _last_try: _try_enqueue_behind_same_key(session, jobs),
-            retry_on=UniqueKeyHoldersChanged,
-            tries=_MAX_ENQUEUE_TRIES,
-        )
-    except UniqueKeyHoldersChanged as changed:
-        raise StoreUnavailable(f"others keep joining these lines first: {changed}") from changed
+class JoinedLines(NamedTuple):
+    """The results of joining lines at ``clock``. ``holders`` had the keys, and are locked."""
+
+    results: tuple[EnqueueResult, ...]
+    holders: Collection[LastJobWithKeyRow]
+    clock: datetime
 
 
-def _try_enqueue_behind_same_key(
-    session: Session, jobs: Sequence[NewJob]
-) -> tuple[EnqueueResult, ...]:
-    if session.database.take_write_lock is not None:
-        session.executor.execute(session.database.take_write_lock, {})
-    keys = sorted({job.unique_key for job in jobs if job.unique_key is not None})
-    last_by_key = _read_last_job_per_key(session, keys)
+def read_last_jobs(session: Session, jobs: Sequence[NewJob]) -> dict[str, LastJobWithKeyRow]:
+    """Return the last job in the line of each of ``jobs``, by unique key."""
+    rows = session.executor.fetch(_SELECT_LAST_JOBS, {"keys": sorted_unique_keys(jobs)})
+    return {last.unique_live: last for last in rows}
+
+
+def join_lines(
+    session: Session, jobs: Sequence[NewJob], last_by_key: Mapping[str, LastJobWithKeyRow]
+) -> JoinedLines:
+    """Put jobs behind those that ``read_last_jobs`` has found, in the open transaction.
+
+    Raises ``UniqueKeyHoldersChanged``.
+    """
     protected = _find_overdue_locked_debounced_jobs(session, jobs, last_by_key)
-    if session.database.lock_unique_key_holders(session.executor, keys, started=True):
-        last_by_key = _read_last_job_per_key(session, keys)
-    elif last_by_key:
-        locked = lock_job_ids(session, [last.id for last in last_by_key.values()], may_wait=True)
-        last_by_key = _read_last_job_per_key(session, keys)
-        if changed_keys := [key for key, last in last_by_key.items() if last.id not in locked]:
-            raise UniqueKeyHoldersChanged(changed_keys)
+    last_by_key = _lock_last_jobs(session, jobs, last_by_key)
     plan = _SameKeyEnqueuePlan(dict(last_by_key), protected, session.clock())
     results = tuple(map(plan.add, jobs))
     rows = [build_job_row(job, now=plan.clock) for job in plan.overwritten.values()]
     session.executor.execute_many(_OVERWRITE_DEBOUNCED_JOB, rows)
     if plan.jobs:
         _insert_and_link_jobs(session, plan, last_by_key.values())
-    return results
+    return JoinedLines(results, last_by_key.values(), plan.clock)
 
 
-def _read_last_job_per_key(session: Session, keys: Sequence[str]) -> dict[str, _LastJobWithKeyRow]:
-    return {
-        last.unique_live: last
-        for last in session.executor.fetch(SELECT_LAST_IN_LINE, {"keys": keys})
-    }
+def _lock_last_jobs(
+    session: Session, jobs: Sequence[NewJob], last_by_key: Mapping[str, LastJobWithKeyRow]
+) -> dict[str, LastJobWithKeyRow]:
+    """Lock the last job of each line, and return these jobs as they are now."""
+    executor, keys = session.executor, sorted_unique_keys(jobs)
+    if session.database.lock_unique_key_holders(executor, keys, started=True):
+        return read_last_jobs(session, jobs)
+    if not last_by_key:
+        return {}
+    rows = executor.fetch(
+        _LOCK_LAST_JOBS, {"jobs": sorted(last.id for last in last_by_key.values())}
+    )
+    current = {row.unique_live: row for row in rows}
+    if current.keys() != set(keys):  # A key may have got a new holder while we waited.
+        current, locked = read_last_jobs(session, jobs), {row.id for row in rows}
+        if changed_keys := [key for key, last in current.items() if last.id not in locked]:
+            raise UniqueKeyHoldersChanged(changed_keys)
+    return current
 
 
 def _find_overdue_locked_debounced_jobs(
-    session: Session, jobs: Sequence[NewJob], last_by_key: Mapping[str, _LastJobWithKeyRow]
+    session: Session, jobs: Sequence[NewJob], last_by_key: Mapping[str, LastJobWithKeyRow]
 ) -> set[UUID]:
     """Return the debounced jobs past their ``max_wait`` that another transaction has locked.
 
     Pumps skip locked rows. If enqueues kept overwriting these jobs, the rows could stay locked, and
     the jobs would never start.
     """
-    deadlines = {
-        last.id: last.created_at + job.debounce.max_wait
+    overdue = {
+        last.id
         for job in jobs
         if job.debounce
         and job.debounce.max_wait
         and (last := last_by_key.get(job.unique_key or ""))
+        and last.created_at + job.debounce.max_wait <= session.record_database_time(last.read_at)
     }
-    clock = session.clock() if deadlines else None
-    overdue = {job_id for job_id, deadline in deadlines.items() if clock and deadline <= clock}
     return overdue - lock_job_ids(session, overdue, may_wait=False) if overdue else overdue
 
 
 def _insert_and_link_jobs(
-    session: Session, plan: _SameKeyEnqueuePlan, holders: Collection[_LastJobWithKeyRow]
+    session: Session, plan: _SameKeyEnqueuePlan, holders: Collection[LastJobWithKeyRow]
 ) -> None:
     executor, predecessors = session.executor, plan.before
     followed = set(predecessors.values())
@@ -199,12 +223,8 @@ def _insert_and_link_jobs(
     )
     if len(inserted) < len(jobs):
         raise UniqueKeyHoldersChanged(str(job.unique_key) for job in jobs if job.id not in inserted)
-    if predecessors:
-        executor.execute_many(
-            _INSERT_LINE_DEPENDENCY,
-            [{"parent": predecessors[child], "child": child} for child in predecessors],
-        )
-        executor.execute(ADD_TO_PENDING_PARENTS, {"jobs": list(predecessors), "count": 1})
+    edges = [{"parent": parent, "child": child} for child, parent in predecessors.items()]
+    executor.execute_many(_INSERT_LINE_DEPENDENCY, edges)
     # A report that began before our commit does not see the new edge.
     running = (last.id for last in holders if last.state is JobState.LEASED)
     add_to_settle_queue(session, sorted(followed.intersection(running)))

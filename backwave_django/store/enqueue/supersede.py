@@ -8,14 +8,13 @@ from typing import Final
 from uuid import UUID
 
 from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
-from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.logs import warn_of_mistake
 from backwave_django.store.enqueue.cancellation import cancel_and_settle, lock_leases
 from backwave_django.store.enqueue.dependencies import read_job_states
-from backwave_django.store.enqueue.lines import SELECT_LAST_IN_LINE, enqueue_behind_same_key
-from backwave_django.store.enqueue.unique_keys import UniqueKeyHoldersChanged
-from backwave_django.store.job_locks import take_write_lock
+from backwave_django.store.enqueue.lines import LastJobWithKeyRow, join_lines, read_last_jobs
 from backwave_django.store.parts import find_parts
+from backwave_django.store.report.dependents import cancel_locked_jobs, settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import find_reachable_jobs
@@ -32,26 +31,26 @@ _SELECT_PREDECESSORS: Final = Statement(
 
 
 def enqueue_and_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
-    """Insert jobs that cancel the others with their unique key; see ``Store.enqueue``."""
-    return session.run_transaction_with_retries(
-        lambda _last_try: _try_supersede(session, jobs), retry_on=UniqueKeyHoldersChanged
-    )
+    """Insert jobs that cancel the others with their unique key, in the open transaction.
 
-
-def _try_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
-    take_write_lock(session)
+    Raises ``UniqueKeyHoldersChanged``.
+    """
     newest = {job.unique_key: job.id for job in jobs if job.unique_key is not None}
     # Two enqueues that each locked some of a line's rows would deadlock.
     session.database.take_supersede_lock(session.executor, newest)
-    lasts = session.executor.fetch(SELECT_LAST_IN_LINE, {"keys": sorted(newest)})
-    holders = [row.id for row in lasts]
+    last_by_key = read_last_jobs(session, jobs)
     # Joining a line locks its last job, and a report of that job locks its lease first.
-    lock_leases(session, [*holders, *_find_jobs_ahead(session, holders)])
-    results = enqueue_behind_same_key(session, jobs)
-    if not (older := _find_jobs_ahead(session, newest.values())):
+    busy = [last.id for last in last_by_key.values() if not _waits_alone(last)]
+    lock_leases(session, [*busy, *_find_jobs_ahead(session, busy)])
+    results, lasts, now = join_lines(session, jobs, last_by_key)
+    if len(newest) == len(jobs) and all(map(_waits_alone, lasts)):
+        older = sorted(last.id for last in lasts)  # These are all, and we have locked them.
+        cancel_locked_jobs(session, older, cause=Cause.SUPERSEDED, now=now)
+        settle_dependents(session, older, now=now)
+    elif older := _find_jobs_ahead(session, newest.values()):
+        cancel_and_settle(session, older, cause=Cause.SUPERSEDED, now=now)
+    if not older:
         return results
-    now = session.clock()
-    cancel_and_settle(session, older, cause=Cause.SUPERSEDED, now=now)
     parts = [
         part.id for part in find_parts(session, older) if part.state not in TERMINAL_JOB_STATES
     ]
@@ -63,6 +62,11 @@ def _try_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[EnqueueRes
             warn_of_mistake(_OTHER_TYPE_WARNING, types_by_key[last.unique_live], last.wire_name)
     states = read_job_states(session, (job.id for job in jobs))
     return tuple(result._replace(state=states[result.id]) for result in results)
+
+
+def _waits_alone(last: LastJobWithKeyRow) -> bool:
+    """Return whether a job is not running, and has no job ahead of it."""
+    return last.state is JobState.SCHEDULED and not last.pending_parents
 
 
 def _find_jobs_ahead(session: Session, job_ids: Collection[UUID]) -> list[UUID]:

@@ -159,7 +159,7 @@ class UniqueKeyResolution(Struct):
     predecessors: dict[UUID, UUID] = field(default_factory=dict)
 
 
-class _Holder(NamedTuple):
+class Holder(NamedTuple):
     """A job that has a unique key. A job of the batch itself has no ``state`` yet."""
 
     id: UUID
@@ -173,9 +173,9 @@ class _Plan(NamedTuple):
 
     to_insert: list[NewJob]
     #: The holder for each job that is a duplicate.
-    duplicates: dict[UUID, _Holder]
+    duplicates: dict[UUID, Holder]
     #: The new job that gets each key.
-    winners: dict[str, _Holder]
+    winners: dict[str, Holder]
     #: The stored and the new jobs that a later one replaces.
     replaced: set[UUID]
 
@@ -203,7 +203,7 @@ def _deduplicate_and_insert(
     database, executor = session.database, session.executor
 
     # 1. Read the holders, and lock those that are about to lose their keys.
-    replacing = _sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
+    replacing = sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
     locked_keys = database.lock_unique_key_holders(executor, replacing, started=False)
     live, locked = _read_holders_and_lock_replaceable(session, jobs, last_try=last_try)
     stopping = _lock_stopping_holders(session, live, last_try=last_try)
@@ -217,7 +217,7 @@ def _deduplicate_and_insert(
     replaced = plan.replaced - locked
 
     # 3. Insert. A job is a duplicate after all if another transaction has used its key since.
-    late: dict[UUID, _Holder] = {}
+    late: dict[UUID, Holder] = {}
     if plan.to_insert:
         database.lock_unique_keys(executor, plan.winners.keys() - live.keys() - locked_keys)
         ids = insert_with_keys_and_parents(session, plan.to_insert, replaced=replaced, clock=clock)
@@ -230,7 +230,7 @@ def _deduplicate_and_insert(
     holders = {job: late.get(holder.id, holder) for job, holder in plan.duplicates.items()} | late
     for job in jobs:
         if job.id in holders:
-            _warn_of_surprising_duplicate(job, holders[job.id])
+            warn_of_surprising_duplicate(job, holders[job.id])
     return UniqueKeyResolution(
         holders={job: holder.id for job, holder in holders.items()},
         replaced=replaced,
@@ -242,8 +242,8 @@ def _deduplicate_and_insert(
 def _plan_batch(
     jobs: Sequence[NewJob],
     *,
-    live: Mapping[str, _Holder],
-    ended: Mapping[tuple[str, IfDuplicate], _Holder],
+    live: Mapping[str, Holder],
+    ended: Mapping[tuple[str, IfDuplicate], Holder],
     stopping: Mapping[str, UUID],
     awaited: Collection[UUID],
 ) -> _Plan:
@@ -258,7 +258,7 @@ def _plan_batch(
             plan.replaced.add(holder.id)
             holder = None
         if holder is None:
-            plan.winners[key] = _Holder(job.id, None, job.wire_name, is_replaceable=True)
+            plan.winners[key] = Holder(job.id, None, job.wire_name, is_replaceable=True)
             plan.to_insert.append(job)
         else:
             plan.duplicates[job.id] = holder
@@ -267,7 +267,8 @@ def _plan_batch(
     return plan
 
 
-def _warn_of_surprising_duplicate(job: NewJob, holder: _Holder) -> None:
+def warn_of_surprising_duplicate(job: NewJob, holder: Holder) -> None:
+    """Warn if the caller is unlikely to expect that ``holder`` makes ``job`` a duplicate."""
     if job.wire_name != holder.wire_name:
         warn = warn_of_mistake if job.is_policy_implied else warn_once
         warn(_OTHER_TYPE_WARNING, job.wire_name, holder.wire_name)
@@ -280,7 +281,7 @@ def _warn_of_surprising_duplicate(job: NewJob, holder: _Holder) -> None:
 
 def _read_holders_and_lock_replaceable(
     session: Session, jobs: Sequence[NewJob], *, last_try: bool
-) -> tuple[dict[str, _Holder], set[UUID]]:
+) -> tuple[dict[str, Holder], set[UUID]]:
     """Return the unfinished holders by key, and the IDs of those that were locked to be replaced.
 
     Raises ``UniqueKeyHoldersChanged`` if another job to replace has appeared meanwhile. The last
@@ -300,7 +301,7 @@ def _read_holders_and_lock_replaceable(
 
 
 def _lock_stopping_holders(
-    session: Session, live: Mapping[str, _Holder], *, last_try: bool
+    session: Session, live: Mapping[str, Holder], *, last_try: bool
 ) -> dict[str, UUID]:
     """Lock the running holders that were asked to stop, and return them by key."""
     fetch = session.executor.fetch
@@ -342,7 +343,7 @@ def _leave_out_unsafe_successions(
 
 
 def _take_keys_of_stopping_jobs(
-    session: Session, plan: _Plan, *, live: Mapping[str, _Holder], stopping: Mapping[str, UUID]
+    session: Session, plan: _Plan, *, live: Mapping[str, Holder], stopping: Mapping[str, UUID]
 ) -> dict[UUID, UUID]:
     """Free the keys of stopping jobs. Return the job that each of their successors waits for."""
     ahead = {key: job for key, job in stopping.items() if key in plan.winners}
@@ -355,11 +356,11 @@ def _take_keys_of_stopping_jobs(
     return {plan.winners[key].id: job for key, job in ahead.items()}
 
 
-def _read_unfinished_holders(session: Session, jobs: Sequence[NewJob]) -> dict[str, _Holder]:
+def _read_unfinished_holders(session: Session, jobs: Sequence[NewJob]) -> dict[str, Holder]:
     """Return, by unique key, the unfinished job that has it."""
-    rows = session.executor.fetch(_SELECT_UNFINISHED_HOLDERS, {"keys": _sorted_unique_keys(jobs)})
+    rows = session.executor.fetch(_SELECT_UNFINISHED_HOLDERS, {"keys": sorted_unique_keys(jobs)})
     return {
-        row.unique_live: _Holder(
+        row.unique_live: Holder(
             row.id, row.state, row.wire_name, is_replaceable=row.run == 0 and not row.is_awaited
         )
         for row in rows
@@ -368,14 +369,14 @@ def _read_unfinished_holders(session: Session, jobs: Sequence[NewJob]) -> dict[s
 
 def _read_ended_jobs_blocking_keys(
     session: Session, jobs: Sequence[NewJob]
-) -> dict[tuple[str, IfDuplicate], _Holder]:
+) -> dict[tuple[str, IfDuplicate], Holder]:
     """Find the ended jobs that block new jobs with their unique key.
 
     The result maps each unique key and ``if_duplicate`` to the newest such job.
     """
-    blockers: dict[tuple[str, IfDuplicate], _Holder] = {}
-    reject_keys = _sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT)
-    allow_after_failure_keys = _sorted_unique_keys(
+    blockers: dict[tuple[str, IfDuplicate], Holder] = {}
+    reject_keys = sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT)
+    allow_after_failure_keys = sorted_unique_keys(
         job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
     )
     if reject_keys or allow_after_failure_keys:
@@ -384,13 +385,13 @@ def _read_ended_jobs_blocking_keys(
         for key, job_id, state, wire_name in session.executor.fetch(
             _SELECT_ENDED_HOLDERS, parameters
         ):
-            holder = _Holder(job_id, state, wire_name)
+            holder = Holder(job_id, state, wire_name)
             policies = [IfDuplicate.REJECT]
             if state is JobState.SUCCEEDED:
                 policies.append(IfDuplicate.ALLOW_AFTER_FAILURE)
             for policy in policies:
                 blockers[key, policy] = max(blockers.get((key, policy), holder), holder)
-    reject_after_failure_keys = _sorted_unique_keys(
+    reject_after_failure_keys = sorted_unique_keys(
         job for job in jobs if job.if_duplicate is IfDuplicate.REJECT_AFTER_FAILURE
     )
     for key, job_id, state, wire_name in (
@@ -399,15 +400,16 @@ def _read_ended_jobs_blocking_keys(
         else ()
     ):
         if state in FAILED_STATES:
-            blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = _Holder(job_id, state, wire_name)
+            blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = Holder(job_id, state, wire_name)
     return blockers
 
 
-def _sorted_unique_keys(jobs: Iterable[NewJob]) -> list[str]:
+def sorted_unique_keys(jobs: Iterable[NewJob]) -> list[str]:
+    """Return the distinct keys of ``jobs``, in the order in which to lock them."""
     return sorted({job.unique_key for job in jobs if job.unique_key is not None})
 
 
-def _find_replaceable_jobs(jobs: Sequence[NewJob], live: Mapping[str, _Holder]) -> dict[str, UUID]:
+def _find_replaceable_jobs(jobs: Sequence[NewJob], live: Mapping[str, Holder]) -> dict[str, UUID]:
     """Return, by unique key, the stored jobs that a new job asks to replace and may replace."""
     replacing = {job.unique_key for job in jobs if job.if_duplicate is IfDuplicate.REPLACE}
     return {
@@ -417,7 +419,7 @@ def _find_replaceable_jobs(jobs: Sequence[NewJob], live: Mapping[str, _Holder]) 
 
 def _find_holders_of_refused_jobs(
     session: Session, refused: Sequence[NewJob], *, last_try: bool
-) -> dict[UUID, _Holder]:
+) -> dict[UUID, Holder]:
     """Return, for each job that was not inserted, the job that has just taken its key.
 
     Raises ``UniqueKeyHoldersChanged`` if the enqueue must try again instead.
@@ -436,7 +438,7 @@ def _find_holders_of_refused_jobs(
 
 def _delete_duplicates_of_ended_jobs(
     session: Session, jobs: Sequence[NewJob]
-) -> dict[UUID, _Holder]:
+) -> dict[UUID, Holder]:
     """Delete the new jobs whose holders ended just before the insert. Return those holders."""
     blockers = _read_ended_jobs_blocking_keys(session, jobs)
     holders = {

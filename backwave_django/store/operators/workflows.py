@@ -35,7 +35,7 @@ from backwave_django.core.lifecycle.workflows import (
     unique_key_conflict_message,
 )
 from backwave_django.store.enqueue.cancellation import cancel_and_settle
-from backwave_django.store.enqueue.enqueue import enqueue
+from backwave_django.store.enqueue.enqueue import enqueue, enqueue_in_transaction
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_columns import COPIED_COLUMNS_SQL, CopiedJobRow
 from backwave_django.store.job_locks import lock_jobs
@@ -101,25 +101,36 @@ def start_workflow(
     session: Session, workflow: NewWorkflow, jobs: Sequence[NewJob]
 ) -> tuple[EnqueueResult, ...]:
     """Insert a workflow with its jobs; see ``Store.start_workflow``."""
-    with session.executor.transaction():
-        results = enqueue(session, jobs) if jobs else ()
-        created = sum(result.created for result in results)
-        if created:
+
+    def insert_workflow(results: Sequence[EnqueueResult]) -> None:
+        if times := [result.created_at for result in results if result.created_at]:
             stored_ids = {job.id: result.id for job, result in zip(jobs, results, strict=True)}
             steps = {name: stored_ids[step] for name, step in workflow.steps.items()}
             _insert_workflow_row(
-                session, workflow.id, name=workflow.name, steps=steps, size=created
+                session,
+                workflow.id,
+                name=workflow.name,
+                steps=steps,
+                size=len(times),
+                now=max(times),
             )
-    return results
+
+    return enqueue_in_transaction(session, jobs, finish=insert_workflow) if jobs else ()
 
 
 def _insert_workflow_row(
-    session: Session, workflow_id: UUID, *, name: str, steps: Mapping[str, UUID], size: int
+    session: Session,
+    workflow_id: UUID,
+    *,
+    name: str,
+    steps: Mapping[str, UUID],
+    size: int,
+    now: datetime,
 ) -> None:
     row = {
         "id": workflow_id,
         "name": name,
-        "created_at": session.clock(),
+        "created_at": now,
         "steps": json.dumps({step: str(job_id) for step, job_id in steps.items()}),
         "size": size,
     }
@@ -338,7 +349,9 @@ def copy_workflow_row(
         new_ids = {str(job_id): copy_id for job_id, copy_id in ids.items()}
         old_steps = json.loads(steps or "{}")
         new_steps = {step: new_ids.get(job_id, job_id) for step, job_id in old_steps.items()}
-        _insert_workflow_row(session, to, name=name, steps=new_steps, size=len(ids))
+        _insert_workflow_row(
+            session, to, name=name, steps=new_steps, size=len(ids), now=session.clock()
+        )
 
 
 def build_job_copies(

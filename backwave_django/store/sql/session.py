@@ -11,7 +11,7 @@ from uuid import UUID
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.subqueues import Subqueue
@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 #: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
 #: enqueue can see that three times in a row.
-_DEFAULT_MAX_TRIES: Final = 10
+DEFAULT_MAX_TRIES: Final = 10
 
 
 class ClockRow(NamedTuple):
@@ -51,8 +51,11 @@ class BackendOperations(Dialect, ABC):
     ) -> dict[UUID, datetime]:
         """Insert the jobs whose unique keys are free.
 
-        Return their creation times by ID.
+        Return their creation times by ID. With ``keyed``, the caller has opened a transaction.
         """
+
+    def try_enqueue_in_one_query(self, session: Session, job: NewJob, /) -> EnqueueResult | None:
+        """Enqueue a job with a unique key in one query, or return ``None`` if impossible."""
 
     def take_gather_cycle_lock(self, executor: Executor) -> None:
         """Take the lock that keeps two ``ctx.gather()`` calls from forming a cycle together."""
@@ -207,7 +210,7 @@ class Session:
         act: Callable[[bool], T],
         *,
         retry_on: type[Exception],
-        tries: int = _DEFAULT_MAX_TRIES,
+        tries: int = DEFAULT_MAX_TRIES,
     ) -> T:
         """Call ``act`` in a transaction and return its result. Retry up to ``tries`` times in all.
 

@@ -172,11 +172,11 @@ def insert_jobs(
         }
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.
-    full_rows = [{**row, "share": row["share"] or "", **_INITIAL_COUNTERS} for row in rows]
+    full_rows = [{**_INITIAL_COUNTERS, **row, "share": row["share"] or ""} for row in rows]
     if len(full_rows) == 1:
         session.executor.execute(_build_job_insert(tuple(full_rows[0])), full_rows[0])
     elif full_rows:
-        with session.executor.transaction():
+        with nullcontext() if keyed else session.executor.transaction():
             session.executor.execute_many(_build_job_insert(tuple(full_rows[0])), full_rows)
     return {row["id"]: row["created_at"] for row in rows}
 

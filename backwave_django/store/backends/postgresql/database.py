@@ -14,6 +14,7 @@ from backwave_django.store.backends.base import (
     Database,
 )
 from backwave_django.store.claim import postgresql as claim_postgresql
+from backwave_django.store.enqueue import postgresql as enqueue_postgresql
 from backwave_django.store.report import postgresql as report_postgresql
 from backwave_django.store.sql import time_limits
 from backwave_django.store.sql.executor import Executor
@@ -40,15 +41,14 @@ _DJANGO_CONVERTER: Final = DjangoValueConverter()
 _SEARCHED_BY_STATE_SQL: Final = "?.state = ANY (ARRAY[(SELECT 'scheduled'::text)])"
 #: The server can hold only a few thousand locks. Further keys rely on the locks of their rows.
 _MAX_SUPERSEDE_LOCKS: Final = 200
-_COUNT_SUPERSEDE_LOCKS: Final = Statement(
-    """
-SELECT set_config('backwave.supersede_locks', (%(count)s::int + COALESCE(
-  NULLIF(current_setting('backwave.supersede_locks', true), '')::int, 0))::text, true)::int
-"""
-)
 _LOCK_SUPERSEDES: Final = Statement(
-    "SELECT 1 FROM unnest(%(keys)s::text[]) AS k(key),"
-    " pg_advisory_xact_lock('{job}'::regclass::oid::int, hashtext(k.key))"
+    """
+SELECT pg_advisory_xact_lock('{job}'::regclass::oid::int, hashtext(k.key))::text
+FROM unnest(%(keys)s::text[]) AS k(key)
+WHERE %(limit)s::int >= (  -- This runs once, and counts the keys of the whole transaction.
+  SELECT set_config('backwave.supersede_locks', (%(count)s::int + COALESCE(
+    NULLIF(current_setting('backwave.supersede_locks', true), '')::int, 0))::text, true)::int)
+"""
 )
 
 
@@ -125,6 +125,7 @@ class PostgreSQL(Database):
     read_committed = Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
     insert = staticmethod(insert.insert_jobs_in_bulk)
+    try_enqueue_in_one_query = staticmethod(enqueue_postgresql.try_enqueue_in_one_query)
     claim_by_fast_path = staticmethod(claim_postgresql.claim_by_fast_path)
     lease = staticmethod(claim_postgresql.lease)
     lease_unlimited = staticmethod(claim_postgresql.lease_unlimited)
@@ -189,9 +190,8 @@ class PostgreSQL(Database):
 
     def take_supersede_lock(self, executor: Executor, keys: Collection[str]) -> None:
         """Make other enqueues that supersede these keys wait until the commit."""
-        ((in_transaction,),) = executor.fetch(_COUNT_SUPERSEDE_LOCKS, {"count": len(keys)})
-        if in_transaction <= _MAX_SUPERSEDE_LOCKS:
-            executor.fetch(_LOCK_SUPERSEDES, {"keys": sorted(keys)})
+        parameters = {"keys": sorted(keys), "count": len(keys), "limit": _MAX_SUPERSEDE_LOCKS}
+        executor.fetch(_LOCK_SUPERSEDES, parameters)
 
     def take_gather_cycle_lock(self, executor: Executor) -> None:
         """Lock out other ``ctx.gather()`` calls until the commit.

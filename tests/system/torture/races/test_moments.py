@@ -43,7 +43,8 @@ def interposed():
 
 def test_a_holder_that_is_purged_while_it_answers_still_answers(interposed):
     job = new_job(2, unique_key="k", if_duplicate=IfDuplicate.REJECT)
-    (answer,) = interposed.store.enqueue([job])
+    # A duplicate's holder is read again only if the batch also inserts a job.
+    answer, _other = interposed.store.enqueue([job, new_job(3)])
     assert interposed.has_fired
     assert answer[:3] == (uid(1), False, JobState.SUCCEEDED)
 

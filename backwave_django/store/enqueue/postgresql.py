@@ -1,0 +1,139 @@
+"""The two commonest enqueues with a unique key, each as one query on PostgreSQL.
+
+They are a single job whose key blocks duplicates, and a single debounced job. The scripts take the
+same steps as ``unique_keys`` and ``lines``, and their last row is the result. In a case that they
+do not cover, they return no row and leave neither a change nor a lock. The general path then runs.
+"""
+
+from datetime import datetime
+from functools import cache
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.enqueue.unique_keys import Holder, warn_of_surprising_duplicate
+from backwave_django.store.insert import build_keyed_job_row, non_null_columns
+from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL, parameter_sql
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
+from backwave_django.store.sql.scripts import can_run_scripts, run_script
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement, fill_sql
+
+_BLOCKING_POLICIES: Final = frozenset(
+    {
+        IfDuplicate.ALLOW,
+        IfDuplicate.ALLOW_AFTER_FAILURE,
+        IfDuplicate.REJECT,
+        IfDuplicate.REJECT_AFTER_FAILURE,
+    }
+)
+
+
+class _ResultRow(NamedTuple):
+    """The job that has the key. Only one that the script has inserted has ``created_at``."""
+
+    id: UUID
+    state: JobState
+    wire_name: str
+    created_at: datetime | None
+
+
+# The ended job that still blocks the key. IS TRUE keeps the planner off the indexes of states.
+_ENDED_HOLDER_SQL: Final = """
+SELECT * FROM (
+  SELECT j.id, j.state, j.wire_name FROM {job} j
+  WHERE j.unique_key {is_key:%(unique_key)s} AND CASE %(if_duplicate)s
+    WHEN 'allow' THEN false
+    WHEN 'allow_after_failure' THEN j.state = 'succeeded'
+    ELSE j.state IN {terminal} END IS TRUE
+  ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) newest
+WHERE %(if_duplicate)s <> 'reject_after_failure' OR newest.state NOT IN ('succeeded', 'cancelled')
+"""
+_UNIQUE_SQL: Final = fill_sql(
+    """
+INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
+SELECT {values}, 0, 0, began_at, COALESCE({instant:due_at}, began_at)
+FROM COALESCE({instant:now}, {now}) began_at
+WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
+  AND NOT EXISTS ({ended_holder})
+ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
+RETURNING id, state, wire_name, created_at;
+
+-- A holder may have ended while the insert waited for it. Only a new statement can see that.
+WITH ended AS ({ended_holder}),
+unfinished AS (
+  SELECT j.id, j.state, j.wire_name,
+    j.id = %(id)s AND j.created_at = COALESCE({instant:now}, {now}) AS is_new
+  FROM {job} j WHERE j.unique_live = %(unique_key)s),
+withdrawn AS (
+  DELETE FROM {job} WHERE id = (SELECT u.id FROM unfinished u, ended WHERE u.is_new))
+SELECT id, state, wire_name, NULL AS created_at FROM ended
+WHERE NOT EXISTS (SELECT FROM unfinished WHERE NOT is_new)
+UNION ALL
+-- A holder that was asked to stop may get a successor, which is left to the general path.
+SELECT id, state, wire_name, NULL FROM unfinished u
+WHERE NOT is_new
+  AND (state <> 'leased' OR (SELECT NOT l.cancel_requested FROM {lease} l WHERE l.job_id = u.id))
+""",
+    ended_holder=_ENDED_HOLDER_SQL,
+)
+_DEBOUNCE_SQL: Final = fill_sql(
+    """
+INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
+SELECT {values}, 0, 0, began_at, began_at + make_interval(secs => LEAST(%(quiet)s, %(max_wait)s))
+FROM COALESCE({instant:now}, {now}) began_at
+WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
+ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
+RETURNING id, state, wire_name, created_at;
+
+-- The subquery waits for the lock, so the quiet period begins after that wait.
+UPDATE {job} SET {overwritten_columns}, shelf = NULL, due_at = LEAST(
+  COALESCE({instant:now}, {clock}) + make_interval(secs => %(quiet)s),
+  created_at + make_interval(secs => %(max_wait)s))
+WHERE id = (
+  SELECT j.id FROM {job} j
+  WHERE j.unique_live = %(unique_key)s AND j.id <> %(id)s
+    AND (j.run = 0 AND j.wire_name = %(wire_name)s AND j.workflow IS NULL) IS TRUE
+    -- A job past its max_wait is left to the general path, which keeps it from starving.
+    AND (j.created_at + make_interval(secs => %(max_wait)s) <= COALESCE({instant:now}, {clock}))
+      IS NOT TRUE
+  FOR UPDATE)
+RETURNING id, state, wire_name, NULL AS created_at
+""",
+    overwritten_columns=OVERWRITE_COLUMNS_SQL,
+)
+
+
+@retry_after_deadlock
+def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | None:
+    """Enqueue a job that has a unique key, or return ``None`` if the general path must do so."""
+    is_covered = not job.parents and (job.debounce or job.if_duplicate in _BLOCKING_POLICIES)
+    if not (is_covered and can_run_scripts(session.executor)):
+        return None
+    values = build_keyed_job_row(job, now=None)
+    script = _build_script(
+        _DEBOUNCE_SQL if job.debounce else _UNIQUE_SQL, non_null_columns([values])
+    )
+    values["now"] = session.now_parameter_if_needed()
+    if job.debounce:
+        max_wait = job.debounce.max_wait
+        values["quiet"] = job.debounce.quiet.total_seconds()
+        values["max_wait"] = None if max_wait is None else max_wait.total_seconds()
+    # A row that has changed during the wait for its lock stays locked, even if it is not returned.
+    rows = run_script(session.executor, script, values, locks_rows=job.debounce is not None)
+    if not rows:
+        return None
+    job_id, state, wire_name, created_at = rows[-1]
+    if created_at is None and job_id == job.id:
+        return None  # This very job was stored before, so it is not another's duplicate.
+    if created_at is None and not job.debounce:
+        warn_of_surprising_duplicate(job, Holder(job_id, state, wire_name))
+    return EnqueueResult(job_id, created_at is not None, state, created_at)
+
+
+@cache
+def _build_script(sql: str, columns: tuple[str, ...]) -> Statement[_ResultRow]:
+    names = [name for name in columns if name != "due_at"]
+    values = ", ".join(map(parameter_sql, names))
+    return Statement(fill_sql(sql, columns=", ".join(names), values=values), _ResultRow)

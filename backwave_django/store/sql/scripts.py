@@ -1,0 +1,97 @@
+"""Scripts: several statements in one query, on Django's PostgreSQL connection.
+
+A script takes one round trip, but under READ COMMITTED, each of its statements still gets a new
+snapshot. Outside a transaction, the server runs the whole query as one.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import count
+from typing import Any, Final, cast
+
+from django.db import Error, connections
+
+from backwave_django.store.sql.executor import Executor, R
+from backwave_django.store.sql.statements import Statement
+
+_READ_COMMITTED: Final = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+# Savepoints are numbered, so that a rollback never reaches one that an interrupted script has left.
+_SAVEPOINT: Final = "SAVEPOINT backwave_%(savepoint)s"
+_RELEASE: Final = f"RELEASE {_SAVEPOINT}"
+_ROLL_BACK: Final = f"ROLLBACK TO {_SAVEPOINT}; {_RELEASE}"
+_savepoint_numbers: Final = count()
+
+
+def can_run_scripts(executor: Executor) -> bool:
+    """Return whether this is Django's connection, and takes several statements in one query."""
+    if not executor.is_shared_with_caller:
+        return False
+    wrapper: Any = connections[executor.using]
+    wrapper.close_if_health_check_failed()
+    wrapper.ensure_connection()
+    connection = wrapper.connection
+    return (
+        isinstance(connection.cursor_factory, type)
+        and issubclass(connection.cursor_factory, wrapper.Database.ClientCursor)
+        and not connection.closed
+        and not connection.info.pipeline_status
+        # In another encoding, one character could fail the query before its savepoint is set.
+        and connection.info.parameter_status("server_encoding") == "UTF8"
+    )
+
+
+def run_script(
+    executor: Executor, script: Statement[R], parameters: Mapping[str, Any], *, locks_rows: bool
+) -> list[R]:
+    """Run all of a script's statements or none, and return the rows of all of them.
+
+    An error leaves the caller's transaction usable. A script that ``locks_rows`` keeps its locks
+    only if it returns a row, which takes a second round trip inside a transaction.
+    """
+    sql = script.render(executor.database).named
+    with connections[executor.using].cursor() as cursor, _collect_rows(executor, script) as rows:
+        if not executor.in_transaction:
+            cursor.execute(f"{_READ_COMMITTED};\n{sql}", parameters)
+            return rows
+        savepoint = {"savepoint": next(_savepoint_numbers)}
+        texts = (_SAVEPOINT, sql) if locks_rows else (_SAVEPOINT, sql, _RELEASE)
+        try:
+            cursor.execute(";\n".join(texts), {**parameters, **savepoint})
+        except BaseException:
+            _recover_transaction(cursor, savepoint)
+            raise
+        if locks_rows:
+            cursor.execute(_RELEASE if rows else _ROLL_BACK, savepoint)
+        return rows
+
+
+@contextmanager
+def _collect_rows(executor: Executor, script: Statement[R]) -> Iterator[list[R]]:
+    """Yield a list that receives the script's rows before any other ``execute_wrapper`` returns.
+
+    Wrappers such as django-pghistory's add statements of their own, and skip to the last result.
+    """
+    rows: list[R] = []
+    columns = list(cast("Any", script.rows)._fields)
+
+    def collect(execute: Callable[..., object], *arguments: Any) -> object:
+        result, cursor = execute(*arguments), arguments[-1]["cursor"]
+        while True:
+            if [column.name for column in cursor.description or ()] == columns:
+                rows.extend(executor.values.rows(script, cursor))
+            if not cursor.nextset():
+                return result
+
+    with connections[executor.using].execute_wrapper(collect):
+        yield rows
+
+
+def _recover_transaction(cursor: Any, savepoint: Mapping[str, int]) -> None:
+    """Roll a failed script back. If that fails too, mark the transaction as ``atomic()`` would."""
+    if cursor.connection.info.transaction_status.name == "INTRANS":
+        return  # The error is not the server's, so there may be no savepoint.
+    try:
+        cursor.execute(_ROLL_BACK, savepoint)
+    except Error:
+        if cursor.db.in_atomic_block:
+            cursor.db.set_rollback(True)
