@@ -37,10 +37,14 @@ Situations:
   log-secrets-SIZE   a job that logs a line for each item of such a secret list
   search-text, search-tag
                      find_jobs() for one of many small jobs, by an argument or by a tag
+  request-CALL       the same as the workloads with these names
+  fan-in-empty, fan-in-sleeping
+                     the two gathers of the fan-in workload
   snapshot-KIND      the buffers per job at 20 jobs per second, once a snapshot has been open for
                      15,000 jobs (this and the following need --postgres)
   last-limited-NEIGHBOUR
                      the last 5,000 of 10,000 limited jobs, alone or beside a long atomic job
+  trips-CALL         the round trips of request-CALL
   many-queues        the buffers per job at 100 jobs per second, in a worker with 200 queues
   full-snapshot-KIND, full-last-limited-NEIGHBOUR
                      the same with 90,000 and 60,000 jobs; these run only if you name them
@@ -50,6 +54,9 @@ Workloads:
   mail, mixed        jobs that read twice, wait 50 ms and write; nine orm jobs to one of these
   own_process        the CPU time of an orm job that has a process of its own
   enqueue-*          the rate of enqueues: a transaction each, 1,000 in one, or in bulk
+  requests           each request-CALL: the time and round trips that an enqueue adds to a
+                     transaction. CALL is unique, duplicate, debounce, debounce-again, supersede,
+                     line or chain; procrastinate has unique, duplicate and line
   latency            the time from the call of enqueue to the job's start, on an idle worker
   web                what an enqueue adds to a request, while a worker runs
   start              the time from a new process to its first job
@@ -72,6 +79,7 @@ Workloads:
   shares             what shares cost, and when each tenant's last job starts
   wake               a durable function that wakes after --jobs steps, and after 10
   ordered, gather    one ordered key, or one fan-out, compared with a tenth of the jobs
+  fan-in             a gather of ten empty parts, compared with ten that sleep for 50 ms
   await              the rate and memory of async jobs that wait 5 s
   async-queries      the rate of async jobs with four queries; the only peer is dramatiq
   flat               all of the following: rates on large tables, relative to empty ones

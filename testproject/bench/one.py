@@ -22,7 +22,7 @@ from django.db import connection
 from django.utils.module_loading import import_string
 
 from testproject.bench.durations import rounds_lasting
-from testproject.bench.releases.situations import SITUATIONS
+from testproject.bench.releases.situations import REQUESTS, SITUATIONS
 
 DRAINS = ("noop", "sleep", "orm", "mail", "mixed", "own_process")
 WORKLOADS = (
@@ -30,6 +30,7 @@ WORKLOADS = (
     "enqueue-single",
     "enqueue-atomic",
     "enqueue-many",
+    *REQUESTS,
     "latency",
     "web",
     "start",
@@ -40,7 +41,7 @@ WORKLOADS = (
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
 UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
 KEYS = ("keys-insert", "keys-many", "keys-idle", "keys-full", "paused-type")
-OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "wake", "compute")
+OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "fan-in", "wake", "compute")
 ASYNC_QUERIES = "async-queries"
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await", ASYNC_QUERIES)
@@ -62,6 +63,7 @@ RELEASES = "releases"
 _FUNCTIONS = {
     "await": "testproject.bench.workloads.await_answers",
     "endurance": "testproject.bench.endurance.run.endurance",
+    "fan-in": "testproject.bench.releases.fan_in.fan_in",
     "fleet": "testproject.bench.fleet.fleet",
     "snapshot": "testproject.bench.releases.snapshots.snapshot",
 }
@@ -142,6 +144,10 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         return _keys(bench, options)
     if workload.startswith("enqueue-"):
         found: dict[str, Any] = workloads.enqueue(bench, workload.removeprefix("enqueue-"))
+    elif workload in REQUESTS:
+        from testproject.bench.releases.enqueues import request
+
+        found = request(bench, workload)
     elif os.environ["BENCH_CONTESTANT"] == "limit":
         from testproject.bench.contestants.limit import measure
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from django.db import connection
 
 from testproject.bench.contestants import protocol
-from testproject.bench.ours.jobs import TYPES
+from testproject.bench.ours.jobs import KEYED_CALLS, TYPES
 
 TABLES = ("outcome", "lease", "dependency", "settlequeue", "checkpoint", "workflow", "job", "pump")
 
@@ -15,6 +15,7 @@ class Contestant(protocol.Contestant):
     """One ``runpumps`` process per worker; all settings from the benchmark's."""
 
     vendors = ("postgresql", "sqlite", "mysql")
+    keyed_calls = KEYED_CALLS
 
     def prepare(self) -> None:
         """Migrations were all there is to do."""

@@ -3,9 +3,11 @@
 import os
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
-from django.db import connection
+from django.db import connection, transaction
 from procrastinate.contrib.django import app
+from procrastinate.exceptions import AlreadyEnqueued
 
 from testproject.bench import bodies
 from testproject.bench.contestants import protocol
@@ -29,10 +31,24 @@ TASKS = {
 }
 
 
+def _defer_unique(key: str) -> None:
+    # A duplicate violates a constraint, so only a savepoint keeps the request's transaction usable.
+    with suppress(AlreadyEnqueued), transaction.atomic():
+        TASKS["noop"].configure(queueing_lock=key).defer(number=0)
+
+
+def _defer_in_line(key: str) -> None:
+    TASKS["noop"].configure(lock=key).defer(number=0)
+
+
+_KEYED_CALLS = {"unique": _defer_unique, "line": _defer_in_line}
+
+
 class Contestant(protocol.Contestant):
     """``procrastinate worker``, jobs kept after success as by default."""
 
     vendors = ("postgresql",)
+    keyed_calls = _KEYED_CALLS
 
     def prepare(self) -> None:
         """Its migrations were all there is to do."""

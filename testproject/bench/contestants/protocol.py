@@ -1,6 +1,6 @@
 """What the runner asks of a contestant."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 
@@ -13,6 +13,8 @@ class Contestant(Protocol):
     vendors: tuple[str, ...]
     #: Whether its workers may stay up, suspended, while another contestant runs its round.
     can_be_suspended: bool = True
+    #: Its calls for the ``request-*`` workloads, by kind. Each takes a key.
+    keyed_calls: Mapping[str, Callable[[str], object]] = {}
 
     def prepare(self) -> None:
         """Make what it stores its jobs in. Called for each workload, after ``migrate``."""

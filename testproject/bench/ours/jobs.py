@@ -1,5 +1,6 @@
 """The measured job types of backwave_django itself."""
 
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -105,6 +106,33 @@ LONG_TRANSACTION = backwave.job("bench.transaction", queue="bench", atomic=True)
 def gather(count: int, ctx: backwave.JobContext = backwave.context()) -> int:
     """Fan out to ``count`` jobs, and continue."""
     return len(ctx.gather("parts", (NOOP.s(number) for number in range(count))))
+
+
+@backwave.job("bench.part", queue="bench")
+def part(seconds: float) -> None:
+    """Sleep, unless ``seconds`` is 0."""
+    if seconds:
+        time.sleep(seconds)
+
+
+@backwave.job("bench.gather_ten", queue="bench")
+def gather_ten(seconds: float, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Gather ten parts that each take ``seconds``."""
+    ctx.gather("parts", [part.s(seconds) for _ in range(10)])
+
+
+@backwave.job("bench.debounced", queue="bench", unique=lambda key: key, debounce=60)
+def debounced(key: str) -> None:
+    """Do nothing. Only the enqueue is measured."""
+
+
+KEYED_CALLS: dict[str, Callable[[str], object]] = {
+    "unique": lambda key: NOOP.options(unique=key).enqueue(0),
+    "debounce": debounced.enqueue,
+    "supersede": lambda key: NOOP.options(unique=key, if_duplicate="supersede").enqueue(0),
+    "line": lambda key: NOOP.options(unique=key, if_duplicate="wait").enqueue(0),
+    "chain": lambda _key: backwave.chain(NOOP.s(0), NOOP.s(1), NOOP.s(2)).enqueue(),
+}
 
 
 @backwave.job("bench.replay", queue="bench")

@@ -21,6 +21,24 @@ class Situation(NamedTuple):
     arguments: tuple[object, ...]
 
 
+class Request(NamedTuple):
+    """A kind of enqueue in a request, and whether a waiting job already has its key."""
+
+    kind: str
+    is_key_taken: bool
+
+
+REQUESTS: Final = {
+    "request-unique": Request("unique", is_key_taken=False),
+    "request-duplicate": Request("unique", is_key_taken=True),
+    "request-debounce": Request("debounce", is_key_taken=False),
+    "request-debounce-again": Request("debounce", is_key_taken=True),
+    "request-supersede": Request("supersede", is_key_taken=True),
+    "request-line": Request("line", is_key_taken=True),
+    "request-chain": Request("chain", is_key_taken=False),
+}
+
+
 def _list_situations() -> dict[str, Situation]:
     found = {}
     pairs = [*product(NEIGHBOURS, KINDS), ("paused", "plain"), ("rekeyed", "plain")]
@@ -42,6 +60,10 @@ def _list_situations() -> dict[str, Situation]:
         found[f"log-secrets-{size}"] = Situation("values.log_lines", "ms", (count,))
     found["search-text"] = Situation("search.find_one_job", "ms", ("search", "order-17"))
     found["search-tag"] = Situation("search.find_one_job", "ms", ("tag", "order=order-17"))
+    for name in REQUESTS:
+        found[name] = Situation("enqueues.added_milliseconds", "ms", (name,))
+    for name, seconds in {"fan-in-empty": 0, "fan-in-sleeping": 0.05}.items():
+        found[name] = Situation("fan_in.gather_milliseconds", "ms", (seconds,))
     return found
 
 
@@ -63,10 +85,18 @@ FULL_SIZE_SITUATIONS: Final = _list_long_transactions("full-", divisor=1)
 POSTGRESQL_SITUATIONS: Final = {
     **_list_long_transactions("", divisor=6),
     "many-queues": Situation("snapshots.buffers_with_queues", "buffers", (200,)),
+    **{
+        name.replace("request", "trips"): Situation("enqueues.added_round_trips", "trips", (name,))
+        for name in REQUESTS
+    },
     **FULL_SIZE_SITUATIONS,
 }
 SITUATIONS: Final = _list_situations() | POSTGRESQL_SITUATIONS
 #: Rekeying happens once per new limit, so its speed does not decide about a release.
+#: Versions before 1.3 cannot supersede.
 ON_REQUEST: Final = frozenset(
-    (*FULL_SIZE_SITUATIONS, *(name for name in SITUATIONS if name.endswith(("rekeyed", "unkeyed"))))
+    (
+        *FULL_SIZE_SITUATIONS,
+        *(name for name in SITUATIONS if name.endswith(("rekeyed", "unkeyed", "supersede"))),
+    )
 )

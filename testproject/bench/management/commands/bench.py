@@ -38,6 +38,7 @@ from testproject.bench.releases.rounds import WORKING_TREE, Row, format_header
 from testproject.bench.releases.situations import (
     ON_REQUEST,
     POSTGRESQL_SITUATIONS,
+    REQUESTS,
     SITUATIONS,
 )
 from testproject.bench.releases.versions import export
@@ -46,7 +47,7 @@ from testproject.bench.report import HEADLINE, medians, ratio, table
 ROOT = Path(__file__).resolve().parents[4]
 #: The first round of these does not count: it starts the workers, or compiles modules.
 _WARMED = (*DRAINS, ASYNC_QUERIES, "keys-insert", "start", "setup")
-_GROUPS = {"all": WORKLOADS, "flat": FLAT}
+_GROUPS = {"all": WORKLOADS, "flat": FLAT, "requests": tuple(REQUESTS)}
 
 
 class Command(BaseCommand):
@@ -65,7 +66,7 @@ class Command(BaseCommand):
         parser.add_argument(
             "--workload",
             action="append",
-            choices=[*WORKLOADS, "all", *OURS, *ASYNC, *STATEMENT_COSTS, *ENDURANCE, *FLAT, "flat"],
+            choices=[*WORKLOADS, *OURS, *ASYNC, *STATEMENT_COSTS, *ENDURANCE, *FLAT, *_GROUPS],
             help="what to measure; may be given several times (default: noop); flat is all large "
             "states of the tables, all is all the others",
         )
@@ -206,7 +207,8 @@ def _add_comparison_options(parser: ArgumentParser) -> None:
         "--situation",
         action="append",
         metavar="PATTERN",
-        help="compare only rows such as 'limited-*' (default: all but 'full-*' and '*keyed')",
+        help="compare only rows such as 'limited-*' (default: all but 'full-*', '*keyed' "
+        "and '*supersede')",
     )
 
 
