@@ -69,7 +69,7 @@ class Store(Protocol):
     """The database operations on jobs and schedules, with what each one guarantees."""
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
-        """Insert ``jobs`` in the caller's transaction, in a constant number of round trips.
+        """Insert ``jobs`` in the caller's transaction, all or none.
 
         Parents:
 

@@ -72,7 +72,7 @@ def find_jobs(
     With ``limit``, ``newest_first`` or ``after``, the jobs are ordered by ID, which grows with the
     time of the enqueue. For the next page, pass the last job or its ID as ``after``, even if that
     job has been deleted. ``with_history`` returns a ``JobHistory`` in place of each handle, and
-    reads them all together.
+    reads them all together. Without it, reading ``state`` costs a query for each handle.
 
     Raises ``InvalidOption`` if you pass neither a condition nor a limit, if a condition is unknown
     or empty, or if ``about`` names different rows in several tenants.

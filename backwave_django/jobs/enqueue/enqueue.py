@@ -197,11 +197,11 @@ class BoundOptions(Generic[P, R]):
     def enqueue_many(
         self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
     ) -> list[JobHandle[R]]:
-        """Enqueue one job per call, atomically and in a constant number of statements.
+        """Enqueue one job per call, atomically and in bulk.
 
         A call is a tuple of positional arguments or a dictionary of named ones. The handles are in
         the order of the calls. Raises the same errors as ``enqueue``, with a note that names the
-        call.
+        call. Each debounced job that is already waiting takes a statement of its own.
         """
         now = cache(_read_database_clock)
         jobs = [
@@ -220,7 +220,8 @@ class BoundOptions(Generic[P, R]):
     def on_commit(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Enqueue one job after the transaction on the default database commits.
 
-        Use this only if jobs are stored in a different database from the rows that they are about.
+        Use this if jobs are stored in a different database from the rows that they are about, or
+        for a unique key that many requests share, so that they don't wait for each other.
         If the process or the jobs' database fails right after the commit, the job is lost.
         ``enqueue`` cannot lose it.
 

@@ -1,5 +1,6 @@
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from threading import Barrier
 from unittest.mock import Mock, call
 
 import pytest
@@ -7,6 +8,7 @@ from django.db import connection, transaction
 
 import backwave_django as backwave
 from testproject.bench.models import Row
+from tests.support.store.races import in_threads
 from tests.system.docs.pages import Guide
 
 GUIDE = Guide("write/avoid-duplicates.md")
@@ -55,6 +57,25 @@ def test_burst_is_one_job_that_waits_a_minute_at_most(catalog, harness):
         catalog.reindex.enqueue(7)
         harness.advance(seconds=4)
     catalog.search.update.assert_called_once_with(7)
+
+
+@pytest.mark.database("postgresql", "mysql")
+@pytest.mark.django_db(transaction=True)
+def test_requests_that_share_a_key_neither_take_turns_nor_deadlock(project, catalog):
+    save_review = project.run(GUIDE.block("def save_review")).save_review
+    shared, all_have_saved = Row.objects.create(), Barrier(4, timeout=20)
+
+    def request(_number):
+        try:
+            with transaction.atomic():
+                save_review(Mock(save=Row().save, product_id=7))
+                all_have_saved.wait()
+                save_review(Mock(save=shared.save, product_id=7))
+        finally:
+            connection.close()
+
+    in_threads(4, request)
+    assert (Row.objects.count(), len(backwave.find_jobs(type=catalog.reindex))) == (5, 1)
 
 
 def test_many_rows_are_sent_in_one_call_and_a_late_one_is_not_lost(project, harness):
