@@ -62,9 +62,10 @@ _SELECT_LAST_JOBS: Final = chunked_statement(
     f"SELECT t.id, {_COLUMNS_SQL} FROM {{job}} t WHERE t.unique_live {{any:keys}}",  # noqa: S608 - names of columns
     LastJobWithKeyRow,
 )
+# The clock is read after the wait: here by the outer query, while MySQL already has the locks.
 _LOCK_LAST_JOBS: Final = chunked_statement(
-    f"SELECT t.id, {_COLUMNS_SQL} FROM {{job}} t{{index:PRIMARY}}"  # noqa: S608 - names of columns
-    " WHERE t.id {any:jobs} ORDER BY t.id {lock:t}",
+    f"SELECT t.id, {_COLUMNS_SQL} FROM"  # noqa: S608 - names of columns
+    " (SELECT * FROM {job} j WHERE j.id {any:jobs} ORDER BY j.id {lock:j}) t",
     LastJobWithKeyRow,
     stepwise=lock_by_ids_sql("job", among="jobs", lock_mode="lock", columns=f", {_COLUMNS_SQL}"),
 )
@@ -157,7 +158,9 @@ def join_lines(
     """
     protected = _find_overdue_locked_debounced_jobs(session, jobs, last_by_key)
     last_by_key = _lock_last_jobs(session, jobs, last_by_key)
-    plan = _SameKeyEnqueuePlan(dict(last_by_key), protected, session.clock())
+    locked_at = max((last.read_at for last in last_by_key.values()), default=None)
+    clock = session.record_database_time(locked_at) if locked_at else session.clock()
+    plan = _SameKeyEnqueuePlan(dict(last_by_key), protected, clock)
     results = tuple(map(plan.add, jobs))
     rows = [build_job_row(job, now=plan.clock) for job in plan.overwritten.values()]
     session.executor.execute_many(_OVERWRITE_DEBOUNCED_JOB, rows)

@@ -178,9 +178,11 @@ def test_a_debounced_job_cannot_start_before_the_commit(store):
     assert [job.payload for job in store.claim(claim_request(), now=later).jobs] == ["{}"]
 
 
-def test_the_quiet_period_begins_after_the_wait_for_the_lock():
+@pytest.mark.parametrize("count", [1, 2], ids=["one query", "general path"])
+def test_the_quiet_period_begins_after_the_wait_for_the_lock(count):
     enqueue(debounced(1))
-    with in_another_session(lambda: enqueue(debounced(2))) as start:
+    jobs = [debounced(2), debounced(3)][:count]
+    with in_another_session(lambda: default_store().enqueue(jobs)) as start:
         Job.objects.select_for_update().get()
         start()
         unlocked_at = default_store().clock()

@@ -150,7 +150,7 @@ BUGS = {
     jobs_that_gather_each_other_at_the_same_time_are_refused: Replacement(
         r"pg_advisory_xact_lock", "greatest"
     ),
-    change_is_seen_when_a_claim_races_it: Replacement(r"(AS read_at .*) FOR UPDATE OF t$", r"\1"),
+    change_is_seen_when_a_claim_races_it: Replacement(r"(AS read_at .*) FOR UPDATE OF j", r"\1"),
     neighbours_that_are_cancelled_together_release_nobody: NO_LOCK,
     event_that_is_uncommitted_during_the_report_wakes_the_job: Replacement(
         r"(j\.cause, j\.if_duplicate FROM .*) FOR UPDATE OF j", r"\1"
@@ -174,12 +174,14 @@ def test_check_holds_and_notices_its_bug(check):
 
 @ROW_LOCKS
 def test_claim_just_before_the_lock_gives_a_successor():
-    change_is_seen_when_a_claim_races_it(moment=r"FOR UPDATE OF t$")
+    change_is_seen_when_a_claim_races_it(moment=r"FOR UPDATE OF j\) t$")
     assert Job.objects.count() == 2
 
 
 @ROW_LOCKS
-@pytest.mark.parametrize("moment", [r"FOR UPDATE OF t$", r"'line'\)$"], ids=["before", "during"])
+@pytest.mark.parametrize(
+    "moment", [r"FOR UPDATE OF j\) t$", r"'line'\)$"], ids=["before", "during"]
+)
 @pytest.mark.parametrize("is_atomic", [False, True])
 def test_next_job_starts_if_the_holder_ends_while_it_is_enqueued(moment, is_atomic):
     with open_stores(2) as (one, other):
