@@ -1,7 +1,9 @@
 """What an order sets off. Each body may run more than once and has its effect once."""
 
+import asyncio
 import csv
 import io
+import logging
 from datetime import timedelta
 
 from django.core.mail import EmailMessage
@@ -12,6 +14,8 @@ import backwave_django as backwave
 from testproject.shop.gateway import CardDeclined, PaymentGateway
 from testproject.shop.models import Customer, Order, OrderLine, Payment
 from testproject.shop.replies import Complaint, Reply, Verdict
+
+logger = logging.getLogger(__name__)
 
 SOON = backwave.Retry(
     max_attempts=5, initial=timedelta(seconds=1), multiplier=2, maximum=timedelta(seconds=5)
@@ -81,6 +85,18 @@ def approve_and_ship(order_id: int, ctx: backwave.JobContext = backwave.context(
 def ship(line_id: int) -> None:
     """Note that a line has left the warehouse."""
     OrderLine.objects.filter(pk=line_id, shipped_at=None).update(shipped_at=timezone.now())
+
+
+@backwave.job("shop.track_parcel", timeout=20, retry=backwave.Retry(2), about=about_order)
+async def track_parcel(order_id: int) -> None:
+    """Ask a carrier that never answers, so that the admin has a stack to show."""
+    logger.info("asking the carrier about order %d", order_id)
+    await ask_carrier()
+
+
+async def ask_carrier() -> None:
+    response = asyncio.Event()
+    await response.wait()
 
 
 @backwave.job("shop.export_orders", queue="default")

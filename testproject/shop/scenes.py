@@ -5,7 +5,14 @@ from dataclasses import replace
 import backwave_django as backwave
 from testproject.shop.gateway import outage
 from testproject.shop.generate_orders import CSV_PATH
-from testproject.shop.jobs import charge, export_orders, send_receipt, ship, write_report
+from testproject.shop.jobs import (
+    charge,
+    export_orders,
+    send_receipt,
+    ship,
+    track_parcel,
+    write_report,
+)
 from testproject.shop.models import Customer, Order
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
@@ -43,6 +50,11 @@ def reach_limit() -> None:
     large, *others = Customer.objects.order_by("pk")[:6]
     calls = [(large.pk, day) for day in range(REPORTS_OF_LARGE_CUSTOMER)]
     write_report.enqueue_many([*calls, *((customer.pk, 0) for customer in others)])
+
+
+def hang() -> None:
+    """Start a job that hangs until its timeout."""
+    track_parcel.enqueue(Order.objects.latest("pk").pk)
 
 
 def suffer_outage() -> None:

@@ -81,7 +81,7 @@ def test_demo_refuses_to_keep_a_private_server(tmp_path):
 
 @pytest.mark.database("sqlite")
 @pytest.mark.timeout(400)
-def test_served_demo_has_its_five_scenes_and_each_can_be_acted_on(tmp_path):
+def test_served_demo_has_its_six_scenes_and_each_can_be_acted_on(tmp_path):
     place = tmp_path / "demo"
     environ = {"SHOP_VAR_DIR": str(place), "DATABASE_URL": f"sqlite:///{place}/db.sqlite3"}
 
@@ -118,6 +118,9 @@ def test_served_demo_has_its_five_scenes_and_each_can_be_acted_on(tmp_path):
             until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
             waiting = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
             until(lambda: shell(f"print({waiting}.explain()[0].code)") == "limit", seconds=90)
+            hung = "backwave.find_jobs(type='shop.track_parcel')[0].history().attempts"
+            stacks = f"print([each.failure.traceback for each in {hung}])"
+            until(lambda: "in ask_carrier" in shell(stacks), seconds=90)
         finally:
             served.terminate()
         assert served.wait(SECONDS) == 0

@@ -33,6 +33,8 @@ The gateway is back, and a pump is running. Try these in the admin:
    {address}limit/
 5. An order's workflow has stopped at its charge. See its steps continue after the requeue.
    {address}workflow/
+6. A job hangs until its timeout. After 10 s, its page shows the line at which it is waiting.
+   {address}job/?type=shop.track_parcel
 """
 
 

@@ -11,12 +11,13 @@ from testproject.shop.children import interrupt_on_signals
 class Command(BaseCommand):
     """Set each scene of ``scenes``."""
 
-    help = "Stage an outage, a workflow, an approval, a schedule and a limit. Needs a running pump."
+    help = "Stage an outage, a workflow, a timeout and the other scenes. Needs a running pump."
 
     def handle(self, *_args: Any, **_options: Any) -> None:
         """Set the scenes. The outage is first, because its orders bring the customers."""
         interrupt_on_signals()  # Otherwise, a SIGTERM would leave the gateway down.
         scenes.suffer_outage()
+        scenes.hang()
         scenes.await_approval()
         scenes.schedule_export()
         scenes.reach_limit()
