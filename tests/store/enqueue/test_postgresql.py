@@ -91,19 +91,19 @@ def compare_paths(store, job):
 def test_generated_enqueues_give_the_same_results_and_rows_on_both_paths(seed):
     random, store, now, hits = Random(seed), default_store(), T0, 0  # noqa: S311 - test data
     store.fixed_clock = lambda: now
-    for _history in range(8):
+    for _history in range(12):
         with transaction.atomic():
             running = []
-            for number in random.sample(range(1, 100), 12):
+            for number in random.sample(range(1, 100), 8):
                 now += random.choice([0, 1, 3]) * SECOND
                 hits += compare_paths(store, generate_job(random, number))
                 if random.random() < 0.6:
                     running += store.claim(claim_request(), now=now).jobs
-                if random.random() < 0.2:
+                if random.random() < 0.4:
                     store.cancel(
-                        [uid(number), *(job.job_id for job in running)], actor=ACTOR, now=now
+                        [job.job_id for job in running] or [uid(number)], actor=ACTOR, now=now
                     )
-                while running and random.random() < 0.6:
+                while running and random.random() < 0.5:
                     store.report([random.choice(ENDINGS)(running.pop(), at=now)], now=now)
             transaction.set_rollback(True)
     assert hits > 30
