@@ -52,6 +52,7 @@ MODEL_VALIDATOR = (
     "check = pydantic.model_validator(mode='before')(lambda data: {k: %s for k, v in data.items()})"
 )
 SLUG = "Annotated[str, AfterValidator(Slug)]"
+CUSTOM = "share: Fraction = Fraction(1, 3)"
 
 
 @pytest.mark.usefixtures("harness")
@@ -70,6 +71,12 @@ SLUG = "Annotated[str, AfterValidator(Slug)]"
         ("float", "0.1", "Decimal", "Decimal('0.1')"),
         ("Fraction; n: int = 1", "'1/3'", "Fraction | None; n: float", "Fraction(1, 3)"),
         ("Cents; n: Fraction = Fraction(1)", "5", "Cents = Field(gt=0); n: Fraction", "500"),
+        (
+            f"Cents; {CUSTOM}",
+            "5",
+            f"Annotated[Fraction, *Cents.__metadata__]; {CUSTOM}",
+            "Fraction(500, 1)",
+        ),
     ],
 )
 def test_validators_do_not_change_a_stored_value(deploy, before, value, after, expected):
@@ -226,6 +233,61 @@ def test_model_validator_that_leaves_the_value_alone_is_no_obstacle(deploy):
     payload = old.charge.encode((old.Line(value=5.0),), {})
     new = deploy(TYPES, f"{MODEL}value: int; {MODEL_VALIDATOR % 'v or None'}", JOB)
     assert repr(new.charge.decode(payload, 1).kwargs["line"].value) == "5"
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic V1 style")
+@pytest.mark.parametrize(
+    "after",
+    [
+        "Annotated[Fraction, BeforeValidator(to_cents)]",
+        "int; check = pydantic.validator('value', pre=True)(lambda cls, v: to_cents(v))",
+        "int; check = pydantic.root_validator(pre=True)(lambda cls, data: data | {'value': 500})",
+    ],
+)
+def test_custom_types_and_deprecated_validators_follow_the_rule(deploy, after):
+    old = deploy(TYPES, f"{MODEL}value: float; {CUSTOM}", JOB)
+    payload = old.charge.encode((old.Line(value=5.0),), {})
+    with pytest.raises(WrongArguments, match="may already have been through"):
+        deploy(TYPES, f"{MODEL}value: {after}; {CUSTOM}", JOB).charge.decode(payload, 1)
+
+
+@pytest.mark.parametrize(
+    ("rest", "given"),
+    [
+        ("; ids: Json[list[int]]", {"value": 5.0, "ids": "[1]"}),
+        (f" = Field(alias='v'); {MODEL_VALIDATOR % 'v or None'}", {"v": 5.0}),
+    ],
+)
+def test_alias_or_another_fields_validator_is_no_second_reading(deploy, rest, given):
+    field = f"{MODEL}value: Annotated[%s, BeforeValidator(%s)]{rest}"
+    old = deploy(TYPES, field % ("float", "lambda v: v or 0"), JOB)
+    payload = old.charge.encode((old.Line(**given),), {})
+    new = deploy(TYPES, field % ("int", "lambda v: v or 0"), JOB)
+    assert repr(new.charge.decode(payload, 1).kwargs["line"].value) == "5"
+    with pytest.raises(WrongArguments, match="may already have been through"):
+        deploy(TYPES, field % ("int", "to_cents"), JOB).charge.decode(payload, 1)
+
+
+@pytest.mark.parametrize(("edited", "warns"), [(600.0, True), (599.5, True), ("600", False)])
+def test_validator_that_scales_an_edit_of_another_type_warns(deploy, caplog, edited, warns):
+    old = deploy(TYPES, f"{MODEL}value: float", JOB)
+    payload = old.charge.encode((old.Line(value=500.0),), {})
+    charge = deploy(TYPES, f"{MODEL}value: FromEuros", JOB).charge
+    charge.upcast(from_version=1)(lambda old: {"line": old["line"] | {"value": edited}})
+    charge.decode(payload, 1)
+    assert ("changed its edited field 'value'" in caplog.text) is warns
+
+
+@pytest.mark.usefixtures("harness")
+def test_refusal_names_a_cure_for_a_value_that_has_no_upcast(deploy):
+    job = JOB.replace("repr(line.value)", "line")
+    old = deploy(TYPES, f"{MODEL}value: float", job)
+    handle = old.charge.enqueue(old.Line(value=500.0)).wait(1)
+    deploy(TYPES, f"{MODEL}value: FromEuros", job)
+    with pytest.raises(ValueError, match="allow its former type too"):
+        _ = handle.refresh().output
+    deploy(TYPES, f"{MODEL}value: FromEuros | float", job)
+    assert repr(handle.refresh().output.value) == "500.0"
 
 
 def test_renaming_a_field_does_not_choose_between_two_readings(deploy):

@@ -5,6 +5,7 @@ Errors name the field, but never its value, which may be a secret.
 
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from inspect import signature
 from types import GenericAlias
@@ -66,9 +67,10 @@ def add_field_validators(annotation: Any, *, owner: Any, name: str) -> Any:
     from pydantic import BeforeValidator, PlainValidator, WrapValidator  # noqa: PLC0415
 
     classes = {"before": BeforeValidator, "plain": PlainValidator, "wrap": WrapValidator}
+    declared = owner.__pydantic_decorators__
     validators = [
         classes[decorator.info.mode](decorator.func)
-        for decorator in owner.__pydantic_decorators__.field_validators.values()
+        for decorator in (declared.validators | declared.field_validators).values()
         if decorator.info.mode in classes and {name, "*"}.intersection(decorator.info.fields)
     ]
     return Annotated[annotation, *validators] if validators else annotation
@@ -76,7 +78,8 @@ def add_field_validators(annotation: Any, *, owner: Any, name: str) -> Any:
 
 def has_model_input_validator(cls: Any) -> bool:
     """Return whether a Pydantic class has a ``@model_validator`` that gets its input."""
-    decorators = cls.__pydantic_decorators__.model_validators.values()
+    declared = cls.__pydantic_decorators__
+    decorators = (declared.root_validators | declared.model_validators).values()
     return any(decorator.info.mode != "after" for decorator in decorators)
 
 
@@ -96,6 +99,20 @@ def serialize_with_pydantic(value: Any, annotation: Any, *, config: Any) -> Any:
     """Return a value of a custom Pydantic type as JSON data."""
     adapter = _build_list_adapter(annotation, config)
     return adapter.dump_python([value], mode="json", round_trip=True, warnings=False)[0]
+
+
+def is_serialized_form(data: Any, value: Any, annotation: Any, *, config: Any) -> bool:
+    """Return whether Pydantic serializes ``value`` as ``data``. A set may have any order."""
+    with suppress(Exception):  # Serializers are the project's code.
+        serialized = serialize_with_pydantic(value, annotation, config=config)
+        return _sort_lists(serialized) == _sort_lists(data)
+    return False
+
+
+def _sort_lists(data: object) -> object:
+    if isinstance(data, dict):
+        return {key: _sort_lists(item) for key, item in data.items()}
+    return sorted(map(_sort_lists, data), key=repr) if isinstance(data, list) else data
 
 
 def _build_list_adapter(annotation: Any, config: Any) -> Any:

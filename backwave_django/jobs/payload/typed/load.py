@@ -26,6 +26,7 @@ from backwave_django.jobs.payload.typed.libraries import (
     convert_with_msgspec,
     convert_with_pydantic,
     has_model_input_validator,
+    is_serialized_form,
 )
 from backwave_django.jobs.payload.typed.validation import (
     AmbiguousValue,
@@ -206,29 +207,39 @@ def _load_pydantic_field(
 
     If the conversion has bypassed a validator, the stored value is added to ``originals``.
     """
-    convert = partial(convert_with_pydantic, config=layout.pydantic_config)
+    config = layout.pydantic_config
+    convert = partial(convert_with_pydantic, config=config)
     checksums = set(stored.types.split())
     if checksums <= {each.checksum for each in layout.fields.values()}:  # None has changed.
         return convert(value, field.annotation)
     if len(checksums) < len(stored.fields or ()):
         with suppress(ValueRefused):
             converted = convert(deepcopy(value), field.annotation)
-            if any(map(_is_custom_type, classes.iter_item_classes(converted))):
+            is_custom = any(map(_is_custom_type, classes.iter_item_classes(converted)))
+            # The missing checksum may be another field's, and this one's type may be new.
+            if is_custom and is_serialized_form(value, converted, field.annotation, config=config):
                 return converted
+    fitted, has_skipped_validators = _fit_without_validators(value, field, layout)
+    if has_skipped_validators:
+        originals[field.name] = value
+    return fitted
+
+
+def _fit_without_validators(value: Any, field: Field, layout: Layout) -> tuple[Any, bool]:
+    """Return a Pydantic field's value, and whether its conversion has bypassed a validator."""
+    config = layout.pydantic_config
     annotation = add_field_validators(field.annotation, owner=layout.cls, name=field.name)
-    fitter = Fitter(convert, pydantic_config=layout.pydantic_config)
+    fitter = Fitter(partial(convert_with_pydantic, config=config), pydantic_config=config)
     try:
         fitted = fitter.fit(deepcopy(value), annotation)
     except ValueRefused as error:
         if fitter.has_skipped_validators:
             raise AmbiguousValue from error
         raise
-    if fitter.has_skipped_validators or (
+    return fitted, fitter.has_skipped_validators or (
         has_model_input_validator(layout.cls)
-        and not fits(value, annotation, pydantic_config=layout.pydantic_config)
-    ):
-        originals[field.name] = value
-    return fitted
+        and not fits(value, annotation, pydantic_config=config)
+    )
 
 
 def _is_custom_type(cls: Any) -> bool:
@@ -260,10 +271,23 @@ def _validate_changes(
         return state  # Each of its values was validated when the object was created.
     notes.update(
         f"validating {class_name} changed its edited field {name!r}"
-        for name in fitting
+        for name in edited.keys() & layout.fields.keys()
         if validated.fields[name] != state.fields[name]
+        if name in fitting
+        or _is_more_than_converted(state.fields[name], validated.fields[name], layout, name)
     )
     return validated
+
+
+def _is_more_than_converted(value: Any, validated: Any, layout: Layout, name: str) -> bool:
+    """Return whether a validator has changed a field's input of another type."""
+    if layout.pydantic_config is None:
+        return False
+    try:
+        fitted, has_skipped_validators = _fit_without_validators(value, layout.fields[name], layout)
+    except Exception as error:  # A nested class may rely on the validators that were skipped.
+        return isinstance(error, AmbiguousValue)
+    return has_skipped_validators and fitted != validated
 
 
 def _find_member(cls: type[Enum], stored: StoredObject) -> Any:

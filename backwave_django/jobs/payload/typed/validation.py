@@ -7,6 +7,7 @@ from copy import deepcopy
 from backwave_django.jobs.payload.errors import ValueRefused, format_path_segment
 from backwave_django.jobs.payload.typed.layouts import Layout, State
 from backwave_django.jobs.payload.typed.libraries import (
+    add_field_validators,
     convert_with_pydantic,
     has_model_input_validator,
 )
@@ -22,7 +23,8 @@ class AmbiguousValue(ValueRefused):
     def __init__(self) -> None:
         super().__init__(
             "it may already have been through a validator, and its type has changed",
-            "convert it in an upcast that returns a new instance",
+            "allow its former type too, or, if it is in an argument or a position, convert it in "
+            "an upcast that returns a new instance",
         )
 
 
@@ -59,22 +61,45 @@ def check_conversions(layout: Layout, state: State, originals: dict[str, object]
 
     These fields were converted to their new types without their validators.
     """
-    validated = {}
-    with suppress(Exception):  # A validator may expect only raw input, which confirms nothing.
-        validated = _create_anew(layout, state._replace(fields=state.fields | originals)).fields
-    for name in originals:
-        is_same = name in validated and validated[name] == state.fields[name]
-        if not is_same or _may_be_validated_by_alias(layout, name):
-            error = AmbiguousValue()
-            error.steps.append(format_path_segment(name))
-            raise error
+    for validated in _validate_originals(layout, state, originals):
+        for name in originals:
+            if name not in validated or validated[name] != state.fields[name]:
+                error = AmbiguousValue()
+                error.steps.append(format_path_segment(name))
+                raise error
 
 
-def _may_be_validated_by_alias(layout: Layout, name: str) -> bool:
-    """Return whether a model's validator may have missed a field, which we pass by its name."""
+def _validate_originals(
+    layout: Layout, state: State, originals: dict[str, object]
+) -> list[dict[str, object]]:
+    """Return the fields that result from each way to validate ``originals``.
+
+    A field is missing if a validator has raised. It may expect only raw input, so that confirms
+    nothing.
+    """
+    state = state._replace(fields=state.fields | originals)
+    if has_model_input_validator(layout.cls):  # It may look for names or for aliases.
+        aliases = _find_aliases(layout)
+        with suppress(Exception):
+            if all(name in aliases for name in originals):
+                return [_create_anew(layout, state, keys=keys).fields for keys in ({}, aliases)]
+        return [{}]
+    with suppress(Exception):
+        return [_create_anew(layout, state).fields]
+    alone, config = {}, layout.pydantic_config  # The error may be that of an unchanged field.
+    for name, value in originals.items():
+        declared = layout.fields[name].annotation
+        annotation = add_field_validators(declared, owner=layout.cls, name=name)
+        with suppress(Exception):
+            alone[name] = convert_with_pydantic(value, annotation, config=config)
+    return [alone]
+
+
+def _find_aliases(layout: Layout) -> dict[str, str]:
+    """Return each field's key in the input, unless it has a path or a choice of keys."""
     fields = getattr(layout.cls, "model_fields", None) or layout.cls.__pydantic_fields__
-    has_alias = fields[name].validation_alias not in (None, name)
-    return has_alias and has_model_input_validator(layout.cls)
+    aliases = {name: field.validation_alias or name for name, field in fields.items()}
+    return {name: alias for name, alias in aliases.items() if isinstance(alias, str)}
 
 
 def _find_derived_fields(layout: Layout) -> set[str]:
@@ -82,7 +107,7 @@ def _find_derived_fields(layout: Layout) -> set[str]:
     return {name for name, field in declared.items() if not field.init}
 
 
-def _create_anew(layout: Layout, state: State) -> State:
+def _create_anew(layout: Layout, state: State, *, keys: dict[str, str] | None = None) -> State:
     derived = _find_derived_fields(layout)
     defaults = {
         name: field.make_default(state.fields)
@@ -94,6 +119,8 @@ def _create_anew(layout: Layout, state: State) -> State:
     if hasattr(layout.cls, "model_fields_set"):
         omitted &= set(state.unset)
     arguments = {name: item for name, item in state.fields.items() if name not in omitted}
+    if keys:
+        arguments = {keys.get(name, name): item for name, item in arguments.items()}
     return layout.read(_construct(layout, deepcopy(arguments)))
 
 
