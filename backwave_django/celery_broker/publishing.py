@@ -39,7 +39,7 @@ from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_if_in_other_database_transaction
 from backwave_django.jobs.runtime.context import current, note_enqueue
-from backwave_django.logs import warn_once
+from backwave_django.logs import warn_in_job, warn_once
 
 
 class _PreEncodedJobType:
@@ -115,6 +115,11 @@ def _insert_with_reconnect(job: NewJob) -> None:
         if connection.connection is None or not connection.autocommit or connection.is_usable():
             raise
         connection.close()
+        if current() is not None:
+            warn_in_job(
+                "its connection was lost before it sent a task, so it continues on a new database "
+                "session, without any settings or locks that it had in the old one"
+            )
         if not job_exists(job.id):  # Maybe only the response was lost.
             insert_jobs([job])
 

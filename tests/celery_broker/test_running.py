@@ -154,6 +154,20 @@ def test_a_lost_connection_is_replaced_unless_it_had_a_transaction():
     assert Job.objects.count() == 1
 
 
+@task("send_after_loss")
+def send_after_loss():
+    lose_connection()
+    add.delay(1, 1)
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_a_task_is_warned_if_sending_replaces_its_session(caplog):
+    send_after_loss.delay()
+    with RunningNode(QUEUES=["default"]):
+        until(lambda: Job.objects.filter(state="succeeded").count() == 2)
+    assert "continues on a new database session" in caplog.text
+
+
 @pytest.mark.database("postgresql", "mysql")
 def test_a_task_is_sent_once_if_only_the_answer_is_lost(monkeypatch):
     insert = publishing.insert_jobs
