@@ -1,5 +1,9 @@
 """What was typed wrong is named, with what to type instead."""
 
+import re
+import subprocess
+import sys
+
 import pytest
 from django.core.management import call_command
 from django.core.management.base import CommandError
@@ -19,7 +23,7 @@ from tests.support.tables import without_jobs_table
         (["backwave_cancel", "x"], "'x' is not a job ID"),
         (
             ["backwave_enqueue", "a.b", "--args", "[1"],
-            r"'\[1' is not valid JSON .*: use '\[42\]' or",
+            r"'\[1' is not valid JSON .*: use .\[42\]. or",
         ),
         (["backwave_enqueue", "a.b", "--args", "5"], "'5' is neither a list nor an object: use"),
         (["backwave_enqueue", "a.b", "--delay", "soon"], "'soon' is not a duration: use 90"),
@@ -39,6 +43,34 @@ from tests.support.tables import without_jobs_table
 def test_a_wrong_argument_says_what_to_write(arguments, told):
     with pytest.raises(CommandError, match=told):
         call_command(*arguments)
+
+
+@pytest.mark.parametrize(
+    ("received", "cause"),
+    [
+        (["'[7]'"], "passed the single quotes on"),
+        (["'{n:", "7}'"], "passed the single quotes on"),
+        (["{n: 7}"], "removed double quotes"),
+        (["[two", "words]"], "removed double quotes"),
+        (["{\\", "n\\: 7}"], "passed the backslashes on"),
+        ([r"{\"n\": 7}"], "passed the backslashes on"),
+        (["{'n': 7}"], r"\): use"),
+        (['{"n": 7'], r"\): use"),
+    ],
+)
+def test_json_that_a_shell_has_mangled_names_the_cause(received, cause):
+    with pytest.raises(CommandError, match=cause):
+        call_command("backwave_enqueue", "a.b", "--args", *received)
+
+
+def test_suggested_spellings_of_json_survive_the_shell():
+    with pytest.raises(CommandError) as caught:
+        call_command("backwave_enqueue", "a.b", "--args", "{n: 7}")
+    hint = re.search(r": use (.*) or (.*)\. In cmd.exe, use (.*), and", str(caught.value))
+    spellings = hint.expand(r"\1 \3" if sys.platform == "win32" else r"\1 \2")
+    command = f'"{sys.executable}" -c "import sys; print(sys.argv[1:])" {spellings}'
+    output = subprocess.check_output(command, shell=True, encoding="utf-8")  # noqa: S602 - the subject
+    assert output.strip() == str(["[42]", '{"order_id": 42}'])
 
 
 @pytest.mark.parametrize(

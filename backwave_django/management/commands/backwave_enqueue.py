@@ -21,7 +21,10 @@ from backwave_django.operations.json_arguments import (
     find_plain_parameters,
 )
 
-_ARGUMENTS_FORMAT_HINT = "use '[42]' or '{\"order_id\": 42}'"
+_ARGUMENTS_FORMAT_HINT = (
+    """use "[42]" or '{"order_id": 42}'. In cmd.exe, use """
+    r'"{\"order_id\": 42}", and in Windows PowerShell also put --% before --args'
+)
 
 
 def parse_json_arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
@@ -30,13 +33,24 @@ def parse_json_arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
         value = read_json(text, option="--args")
     except InvalidOption as error:
         raise ArgumentTypeError(
-            f"{error.value!r} is {error.hint}: {_ARGUMENTS_FORMAT_HINT}"
+            f"{error.value!r} is {error.hint}{_explain_quoting(text)}: {_ARGUMENTS_FORMAT_HINT}"
         ) from None
     if isinstance(value, list):
         return value, {}
     if isinstance(value, dict):
         return [], value
     raise ArgumentTypeError(f"{text!r} is neither a list nor an object: {_ARGUMENTS_FORMAT_HINT}")
+
+
+def _explain_quoting(invalid_json: str) -> str:
+    """Return a clause about what a shell may have done to the quotes, or an empty string."""
+    if invalid_json.startswith("'"):
+        return ", because your shell has passed the single quotes on, as cmd.exe does"
+    if "\\" in invalid_json:
+        return ", perhaps because your shell has passed the backslashes on, as PowerShell does"
+    if invalid_json.startswith(("[", "{")) and not {'"', "'"}.intersection(invalid_json):
+        return ", perhaps because your shell has removed double quotes, as Windows PowerShell does"
+    return ""
 
 
 class Command(DatabaseCommand):
