@@ -33,7 +33,11 @@ from tests.support.declarations import Declarations
 from tests.support.flushing import empty_databases
 from tests.support.paths import ROOT
 
-pytest_plugins = ["tests.support.plugins.replays", "tests.support.plugins.tiers"]
+pytest_plugins = [
+    "tests.support.plugins.platforms",
+    "tests.support.plugins.replays",
+    "tests.support.plugins.tiers",
+]
 
 # How long an example takes says something about the machine, not about what is tested.
 hypothesis_settings.register_profile(

@@ -9,6 +9,8 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from backwave_django.pumps.limitations import IS_LINUX
+
 _BOOT_ID_PATH = Path("/proc/sys/kernel/random/boot_id")
 _PID_NAMESPACE_PATH = Path("/proc/self/ns/pid")
 _STATM_RESIDENT_PAGES_INDEX = 1
@@ -38,10 +40,11 @@ class ProcessIdentity(Struct, frozen=True, kw_only=True):
 def get_process_identity() -> ProcessIdentity:
     """Return the identity of this process."""
     boot_id = pid_namespace = ""
-    with suppress(OSError):
-        boot_id = _BOOT_ID_PATH.read_text().strip()
-    with suppress(OSError):
-        pid_namespace = str(_PID_NAMESPACE_PATH.stat().st_ino)
+    if IS_LINUX:
+        with suppress(OSError):
+            boot_id = _BOOT_ID_PATH.read_text(encoding="ascii").strip()
+        with suppress(OSError):
+            pid_namespace = str(_PID_NAMESPACE_PATH.stat().st_ino)
     return ProcessIdentity(
         hostname=socket.gethostname(),
         pid=os.getpid(),
@@ -57,6 +60,7 @@ def is_process_dead(pid: int) -> bool:
     A pid that was given to another process counts as running. Our own pid counts as gone: a pump
     that has this pid and is not in ``LOCAL_PUMP_IDS`` has ended, or belonged to an earlier process.
     """
+    assert os.name == "posix", "on Windows, signal 0 is Ctrl-C"
     if pid == os.getpid():
         return True
     try:

@@ -66,5 +66,5 @@ class Command(DatabaseCommand):
 
 def _describe_database() -> str:
     database_settings = connections[get_config().database].settings_dict
-    name = repr(str(database_settings["NAME"]))
+    name = f"'{database_settings['NAME']}'"
     return f"{name} on {database_settings['HOST']}" if database_settings["HOST"] else name

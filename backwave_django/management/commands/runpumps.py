@@ -355,7 +355,7 @@ class Command(BaseCommand):
         self, plan: NodePlan, config: Config, options: dict[str, Any]
     ) -> Reloader | Supervisor | Node:
         if options["reload"]:
-            return Reloader()
+            return Reloader(using=config.database)
         if options["processes"] > 1 or plan.max_memory or plan.prefork:
             return Supervisor(
                 plan,
@@ -413,6 +413,7 @@ class Command(BaseCommand):
         node = self._create_node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
             watch_files(parent.report_file_changed)
+            parent.report_pumps([pump.info.id for pump in node.pumps])
         parent.handle_parent_requests(
             drain=node.drain,
             drain_for_reload=node.drain_for_reload,
@@ -421,6 +422,8 @@ class Command(BaseCommand):
         )
         code = node.run(ends_process=self._is_run_from_command_line())
         if options["reload"]:
+            # A pump that was restarted after a halt has a new ID.
+            parent.report_pumps([pump.info.id for pump in node.pumps])
             parent.report_descendants(find_descendants())
         parent.announce_exit(code, is_done=node.is_done and plan.prefork is None)
         return code
@@ -445,7 +448,7 @@ class Command(BaseCommand):
         settings = connections[config.database].settings_dict
         self.stdout.write(
             f"runpumps, pid {os.getpid()}, {connections[config.database].vendor} "
-            f"database {str(settings['NAME'])!r}, "
+            f"database '{settings['NAME']}', "
             f"{processes * plan.slots} {'slot' if processes * plan.slots == 1 else 'slots'}"
         )
         for group in plan.groups:
@@ -461,7 +464,7 @@ class Command(BaseCommand):
         self.stdout.flush()
 
     def _require_command_line(self, option: str) -> None:
-        if os.name != "posix":
+        if os.name != "posix" and option != "--reload":
             raise CommandError(f"{option} needs a POSIX system: start several commands instead.")
         if not self._is_run_from_command_line():
             raise CommandError(f"{option} restarts the command line: run it from a shell.")

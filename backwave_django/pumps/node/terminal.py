@@ -9,7 +9,10 @@ import sys
 from contextlib import suppress
 from typing import Any, Final
 
-if sys.platform != "win32":
+if sys.platform == "win32":
+    import ctypes.wintypes
+    import msvcrt
+else:
     import termios
 
 _STDIN: Final = 0
@@ -19,6 +22,9 @@ _saved_modes: Final[list[Any]] = []
 
 def has_terminal() -> bool:
     """Return whether this process reads from a terminal."""
+    if sys.platform == "win32" and os.isatty(_STDIN):  # There, that is also true of NUL.
+        handle, mode = ctypes.wintypes.HANDLE(msvcrt.get_osfhandle(_STDIN)), ctypes.wintypes.DWORD()
+        return bool(ctypes.windll.kernel32.GetConsoleMode(handle, ctypes.byref(mode)))
     return os.isatty(_STDIN)
 
 

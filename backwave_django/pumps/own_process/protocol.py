@@ -23,6 +23,8 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
 
 _RECV_BUFFER_BYTES: Final = 65_536
+#: Windows lacks this flag, so there the socket itself must be non-blocking.
+_DONT_WAIT: Final = getattr(socket, "MSG_DONTWAIT", 0)
 #: Unlike the default one, this needs no file descriptor, of which jobs may have left none.
 _Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
 _END_EVENT_CLASSES_BY_NAME: Final[dict[str, Any]] = {
@@ -78,7 +80,7 @@ class Channel:
     def receive(self) -> Iterator[dict[str, Any]]:
         """Yield the messages that have arrived, and skip invalid lines."""
         try:
-            while data := self._socket.recv(_RECV_BUFFER_BYTES, socket.MSG_DONTWAIT):
+            while data := self._socket.recv(_RECV_BUFFER_BYTES, _DONT_WAIT):
                 self._unparsed_bytes += data
             self.closed = True
         except OSError as error:

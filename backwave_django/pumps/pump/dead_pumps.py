@@ -26,6 +26,7 @@ from backwave_django.store.maintenance.hosts import (
     forget_shutdowns,
     has_expired_leases,
     list_jobs_leased_by,
+    list_unstopped_pumps,
     list_unstopped_pumps_on_host,
     record_shutdowns,
     renew_leases_of_pumps,
@@ -71,15 +72,21 @@ def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
     )
 
 
-def recover_jobs_of_dead_process(pid: int, *, using: str, has_crashed: bool = False) -> None:
+def recover_jobs_of_dead_process(
+    pid: int, *, using: str, has_crashed: bool = False, pump_ids: Collection[UUID] = ()
+) -> None:
     """Recover the jobs of the child process ``pid``, which has died. Raises nothing.
 
     Jobs are retried as if their leases had expired, but without the wait. ``has_crashed`` means
     that the process died while its parent lived, so no deploy is to blame, even during a shutdown.
+    Outside Linux, pumps cannot be found by ``pid``, so pass their ``pump_ids``.
     Leaves no connection open.
     """
     try:
-        pumps = dead_pumps(using=using, is_pid_dead=pid.__eq__)
+        if pump_ids:
+            pumps = list_unstopped_pumps(pump_ids, using=using)
+        else:
+            pumps = dead_pumps(using=using, is_pid_dead=pid.__eq__)
         if not pumps:
             return  # it shut down cleanly, or had not started yet
         if has_crashed:

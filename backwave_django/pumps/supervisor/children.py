@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
+from uuid import UUID
 
 from django.utils.autoreload import get_child_arguments
 
@@ -19,6 +20,9 @@ from backwave_django.pumps.node.terminal import is_in_background
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.supervisor.forking import ForkedProcess, ForkTemplate
 from backwave_django.store.hints import Hint, hub
+
+if sys.platform == "win32":
+    from backwave_django.pumps.supervisor.windows import WindowsProcess, receive_socket
 
 #: The hidden option that gives a child the file descriptor that closes when its parent ends.
 CHILD_OPTION: Final = "--child-of"
@@ -54,9 +58,13 @@ class ChildProcess:
     ) -> None:
         self._socket, child_socket = socket.socketpair()
         with child_socket:
-            self._process = _start_child_process(
-                child_socket.fileno(), template, shares_terminal=shares_terminal
-            )
+            if sys.platform == "win32":
+                self._socket.settimeout(0)
+                self._process = WindowsProcess([*get_child_arguments(), CHILD_OPTION], child_socket)
+            else:
+                self._process = _start_child_process(
+                    child_socket.fileno(), template, shares_terminal=shares_terminal
+                )
         #: The exit code that the child announced. A job function can exit with any code, even one
         #: that means something to the parent, but it announces none.
         self.announced_exit_code: int | None = None
@@ -68,6 +76,8 @@ class ChildProcess:
         self.changed = ""
         #: The processes that it has left running, under ``--reload``.
         self.descendants: list[int] = []
+        #: The IDs of its pumps, under ``--reload``.
+        self.pump_ids: set[UUID] = set()
         #: Whether it has loaded the project. From then on, it reports every second.
         self.has_reported = False
         #: How long it has not reported. Time in which this process was suspended does not count.
@@ -151,7 +161,10 @@ class ChildProcess:
                     self.is_ready = message.get("ready", self.is_ready)
                     self.changed = message.get("changed", self.changed)
                     self.descendants = message.get("descendants", self.descendants)
+                    self.pump_ids.update(map(UUID, message.get("pumps", ())))
                     self.announced_exit_code = message.get("exit", self.announced_exit_code)
+        if sys.platform == "win32":
+            self._process.close()
         self._on_exit(self)
 
 
@@ -185,9 +198,12 @@ class ParentProcess:
     """
 
     def __init__(self, descriptor: int) -> None:
-        # A duplicate is closed in the jobs' own children.
-        self._socket: Final = socket.socket(fileno=os.dup(descriptor))
-        os.close(descriptor)
+        if sys.platform == "win32":
+            self._socket = receive_socket(descriptor)
+        else:
+            # A duplicate is closed in the jobs' own children.
+            self._socket = socket.socket(fileno=os.dup(descriptor))
+            os.close(descriptor)
         self._channel = Channel(self._socket)
 
     def ready(self) -> None:
@@ -205,6 +221,10 @@ class ParentProcess:
     def report_file_changed(self, path: str) -> None:
         """Report that a file of this process's code has changed."""
         self._channel.try_send(changed=path)
+
+    def report_pumps(self, pump_ids: list[UUID]) -> None:
+        """Report this process's pumps, so that the parent can recover the jobs that they leave."""
+        self._channel.try_send(pumps=pump_ids)
 
     def report_descendants(self, pids: list[int]) -> None:
         """Report the processes that this one is about to leave behind."""
@@ -227,7 +247,7 @@ class ParentProcess:
 
         def handle_requests() -> None:
             request = b""
-            with suppress(ConnectionResetError), self._socket.makefile("rb") as requests:
+            with suppress(ConnectionError), self._socket.makefile("rb") as requests:
                 while (request := requests.read(1)) in {_END_WHEN_IDLE_REQUEST, _HINT_PREFIX}:
                     if request == _HINT_PREFIX:
                         hub.publish(Hint(**json.loads(request + requests.readline())))

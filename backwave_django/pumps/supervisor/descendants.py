@@ -17,6 +17,8 @@ from backwave_django.pumps.limitations import IS_LINUX
 
 def find_descendants() -> list[int]:
     """Return the IDs of this process's children, of their children, and so on."""
+    if os.name == "nt":
+        return []  # The parent's ``WindowsProcess`` keeps track of them.
     children: defaultdict[int, list[int]] = defaultdict(list)
     for pid, parent in _iter_processes_from_proc() if IS_LINUX else _iter_processes_from_ps():
         children[parent].append(pid)

@@ -127,10 +127,11 @@ def _kill_if_orphaned(pid: int, reports: int) -> None:
     """Wait until the supervisor is gone, then kill process ``pid`` and the programs it started."""
     with suppress(OSError):
         os.read(reports, 1)  # The supervisor writes nothing, so this returns when its end closes.
-    with suppress(ChildProcessError):
-        # The supervisor also closes its end after an exit, when the pid may be in use again.
-        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-        _kill_process_and_group(pid)
+    if sys.platform == "linux":  # Only Linux is forked, and macOS may lack waitid().
+        with suppress(ChildProcessError):
+            # The supervisor also closes its end after an exit, when the pid may be in use again.
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            _kill_process_and_group(pid)
 
 
 def _kill_process_and_group(pid: int) -> None:

@@ -19,6 +19,7 @@ from django.utils.autoreload import (
 from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.jobs.validators import JOB_MODULES
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.node.shutdown import (
     EXIT_DRAINED,
     EXIT_JOBS_ABANDONED,
@@ -27,12 +28,15 @@ from backwave_django.pumps.node.shutdown import (
     exit_code_for_signal,
 )
 from backwave_django.pumps.node.terminal import restore_terminal_modes
+from backwave_django.pumps.pump.dead_pumps import recover_jobs_of_dead_process
 from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
 from backwave_django.pumps.supervisor.descendants import terminate_unless_detached
 
 logger = SafeLogger("backwave.pump")
 
 POLL_INTERVAL_SECONDS: Final = 1.0
+#: The exit codes of a process without handlers for the stop signals. The last is that of Windows.
+_INTERRUPTED_EXIT_CODES: Final = (*(-signum for signum in STOP_SIGNALS), 0xC000013A)
 
 
 def read_source_mtimes() -> dict[Path, float]:
@@ -90,7 +94,8 @@ class Reloader:
     therefore reaches both processes.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, using: str) -> None:
+        self._using = using
         self._events: SimpleQueue[ChildProcess | int] = SimpleQueue()
         self._mtimes = read_source_mtimes()
         self._child: ChildProcess | None = None
@@ -154,8 +159,10 @@ class Reloader:
         self._exit_code = child.code or EXIT_DRAINED
         terminate_unless_detached(child.descendants)
         restore_terminal_modes()
+        if child.pump_ids and not IS_LINUX:  # On Linux, the next worker finds the dead pumps.
+            recover_jobs_of_dead_process(child.pid, using=self._using, pump_ids=child.pump_ids)
         if self.is_draining:
-            if -self._exit_code in STOP_SIGNALS:  # It was still loading, and had started no job.
+            if child.code in _INTERRUPTED_EXIT_CODES:  # It was still loading, and had no job.
                 self._exit_code = EXIT_DRAINED
             return
         if self._is_restart_pending:

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, Q, Subquery
+from django.db.models import Exists, OuterRef, Q, QuerySet, Subquery
 
 from backwave_django.models import Lease, Pump
 
@@ -27,12 +27,19 @@ def list_unstopped_pumps_on_host(
     """
     if not boot_id or not pid_namespace:
         return ()
-    rows = Pump.objects.using(using).filter(
-        Q(stopped_at=None) | Q(Exists(Lease.objects.filter(pump_id=OuterRef("id"))), problem=""),
-        boot_id=boot_id,
-        pid_namespace=pid_namespace,
-    )
+    rows = _unstopped_pumps(using).filter(boot_id=boot_id, pid_namespace=pid_namespace)
     return tuple(HostPump(pump_id, pid) for pump_id, pid in rows.values_list("id", "pid"))
+
+
+def list_unstopped_pumps(pumps: Collection[UUID], *, using: str) -> tuple[UUID, ...]:
+    """Return those of ``pumps`` that have not stopped, or have left leases behind."""
+    return tuple(_unstopped_pumps(using).filter(id__in=pumps).values_list("id", flat=True))
+
+
+def _unstopped_pumps(using: str) -> QuerySet[Pump]:
+    return Pump.objects.using(using).filter(
+        Q(stopped_at=None) | Q(Exists(Lease.objects.filter(pump_id=OuterRef("id"))), problem="")
+    )
 
 
 def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) -> bool:
