@@ -41,7 +41,7 @@ def _history() -> list[str]:
     command = ["git", "log", "--first-parent", "--no-show-signature", "--format=%ct %H %f"]
     command.append("--encoding=UTF-8")
     try:
-        log = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)  # noqa: S603  # a fixed command
+        log = subprocess.run(command, cwd=ROOT, capture_output=True, encoding="utf-8", check=True)  # noqa: S603  # a fixed command
     except (OSError, subprocess.CalledProcessError):
         return []
     return log.stdout.splitlines()

@@ -352,3 +352,19 @@ def applications(session: nox.Session) -> None:
     machine.install_from_debian(PROGRAMS)
     install(session)
     session.run("python", "-m", "tests.system.applications", f"--python={session.bin}/python")
+
+
+@nox.session(python=OLDEST, tags=["matrix"])
+def macos_types(session: nox.Session) -> None:
+    """Check that the source uses nothing that macOS lacks."""
+    install(session)
+    session.run("mypy", "--platform=darwin", "backwave_django")
+
+
+@nox.session(python=False, tags=["matrix"])
+def windows(session: nox.Session) -> None:
+    """Run the demo, the tutorial and the everyday tier with the Python in WINDOWS_PYTHON."""
+    python = os.environ.get("WINDOWS_PYTHON") or session.skip("WINDOWS_PYTHON is not set")
+    # Under Wine, Python needs pipes as its standard streams.
+    script = 'set -o pipefail; : | "$@" 2>&1 | cat'
+    session.run("bash", "-c", script, "bash", python, ".ci/windows.py", *session.posargs)

@@ -33,9 +33,8 @@ def main(arguments: Sequence[str]) -> int:
         "--seed", type=int, default=secrets.randbits(32), help="repeat the run with this seed"
     )
     options, rest = parser.parse_known_args(arguments)
-    is_mysql_given = os.environ.get("DATABASE_URL", "").startswith("mysql://")
     results: dict[str, tuple[int, float]] = {}
-    for database in options.database or (["mysql"] if is_mysql_given else BUNDLED_DATABASES):
+    for database in options.database or _default_databases():
         started = time.perf_counter()
         _say(f"\n=== {DISPLAY_NAMES[database]}, with --seed {options.seed}")
         with database_server(database) as server:
@@ -47,6 +46,16 @@ def main(arguments: Sequence[str]) -> int:
     for database, (code, seconds) in results.items():
         _say(f"{DISPLAY_NAMES[database]}: {_verdict(code)} in {seconds:.0f} s")
     return _worst([code for code, _ in results.values()])
+
+
+def _default_databases() -> Sequence[str]:
+    url = os.environ.get("DATABASE_URL", "")
+    if url.startswith("mysql://"):
+        return ["mysql"]
+    if os.name == "nt" and not url.startswith("postgres"):
+        _say("To test PostgreSQL on Windows as well, name a server in DATABASE_URL.")
+        return ["sqlite"]
+    return BUNDLED_DATABASES
 
 
 def _verdict(code: int) -> str:

@@ -131,7 +131,7 @@ def test_source_uses_no_private_name_or_patch_that_the_list_lacks():
     found = {}
     for path in PACKAGE.rglob("*.py"):
         file = str(path.relative_to(PACKAGE))
-        found |= dict.fromkeys(foreign_names(path.read_text()), file)
+        found |= dict.fromkeys(foreign_names(path.read_text(encoding="utf-8")), file)
         name = ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts)
         try:
             module = import_module(name.removesuffix(".__init__"))

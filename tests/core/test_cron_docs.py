@@ -31,7 +31,11 @@ DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 
 def expressions():
     pages = ("how-to/write/schedules.md", "reference/cron.md")
-    found = {text for page in pages for text in EXPRESSION.findall((DOCS / page).read_text())}
+    found = {
+        text
+        for page in pages
+        for text in EXPRESSION.findall((DOCS / page).read_text(encoding="utf-8"))
+    }
     return sorted(found - IMPOSSIBLE)
 
 

@@ -142,6 +142,7 @@ def test_printed_text_is_one_line_without_controls(data):
     assert shown.endswith("é")
 
 
+@pytest.mark.platform("posix")
 def test_a_shell_reads_a_quoted_word_as_the_text():
     texts = ["mail", "it's $HOME `x`", "a\x1b[2J\n\\n'b", "é\u202e1", ""]
     words = " ".join(map(quote_for_shell, texts))

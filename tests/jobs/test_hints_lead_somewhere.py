@@ -133,7 +133,7 @@ def strings():
         node.value
         for path in (ROOT / "backwave_django").rglob("*.py")
         if "migrations" not in path.parts
-        for node in ast.walk(ast.parse(path.read_text()))
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
         if isinstance(node, ast.Constant)
         and isinstance(node.value, str)
         and " " in node.value.strip()

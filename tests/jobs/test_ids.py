@@ -80,6 +80,7 @@ def test_threads_get_different_ids():
 
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+@pytest.mark.platform("posix")
 def test_a_forked_child_makes_ids_of_its_own():
     reader, writer = os.pipe()
     new_id()

@@ -29,16 +29,18 @@ def run(path, *options):
 
 def edit(path, change):
     """Change the committed manifest, as if the code had been another one."""
-    found = json.loads(path.read_text())
+    found = json.loads(path.read_text(encoding="utf-8"))
     change(found)
-    path.write_text(manifest.render_manifest(found))
+    path.write_text(manifest.render_manifest(found), encoding="utf-8")
 
 
 def test_it_writes_every_wire_name_and_then_finds_no_difference(path):
     out, code = run(path)
     assert code == 0
     assert "Job types: " in out
-    assert set(json.loads(path.read_text())) == {each.wire_name for each in registry.all()}
+    assert set(json.loads(path.read_text(encoding="utf-8"))) == {
+        each.wire_name for each in registry.all()
+    }
     out, code = run(path, "--check")
     assert (out, code) == (f"{path} matches the code.\n", 0)
 
@@ -55,7 +57,7 @@ def test_a_name_that_vanished_fails_the_check_and_is_not_written(path):
         found["orders.gone"] = {"queue": "default", "version": 1, "aliases": [], "parameters": []}
 
     edit(path, add)
-    before = path.read_text()
+    before = path.read_text(encoding="utf-8")
     out, code = run(path, "--check")
     assert code == 1
     assert "!! orders.gone: removed: waiting jobs need this name as an alias" in out
@@ -63,7 +65,7 @@ def test_a_name_that_vanished_fails_the_check_and_is_not_written(path):
     out, code = run(path)
     assert code == 1
     assert "was not written" in out
-    assert path.read_text() == before
+    assert path.read_text(encoding="utf-8") == before
     assert run(path, "--accept")[1] == 0
     assert run(path, "--check")[1] == 0
 
@@ -90,7 +92,7 @@ def test_an_alias_that_vanished_fails_the_check(path):
 
 
 def test_a_file_that_is_none_is_refused(path):
-    path.write_text("[]")
+    path.write_text("[]", encoding="utf-8")
     with pytest.raises(CommandError, match="not an object of objects"):
         run(path)
     with pytest.raises(CommandError, match="cannot be read"):
@@ -100,13 +102,13 @@ def test_a_file_that_is_none_is_refused(path):
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig"])
 def test_a_manifest_that_an_editor_saved_still_matches(path, encoding):
     run(path)
-    text = path.read_text().replace('"version": 1,', '"version": "1",')
+    text = path.read_text(encoding="utf-8").replace('"version": 1,', '"version": "1",')
     path.write_text(text, encoding, newline="\r\n")
     assert run(path, "--check")[1] == 0
 
 
 @pytest.mark.parametrize("entry", [{"version": None}, {"aliases": "old"}, {"parameters": [1]}])
 def test_a_wrong_value_in_the_manifest_is_named(path, entry):
-    path.write_text(json.dumps({"shop.charge": entry}))
+    path.write_text(json.dumps({"shop.charge": entry}), encoding="utf-8")
     with pytest.raises(CommandError, match=f"{next(iter(entry))} of shop.charge=.*must be"):
         run(path, "--check")

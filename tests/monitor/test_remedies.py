@@ -703,7 +703,7 @@ def test_every_alert_and_every_reason_with_advice_is_followed():
     }
     found, computed = {f"reason {kind}" for kind in BlockerKind}, set()
     for path in Path(monitor.__file__).parent.rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call) and (kind := kinds.get(ast.unparse(node.func))):
                 code = node.args[0]
                 if isinstance(code, ast.Constant):

@@ -42,8 +42,10 @@ def test_statement_is_the_one_that_was_reviewed(name: str) -> None:
     sent = "".join(f"{text};\n" for text in texts)
     path = GOLDEN / f"{name}.sql"
     if os.environ.get("BACKWAVE_GOLDEN") == "renew":
-        path.write_text(sent)
-    assert sent == path.read_text(), f"if this change of {path.name} is meant: {RENEW_COMMAND}"
+        path.write_text(sent, encoding="utf-8")
+    assert sent == path.read_text(encoding="utf-8"), (
+        f"if this change of {path.name} is meant: {RENEW_COMMAND}"
+    )
 
 
 def test_every_file_is_of_a_statement() -> None:

@@ -77,10 +77,12 @@ def project(tmp_path):
             (tmp_path / app).mkdir()
             (tmp_path / app / "__init__.py").touch()
             for module, code in modules.items():
-                (tmp_path / app / f"{module}.py").write_text(textwrap.dedent(code))
+                (tmp_path / app / f"{module}.py").write_text(
+                    textwrap.dedent(code), encoding="utf-8"
+                )
         listed = ["backwave_django", *(installed or apps)]
         (tmp_path / "chosen_settings.py").write_text(
-            SETTINGS.format(apps=", ".join(map(repr, listed)), more=more)
+            SETTINGS.format(apps=", ".join(map(repr, listed)), more=more), encoding="utf-8"
         )
         return lambda *arguments: run(tmp_path, *arguments)
 

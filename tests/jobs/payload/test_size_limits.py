@@ -44,7 +44,7 @@ print(tracemalloc.get_traced_memory()[1])
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces the cap on memory")
+@pytest.mark.platform("linux")
 def test_too_large_a_value_is_refused_under_a_limit_on_memory_and_time():
     done = subprocess.run(
         [sys.executable, "-c", CAPPED], capture_output=True, text=True, check=False

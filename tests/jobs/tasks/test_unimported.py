@@ -28,7 +28,7 @@ def run(tmp_path, monkeypatch):
     module = f"billing_{new_id().hex}"
 
     def run(code, *, jobs=1, stop=PumpStopConditions(when_idle=True), **fields):  # noqa: B008
-        (tmp_path / f"{module}.py").write_text(HEAD + textwrap.dedent(code))
+        (tmp_path / f"{module}.py").write_text(HEAD + textwrap.dedent(code), encoding="utf-8")
         job = {"wire_name": f"{module}.charge", "queue": "default", **fields}
         payload = '{"args": [], "kwargs": {}}'
         default_store().enqueue([NewJob(id=new_id(), payload=payload, **job) for _ in range(jobs)])

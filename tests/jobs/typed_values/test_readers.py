@@ -127,10 +127,10 @@ def manifest_without_classes(case):
     path = case.fixture("tmp_path") / "manifest.json"
     case.release()
     run("backwave_manifest", "--file", path)
-    entries = json.loads(path.read_text())
+    entries = json.loads(path.read_text(encoding="utf-8"))
     for entry in entries.values():
         entry.pop("classes", None)
-    path.write_text(json.dumps(entries))
+    path.write_text(json.dumps(entries), encoding="utf-8")
     assert run("backwave_preflight", "--manifest", path)[0] == 0
     assert run("backwave_manifest", "--file", path)[0] == 0
 

@@ -104,7 +104,10 @@ def test_rules_and_dashboard_ask_for_metrics_that_there_are(clock):
     call_command("backwave_metrics", stdout=out)
     there = set(NAME.findall(out.getvalue()))
     for page in (DOCS / "alerts.yml", DOCS / "dashboard.json"):
-        asked = set(NAME.findall(page.read_text())) - {"backwave_status", "backwave_why"}
+        asked = set(NAME.findall(page.read_text(encoding="utf-8"))) - {
+            "backwave_status",
+            "backwave_why",
+        }
         assert asked
         assert asked <= there, page
 

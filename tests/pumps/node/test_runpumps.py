@@ -133,7 +133,10 @@ def test_pumps_start_and_work_while_others_keep_their_transactions_open(settings
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("option", [["--reload"], ["--processes", "2"]])
+@pytest.mark.parametrize(
+    "option",
+    [["--reload"], pytest.param(["--processes", "2"], marks=pytest.mark.platform("posix"))],
+)
 def test_options_that_need_a_command_line_refuse_to_be_called(option):
     with pytest.raises(CommandError, match="run it from a shell"):
         call_command("runpumps", *option)

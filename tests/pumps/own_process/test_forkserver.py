@@ -5,8 +5,6 @@ import sys
 
 import pytest
 
-from backwave_django.pumps.limitations import IS_LINUX
-
 # A pump hangs up on a child that has just ended. The server hears of both at once, the end first.
 BOTH_AT_ONCE = """
 import os, socket, django
@@ -27,7 +25,7 @@ hung_up.data()
 """
 
 
-@pytest.mark.skipif(not IS_LINUX, reason="only Linux is forked")
+@pytest.mark.platform("linux")
 def test_fork_server_survives_an_order_for_a_child_that_has_just_ended(child_environ):
     subprocess.run([sys.executable, "-c", BOTH_AT_ONCE], env=child_environ, check=True, timeout=60)
 
@@ -42,6 +40,6 @@ assert [*_iter_fork_unsafe_files(excluded_fd=0)] == []
 
 
 @pytest.mark.cost("slow")
-@pytest.mark.skipif(not IS_LINUX, reason="only Linux is forked")
+@pytest.mark.platform("linux")
 def test_shared_memory_of_multiprocessing_does_not_prevent_forks(child_environ):
     subprocess.run([sys.executable, "-c", SHARED_MEMORY], env=child_environ, check=True, timeout=60)

@@ -15,14 +15,14 @@ from backwave_django.pumps.own_process.headroom import read_memory_headroom
 )
 def test_tightest_limit_counts_without_cached_files(tmp_path, own_group, limits, headroom):
     (tmp_path / "proc/self").mkdir(parents=True)
-    (tmp_path / "proc/self/cgroup").write_text(f"{own_group}\n")
+    (tmp_path / "proc/self/cgroup").write_text(f"{own_group}\n", encoding="utf-8")
     for group, limit in limits.items():
         folder = tmp_path / "sys/fs/cgroup" / group
         folder.mkdir(parents=True, exist_ok=True)
-        (folder / "memory.max").write_text(f"{limit}\n")
-        (folder / "memory.current").write_text("600\n")
+        (folder / "memory.max").write_text(f"{limit}\n", encoding="utf-8")
+        (folder / "memory.current").write_text("600\n", encoding="utf-8")
         (folder / "memory.stat").write_text(
-            "anon 570\ninactive_file 10\nactive_file 5\nslab_reclaimable 15\n"
+            "anon 570\ninactive_file 10\nactive_file 5\nslab_reclaimable 15\n", encoding="utf-8"
         )
     assert read_memory_headroom(tmp_path) == headroom
 

@@ -1,3 +1,4 @@
+import os
 import threading
 from datetime import timedelta
 
@@ -299,7 +300,8 @@ def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_pat
         until(lambda: handle.refresh().state == "succeeded")
     assert running.code == EXIT_DRAINED
     file, *_ = tmp_path.glob("backwave-halt-*")
-    assert file.stat().st_mode & 0o077 == 0
+    if os.name == "posix":  # Windows has no such modes.
+        assert file.stat().st_mode & 0o077 == 0
     steps = list(replay(read(file)))
     assert all(step.is_same for step in steps)
     assert "Halt(" in str(steps[-1].decision)

@@ -68,6 +68,7 @@ def test_custom_settings_are_empty_and_not_absent(slot):
     assert slot.output(partial(setting, "app.tenant")) == ""
 
 
+@pytest.mark.platform("posix")
 def test_child_of_a_job_function_has_sessions_of_its_own(slot):
     slot.output(pid)
     waiting = slot.output(pid)

@@ -8,7 +8,10 @@ import pytest
 from backwave_django.pumps.supervisor import descendants
 
 
-@pytest.mark.parametrize("is_linux", [True, False])
+@pytest.mark.parametrize(
+    "is_linux", [pytest.param(True, marks=pytest.mark.platform("linux")), False]
+)
+@pytest.mark.platform("posix")
 def test_programs_are_found_and_only_detached_ones_are_spared(monkeypatch, need_program, is_linux):
     if not is_linux:
         need_program("ps")

@@ -100,6 +100,7 @@ def heard_until(manager, last):
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.platform("linux")
 def test_systemd_is_notified_when_pumps_are_ready_and_when_they_stop(tmp_path, monkeypatch):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))

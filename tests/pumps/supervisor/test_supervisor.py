@@ -1,6 +1,8 @@
 import os
 import subprocess
 
+import pytest
+
 from backwave_django.pumps.identity import get_process_identity, is_process_dead, memory_bytes
 from backwave_django.pumps.supervisor.supervisor import MAX_DEATHS, ProcessSlot
 
@@ -30,6 +32,7 @@ def test_children_that_cannot_start_end_the_command_however_slowly_they_fail():
     assert ends == [*[False] * (len(starts) - 1), True]
 
 
+@pytest.mark.platform("linux")
 def test_a_process_is_gone_once_it_has_ended_even_before_it_is_reaped():
     assert not is_process_dead(os.getppid())
     child = subprocess.Popen(["true"])  # noqa: S607 - found on PATH
@@ -39,6 +42,7 @@ def test_a_process_is_gone_once_it_has_ended_even_before_it_is_reaped():
     assert is_process_dead(child.pid)
 
 
+@pytest.mark.platform("posix")
 def test_own_pid_counts_as_an_earlier_process():
     assert is_process_dead(os.getpid())
 
@@ -47,4 +51,8 @@ def test_this_process_returns_its_identity():
     identity = get_process_identity()
     assert identity.pid == os.getpid()
     assert identity.node.endswith(f":{os.getpid()}")
+
+
+@pytest.mark.platform("linux")
+def test_this_process_knows_its_size():
     assert memory_bytes() > 1_000_000

@@ -36,7 +36,10 @@ def running_job(_request):
 def outdated_manifest(request):
     path = request.getfixturevalue("tmp_path") / "manifest.json"
     call_command("backwave_manifest", file=str(path), stdout=StringIO())
-    path.write_text(path.read_text().replace("exit_codes.noop", "exit_codes.removed"))
+    path.write_text(
+        path.read_text(encoding="utf-8").replace("exit_codes.noop", "exit_codes.removed"),
+        encoding="utf-8",
+    )
     return ["--file", str(path)]
 
 

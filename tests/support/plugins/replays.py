@@ -42,7 +42,7 @@ class Replays:
         for worker, tests in self._until_failure.items():
             LOGS.mkdir(parents=True, exist_ok=True)
             path = LOGS / f"order-{database}-{seed}-{worker}.txt"
-            path.write_text("".join(f"{test}\n" for test in tests))
+            path.write_text("".join(f"{test}\n" for test in tests), encoding="utf-8")
             terminalreporter.write_line(
                 f"Replay: {prefix}python -m tests --database {database} --tier all --seed {seed} "
                 f"-n0 --randomly-dont-reorganize @{os.path.relpath(path)}"

@@ -50,7 +50,7 @@ class Guide:
 
     def __init__(self, name):
         self.name = name
-        self.text = (GUIDES / name).read_text()
+        self.text = (GUIDES / name).read_text(encoding="utf-8")
 
     def blocks(self, *languages):
         """Return the text of each fenced block in one of these languages."""
@@ -158,7 +158,7 @@ class Project:
             vars(module).setdefault("BACKWAVE", {})
         # A real file, because Backwave reads the source of some functions.
         path = self._folder / f"{len(list(self._folder.iterdir()))}_{name}.py"
-        path.write_text(block)
+        path.write_text(block, encoding="utf-8")
         module.__file__ = str(path)
         # Python 3.15 warns if a traceback has a module without these.
         module.__spec__ = spec_from_file_location(name, path)

@@ -26,15 +26,24 @@ pytestmark = pytest.mark.cost("slow")
 def commands(block: str) -> Iterator[tuple[str, str]]:
     """Return each command of a console block with the output that the page shows."""
     for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-        lines = part.splitlines()
-        count = 1
-        while part.count('"', 0, len("\n".join(lines[:count]))) % 2:
-            count += 1  # a quoted argument goes on in the next line
-        yield "\n".join(lines[:count]), "\n".join(lines[count:])
+        command, _, shown = part.partition("\n")
+        if "createsuperuser" in command:
+            command += " --noinput"
+        yield adapt_to_windows(command) if os.name == "nt" else command, shown
+
+
+def adapt_to_windows(command: str) -> str:
+    return (
+        command.replace("python3", f'"{sys.executable}"')
+        .replace(". .venv/bin/activate", r".venv\Scripts\activate")
+        .replace("$BACKWAVE_CHECKOUT", "%BACKWAVE_CHECKOUT%")
+    )
 
 
 def build(target, folder):
-    """Return what ``pip install`` takes: a wheel, a source archive, or the URL of a repository."""
+    """Return what ``pip install`` takes: a folder, a wheel, a source archive or a git URL."""
+    if target == "checkout":
+        return str(ROOT)
     if target == "git":
         if not (ROOT / ".git").exists():
             pytest.skip("this copy of the project is not a git repository")
@@ -47,7 +56,13 @@ def build(target, folder):
 
 @pytest.mark.parametrize(
     "target",
-    ["wheel", *(pytest.param(each, marks=pytest.mark.cost("long")) for each in ("sdist", "git"))],
+    [
+        "wheel",
+        *(
+            pytest.param(each, marks=pytest.mark.cost("long"))
+            for each in ("checkout", "sdist", "git")
+        ),
+    ],
 )
 def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: str) -> None:
     place = tmp_path / "project"
@@ -56,30 +71,30 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: st
     environ = {key: value for key, value in os.environ.items() if key not in unwanted}
     environ["BACKWAVE_CHECKOUT"] = build(target, tmp_path / "dist")
     said = []
-    for kind, block in FENCE.findall(PAGE.read_text()):
+    for kind, block in FENCE.findall(PAGE.read_text(encoding="utf-8")):
         if kind == "python":
             write(block, place)
             continue
         for command, shown in commands(block):
             if not ENDLESS.search(command):
                 said.append(run(command, place=place, environ=environ))
+                print(f"$ {command}\n{said[-1]}")  # noqa: T201 - shown with -s
                 if shown:
                     assert_shows(shown, said[-1])
     output = "\n".join(said)
-    print(output)  # noqa: T201 - shown with -s
     assert "(notes.count_words) succeeded: attempt 1" in output
     assert "Schedule notes.nightly: created" in output
     assert "\n5\n" in output
     assert "(backwave.W" not in output
-    (installed,) = place.glob(".venv/lib/*/site-packages/backwave_django/cheat-sheet.md")
-    assert installed.read_text().startswith("# Cheat sheet")
+    (installed,) = place.glob(".venv/[Ll]ib/**/site-packages/backwave_django/cheat-sheet.md")
+    assert installed.read_text(encoding="utf-8").startswith("# Cheat sheet")
 
 
 def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
-    readme = (ROOT / "README.md").read_text()
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
     use, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
     jobs = use.partition("with transaction")[0]
-    assert use in (ROOT / "docs" / "index.md").read_text()
+    assert use in (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
     apps = '*INSTALLED_APPS, "orders"'
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     start = "python -m django startproject shop . && python manage.py startapp orders"
@@ -87,7 +102,9 @@ def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path)
     with (tmp_path / "shop" / "settings.py").open("a") as file:
         file.write(settings.replace("...", apps))
     body = 'logging.getLogger(__name__).info("sent %s", order_id)'
-    (tmp_path / "orders" / "jobs.py").write_text("import logging\n" + jobs.replace("...", body))
+    (tmp_path / "orders" / "jobs.py").write_text(
+        "import logging\n" + jobs.replace("...", body), encoding="utf-8"
+    )
     *setup, worker = re.findall(r"(?m)^python manage.py (.*)", readme)
     steps = (*setup, f"{worker} --drain", "check --deploy --tag backwave")
     said = run(" && ".join(f"python manage.py {e}" for e in steps), place=tmp_path, environ=environ)

@@ -2,7 +2,6 @@
 
 import asyncio
 import ctypes
-import fcntl
 import logging
 import os
 import re
@@ -288,6 +287,8 @@ def stuck() -> None:
 )
 def lock_file(path: str, seconds: float, ctx: backwave.JobContext = backwave.context()) -> None:
     """Lock a file, or fail if it is locked. The first attempt keeps the lock for ``seconds``."""
+    import fcntl  # noqa: PLC0415 - Windows has none
+
     with Path(path).open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         _NEVER.wait(seconds if ctx.attempt == 1 else 0)

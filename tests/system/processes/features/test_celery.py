@@ -151,7 +151,7 @@ def test_a_pool_answers_ping_while_it_replaces_its_only_process(mill, conf):  # 
 
 
 @pytest.mark.cost("long")
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux is forked")
+@pytest.mark.platform("linux")
 def test_a_pool_goes_on_without_its_template(mill):
     pump = mill.start(MILL_POOL="prefork", processes=1)
     assert work.add.delay(1, 2).get(PATIENCE) == 3

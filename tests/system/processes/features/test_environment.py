@@ -124,7 +124,7 @@ def test_a_process_of_the_pool_exports_its_spans_before_it_ends(studio):
     assert studio.run_jobs().count('"name": "in a task"') == 6
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux is forked")
+@pytest.mark.platform("linux")
 def test_a_fork_runs_the_hooks_that_billiard_runs(studio):
     studio.configure(
         PREFORK,
@@ -135,7 +135,7 @@ def test_a_fork_runs_the_hooks_that_billiard_runs(studio):
     assert studio.run_jobs().count("after the fork") == 1
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the size")
+@pytest.mark.platform("linux")
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_the_memory_limit_is_checked_after_each_task(studio, pool):
     prefork = f"{PREFORK}\nCELERY_WORKER_MAX_MEMORY_PER_CHILD = 200_000"
