@@ -186,7 +186,7 @@ class WaitingFunction:
                     RememberedCalls(checkpoints),
                     wire_name="w",
                     effects=set(),
-                    progress=AttemptProgress(lambda *_: None, wire_name="w"),
+                    progress=AttemptProgress(lambda *_: None, wire_name="w", earlier=None),
                 )
             )
             execution.kind = "return"
