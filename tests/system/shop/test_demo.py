@@ -16,6 +16,7 @@ pytestmark = pytest.mark.cost("long")
 
 MANAGE = ROOT / "testproject" / "manage.py"
 SECONDS = 150
+TIMEOUTS = "print(backwave.find_jobs(type='shop.track_parcel')[0].history().attempts)"
 WORKFLOW_STATUS = (
     "from backwave_django.models import Workflow; "
     "print(backwave.WorkflowHandle(Workflow.objects.get(name__startswith='fulfil').pk).status)"
@@ -118,9 +119,7 @@ def test_served_demo_has_its_six_scenes_and_each_can_be_acted_on(tmp_path):
             until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
             waiting = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
             until(lambda: shell(f"print({waiting}.explain()[0].code)") == "limit", seconds=90)
-            hung = "backwave.find_jobs(type='shop.track_parcel')[0].history().attempts"
-            stacks = f"print([each.failure.traceback for each in {hung}])"
-            until(lambda: "in ask_carrier" in shell(stacks), seconds=90)
+            until(lambda: "in ask_carrier" in shell(TIMEOUTS), seconds=90)
         finally:
             served.terminate()
         assert served.wait(SECONDS) == 0
