@@ -31,7 +31,8 @@ def can_run_scripts(executor: Executor) -> bool:
     wrapper.ensure_connection()
     connection = wrapper.connection
     return (
-        isinstance(connection.cursor_factory, type)
+        hasattr(wrapper.Database, "ClientCursor")  # psycopg2 returns only the last result.
+        and isinstance(connection.cursor_factory, type)
         and issubclass(connection.cursor_factory, wrapper.Database.ClientCursor)
         and not connection.closed
         and not connection.info.pipeline_status
@@ -51,7 +52,11 @@ def run_script(
     sql = script.render(executor.database).named
     with connections[executor.using].cursor() as cursor, _collect_rows(executor, script) as rows:
         if not executor.in_transaction:
-            cursor.execute(f"{_READ_COMMITTED};\n{sql}", parameters)
+            try:
+                cursor.execute(f"{_READ_COMMITTED};\n{sql}", parameters)
+            finally:
+                if cursor.connection.closed:
+                    executor.drop()  # As after ``atomic()``, the next query reconnects.
             return rows
         savepoint = {"savepoint": next(_savepoint_numbers)}
         texts = (_SAVEPOINT, sql) if locks_rows else (_SAVEPOINT, sql, _RELEASE)

@@ -237,6 +237,24 @@ def test_server_side_binding_takes_the_general_path(build, monkeypatch):
         connection.close()
 
 
+@of_both_kinds
+def test_a_driver_without_client_cursors_takes_the_general_path(build, monkeypatch):
+    monkeypatch.delattr(connection.Database, "ClientCursor")  # as in psycopg2
+    assert [enqueue(build(number)).created for number in (1, 2)] == [True, False]
+
+
+@of_both_kinds
+def test_a_lost_connection_fails_only_one_enqueue(store, build):
+    ((pid,),) = default_store().executor.fetch(Statement("SELECT pg_backend_pid()"), {})
+    store.executor.fetch(Statement("SELECT pg_terminate_backend(%(pid)s, 10000)"), {"pid": pid})
+    try:
+        with pytest.raises(StoreUnavailable):
+            enqueue(build(1))
+        assert enqueue(build(2)).created
+    finally:
+        connection.close()
+
+
 def test_the_harness_notices_that_a_broken_transaction_has_lost_an_enqueue():
     @backwave.job("tests.store.breaks")
     def breaks():
