@@ -83,11 +83,11 @@ def _enqueue_simple_jobs(session: Session, jobs: Sequence[NewJob]) -> Results:
 def _announce_new_jobs(
     session: Session, jobs: Sequence[NewJob], results: Results, *, may_need_sweep: bool = False
 ) -> None:
-    # A job that is due later wakes no pump. The job of a schedule is always due.
+    # A job that is due later wakes pumps only for a sweep. The job of a schedule is always due.
     levels = [
         (job.queue, job.priority)
         for job, result in zip(jobs, results, strict=True)
-        if result.created and (job.due_at is None or job.schedule is not None)
+        if result.created and (job.due_at is None or job.schedule is not None or may_need_sweep)
     ]
     announce_due_jobs(session, levels, may_need_sweep=may_need_sweep)
 

@@ -60,11 +60,12 @@ def test_a_locked_child_starts_once_it_is_free(runner, part, hints):
 
 
 @pytest.mark.database("postgresql")
-def test_a_join_starts_if_its_parent_ended_before_the_commit(runner):
+@pytest.mark.parametrize("options", [{}, {"delay": 0.01}], ids=["due", "delayed"])
+def test_a_join_starts_if_its_parent_ended_before_the_commit(runner, options):
     start_workers(runner)
     parent = jobs.until.enqueue(str(runner.gate))
     with transaction.atomic():
-        child = jobs.noop.options(after=[parent]).enqueue()
+        child = jobs.noop.options(after=[parent], **options).enqueue()
         runner.open_gate()
         await_success(runner, parent)
     await_success(runner, child)
