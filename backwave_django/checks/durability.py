@@ -136,15 +136,7 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
             hint=f"For each table, run: ALTER TABLE {unlogged[0]} SET LOGGED",
             id="backwave.W093",
         )
-    level = values.get("default_transaction_isolation")
-    is_overridden = "isolation_level" in connection.settings_dict["OPTIONS"]
-    if level in {"repeatable read", "serializable"} and not is_overridden:
-        yield _warn_of_isolation(
-            f"default_transaction_isolation = {level}",
-            "atomic jobs that last longer than one heartbeat cannot commit",
-            'Set it to "read committed", or set "isolation_level" to READ_COMMITTED in the '
-            f'OPTIONS of DATABASES["{connection.alias}"]. If no job is atomic, silence this check.',
-        )
+    yield from _check_postgresql_isolation(connection, values)
     if has_asynchronous_standby():
         yield checks.Warning(
             "With these synchronous_standby_names and synchronous_commit, the standby is "
@@ -180,6 +172,25 @@ def _is_behind_pooler(connection: Any) -> bool:
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {is_direct_sql(connection.connection)}")
         return not cursor.fetchone()[0]
+
+
+def _check_postgresql_isolation(
+    connection: Any, values: Mapping[str, str]
+) -> Iterator[checks.Warning]:
+    setting, level = "default_transaction_isolation", values.get("default_transaction_isolation")
+    if number := connection.settings_dict["OPTIONS"].get("isolation_level"):
+        from django.db.backends.postgresql.psycopg_any import IsolationLevel  # noqa: PLC0415
+
+        setting, level = "isolation_level", IsolationLevel(number).name.lower().replace("_", " ")
+    if level in {"repeatable read", "serializable"}:
+        yield _warn_of_isolation(
+            f"{setting} = {level}",
+            "atomic jobs that last longer than one heartbeat cannot commit, and a transaction can "
+            "enqueue a unique key again if its job was enqueued and finished in the meantime",
+            'Set "isolation_level" to READ_COMMITTED in the OPTIONS of '
+            f'DATABASES["{connection.alias}"]. If no job is atomic, and no transaction enqueues a '
+            "unique job, silence this check.",
+        )
 
 
 def _check_sqlite_isolation(values: Mapping[str, str]) -> Iterator[checks.Warning]:

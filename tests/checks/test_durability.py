@@ -159,6 +159,15 @@ def test_the_projects_own_isolation_level_overrides_the_servers(execute, monkeyp
     assert "backwave.W092" not in [message.id for message in found]
 
 
+@pytest.mark.database("postgresql")
+@pytest.mark.parametrize("level", ["REPEATABLE_READ", "SERIALIZABLE"])
+def test_a_higher_isolation_level_is_a_risk_to_unique_keys(level, monkeypatch):
+    options = connection.settings_dict["OPTIONS"]
+    monkeypatch.setitem(options, "isolation_level", psycopg.IsolationLevel[level])
+    found = {message.id: message.msg for message in check_guarantees_hold(databases=["default"])}
+    assert "unique key" in found["backwave.W092"]
+
+
 @pytest.mark.database("mysql")
 def test_a_pump_commits_although_the_server_chains_transactions(execute):
     execute("SET GLOBAL completion_type = CHAIN", "SET GLOBAL completion_type = NO_CHAIN")

@@ -64,8 +64,8 @@ CHECK_MEANINGS = {
         "disappear or run again, even with `at_most_once`."
     ),
     "W092": (
-        "The database's isolation level does not suit jobs. Above READ COMMITTED on PostgreSQL, "
-        "atomic jobs that outlast a heartbeat cannot commit. With SQLite's `read_uncommitted`, "
+        "The isolation level is unsuitable. Above READ COMMITTED on PostgreSQL, long atomic jobs "
+        "cannot commit, and unique keys can miss duplicates. With SQLite's `read_uncommitted`, "
         "jobs are visible before they are committed."
     ),
     "W095": "A group's `QUEUES` has a name with `*`, which is not a wildcard.",
