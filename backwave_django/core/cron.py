@@ -285,12 +285,19 @@ def _is_every_weekday(rule: CronSim) -> bool:
 def normalize_timezone_name(text: str) -> str:
     """Return the IANA name of a zone typed in any letter case. Raises ``InvalidOption``."""
     name = match_ignoring_case(text, ["UTC"]) or strip_invisible(text)
-    try:
-        load_timezone(name)
-    except InvalidOption:
+    # Zones are files, so Windows and macOS also find spellings that Linux would refuse.
+    if not _can_load_timezone(name) or _can_load_timezone(name.swapcase()):
         name = match_ignoring_case(name.replace(" ", "_"), _available_zone_names()) or text
         load_timezone(name)
     return name
+
+
+def _can_load_timezone(name: str) -> bool:
+    try:
+        load_timezone(name)
+    except InvalidOption:
+        return False
+    return True
 
 
 _available_zone_names = cache(available_timezones)
