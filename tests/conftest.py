@@ -24,6 +24,7 @@ from hypothesis import HealthCheck
 from hypothesis import settings as hypothesis_settings
 from pytest_django import DjangoDbBlocker
 
+from backwave_django.checks import declarations as declaration_checks
 from backwave_django.checks.tasks import check_ignored_celery_settings
 from backwave_django.core.limits.keys import OLD_PUMPS_PATTERN
 from backwave_django.models import Limit
@@ -221,6 +222,15 @@ def need_program() -> Callable[[str], str]:
 def _without_check_of_the_celery_bridge():
     """Tests import both the bridge and Celery. The check is tested in a process of its own."""
     check_registry.registered_checks.discard(check_ignored_celery_settings)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _isolation_checked_as_on_linux():
+    """Tests declare job types that only Linux can isolate, which other systems would warn about."""
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("SUPPORTS_OWN_PROCESS", "IS_LINUX"):
+            patch.setattr(declaration_checks, name, True)
+        yield
 
 
 @pytest.fixture(autouse=True)

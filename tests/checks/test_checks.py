@@ -351,7 +351,6 @@ def test_setting_for_a_queue_that_no_group_serves_is_warned_about(values, settin
     assert ids(setting_checks.check_configured_queues_served()) == ["backwave.W060"]
 
 
-@pytest.mark.platform("posix")
 def test_job_type_that_cannot_get_its_own_process_is_warned_about(job_types, monkeypatch):
     monkeypatch.setattr(declarations, "registry", job_types)
     job_types.add(JobType(lambda: None, Declaration(wire_name="shop.a", own_process=True)))
