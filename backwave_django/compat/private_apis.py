@@ -67,6 +67,7 @@ TASK_STATE: Final = tuple(
 PRIVATE_NAMES: Final = (
     # The standard library
     *TASK_STATE,
+    *_apis_from_paths("workers cannot start", "importlib._imp"),
     *_apis_from_paths(
         "an asyncio timeout around a durable wait is ignored instead of refused",
         "asyncio:BaseEventLoop._scheduled",
@@ -181,6 +182,11 @@ PRIVATE_NAMES: Final = (
         "async jobs use ThreadSensitiveContext(executor)",
         "asgiref.sync:SyncToAsync.context_to_thread_executor",
         "asgiref.sync:SyncToAsync.thread_sensitive_context",
+    ),
+    *_apis_from_paths(
+        "the stack of a job in async_to_sync is incomplete or missing",
+        "asgiref.sync:AsyncToSync.loop_thread_executors",
+        "asgiref.current_thread_executor:CurrentThreadExecutor.run_until_future",
     ),
     # PostgreSQL
     *_apis_from_paths(

@@ -24,6 +24,7 @@ after a lock is acquired. The exception is set at most once. So it may leave ``r
 instruction, and no other follows.
 """
 
+import _imp
 import asyncio
 import ctypes
 import signal
@@ -84,6 +85,10 @@ class InterruptGuard:
                 exception_set.acquire()
                 for _ in range(_PENDING_EXCEPTION_CHECKS):
                     continue
+                # An exception just after importlib has taken its global lock leaves that locked,
+                # and every other thread would hang at its next import.
+                with suppress(RuntimeError):  # This thread does not hold it.
+                    _imp.release_lock()
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` and return its result. A stop request or a timeout cancels the task.
