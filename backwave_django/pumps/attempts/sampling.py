@@ -16,8 +16,8 @@ from backwave_django.pumps.stacks.formatting import format_stacks, parse_dump
 
 _FIRST_SAMPLE_AFTER: Final = timedelta(seconds=10)
 _SAMPLE_EVERY: Final = timedelta(seconds=5)
-#: A job may have started thousands.
-_MAX_TASKS: Final = 50
+#: Thousands of tasks may be waiting for the one that hangs.
+_MAX_TASKS: Final = 10_000
 _IN_TASK: Final = "In a task of the job:"
 _IN_THREAD: Final = "In a thread of the job:"
 

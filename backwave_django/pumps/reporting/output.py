@@ -43,13 +43,13 @@ class LineStream(TextIOBase):
     def write(self, text: str) -> int:
         """Write ``text``, and return its length."""
         with self._lock:
+            if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
+                self._pending = ""  # A nested bar gives way to whatever comes next.
             self._pending += text
             if text.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
                 self._pass_on(len(self._pending))
             elif _REDRAW_PATTERN.search(text):
                 self.flush()
-            elif text.endswith(_CURSOR_UP) and self._pending.startswith("\r"):
-                self._pending = ""  # A nested bar gives way to the one above it.
         return len(text)
 
     def flush(self) -> None:

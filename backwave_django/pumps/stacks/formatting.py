@@ -6,12 +6,13 @@ import re
 import sysconfig
 from collections.abc import Iterable
 from functools import lru_cache
-from itertools import dropwhile
+from itertools import dropwhile, pairwise
 from typing import Final
 
 import asgiref
 
 from backwave_django.core.strings import make_storable
+from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.pumps.reporting.tracebacks import BACKWAVE_PATH_PREFIX
 from backwave_django.pumps.stacks.frames import Stack
 
@@ -28,6 +29,8 @@ _PLUMBING_PATHS: Final = (
         for name in ("asyncio", "concurrent", "queue.py", "selectors.py", "threading.py")
     ),
 )
+#: Sentry wraps every thread, and has idle ones of its own.
+_SENTRY_DIRECTORY: Final = f"{os.sep}sentry_sdk{os.sep}"
 _DUMPED_FRAME_PATTERN: Final = re.compile(r'File "(.*)", line (\d+) in (.*)')
 
 
@@ -63,19 +66,30 @@ def parse_dump(dump: str) -> list[Stack]:
 def _keep_frames_of_job(stack: Stack) -> Stack:
     start = next((index for index, frame in enumerate(stack) if frame[0] == _RUNNER_PATH), 0)
     frames = (frame for frame in stack[start:] if not frame[0].startswith(BACKWAVE_PATH_PREFIX))
-    return tuple(dropwhile(lambda frame: frame[0].startswith(_PLUMBING_PATHS), frames))
+    return tuple(dropwhile(lambda frame: _is_plumbing(frame[0]), frames))
+
+
+def _is_plumbing(file: str) -> bool:
+    return file.startswith(_PLUMBING_PATHS) or _SENTRY_DIRECTORY in file
 
 
 @lru_cache(maxsize=256)
 def _format_stack(stack: Stack, max_chars: int) -> str:
-    """Format the outermost frame, and as many of the innermost ones as fit."""
-    first, inner = _format_frame(*stack[0]), ""
-    for index in range(len(stack) - 1, 0, -1):
+    """Format the outermost frame, the project's last one, and as many innermost ones as fit."""
+    inside_out = range(len(stack) - 1, 0, -1)
+    last_of_project = next((each for each in inside_out if not is_library_file(stack[each][0])), 0)
+    kept: dict[int, str] = {}
+    for index in dict.fromkeys((0, last_of_project, *inside_out)):
         frame = _format_frame(*stack[index])
-        if len(first) + len(frame) + len(inner) > max_chars:
-            return f"{first}  ... {index:,} more frames ...\n{inner}"
-        inner = frame + inner
-    return first + inner
+        if (max_chars := max_chars - len(frame)) < 0:
+            break
+        kept[index] = frame
+    text = ""
+    for previous, index in pairwise((-1, *sorted(kept))):
+        if omitted := index - previous - 1:
+            text += f"  ... {omitted:,} more frames ...\n"
+        text += kept[index]
+    return text
 
 
 def _format_frame(file: str, line: int, function: str) -> str:

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import Any, Final, TypeAlias
 
+from asgiref.sync import AsyncToSync
+
 #: The file, line and function of each frame, outermost first.
 Stack: TypeAlias = tuple[tuple[str, int, str], ...]
 
@@ -34,10 +36,14 @@ def read_thread(thread_id: int | None) -> Stack:
 
 
 def find_event_loop(thread_id: int | None) -> asyncio.AbstractEventLoop | None:
-    """Return the event loop that a thread is running, as in ``asyncio.run()``."""
+    """Return the event loop of the ``asyncio.run()`` or ``async_to_sync()`` that a thread is in."""
     for frame in _list_frames(thread_id):
         if frame.f_code is asyncio.BaseEventLoop.run_forever.__code__:
             return frame.f_locals.get("self")
+        if frame.f_code.co_qualname == "CurrentThreadExecutor.run_until_future":
+            for loop, executor in AsyncToSync.loop_thread_executors.copy().items():
+                if executor is frame.f_locals.get("self"):
+                    return loop
     return None
 
 

@@ -54,11 +54,12 @@ def test_job_is_marked_at_most_once_before_it_begins(run, stop, name):
 def test_retry_policy_and_timeout_hold(run):
     (job,) = run("""
         @task
-        @backwave.job_options(timeout=0.1, retry=backwave.Retry(max_attempts=1))
+        @backwave.job_options(timeout=0.5, retry=backwave.Retry(max_attempts=1))
         def charge():
             backwave.current().wait(20)
     """)
     assert (job.state, job.cause) == ("dead_lettered", "timed_out")
+    assert "backwave.current().wait(20)" in Outcome.objects.get(kind="timed_out").traceback
 
 
 def test_limit_holds(run):

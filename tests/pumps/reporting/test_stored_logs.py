@@ -56,6 +56,8 @@ def test_logged_exception_is_kept_without_its_secret():
         (["\r1%", "\r  \r", "note", "\n", "\r2%"], ["note", "2%"]),
         (["start\n\r1%", "\r\x1b[K2%"], ["start", "2%"]),
         (["\router", *["\n", "\rinner", "\x1b[A"] * 9, "\n"], ["outer"]),
+        # tqdm draws a bar one line down while another job has one too.
+        (["\n", "\r1%", "\x1b[A", "\n", "\r2%", "\x1b[A"], ["2%"]),
         (["a\r\nb\r", "\n"], ["a", "b"]),
     ],
 )

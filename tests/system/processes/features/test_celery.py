@@ -13,7 +13,7 @@ from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.models import Job, Pump
+from backwave_django.models import Job, Outcome, Pump
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.supervisor.supervisor import MAX_DEATHS
 from tests.celery_broker.conftest import app, conf  # noqa: F401 - fixtures
@@ -87,6 +87,7 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert (soft.get(PATIENCE), apart.get(PATIENCE) != pump.pid) == ("too slow", True)
     with pytest.raises(exceptions.TimeLimitExceeded):
         hard.get(PATIENCE)
+    assert ", in grind\n" in Outcome.objects.get(kind="timed_out").traceback
     with pytest.raises(exceptions.TaskRevokedError, match="terminated"):
         running.get(PATIENCE)
 
@@ -203,6 +204,7 @@ def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_no
     stubborn = work.sleeper.apply_async(["a"], {"stubborn": True}, time_limit=1)
     with pytest.raises(exceptions.TimeLimitExceeded):
         stubborn.get(PATIENCE)
+    assert ", in sleeper\n" in Outcome.objects.get(kind="timed_out").traceback
     pid = next(each for each in mill.notes if each.startswith("sleeping a")).split()[-1]
     mill.runner.until(lambda: f"(pid {pid}) has stopped, replacing it" in pump.log)
     with pytest.raises(exceptions.WorkerLostError):

@@ -6,7 +6,7 @@ import os
 import re
 import socket
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 
 import backwave_django as backwave
 from tests.system.processes.app.jobs import ONCE
@@ -47,16 +47,32 @@ async def in_generator():
     return [each async for each in responses()]
 
 
+async def behind_semaphore():
+    semaphore = asyncio.Semaphore()
+
+    async def take_turn():
+        async with semaphore:
+            await await_the_bank()
+
+    await asyncio.gather(*(take_turn() for _ in range(1_000)))
+
+
 async def block_the_loop():
     ask_the_bank()
 
 
-CALLS = {"socket": ask_the_bank, "own loop": lambda: asyncio.run(await_the_bank()), "C": spin_in_c}
+CALLS = {
+    "socket": ask_the_bank,
+    "own loop": lambda: asyncio.run(await_the_bank()),
+    "async_to_sync": async_to_sync(await_the_bank),
+    "C": spin_in_c,
+}
 AWAITS = {
     "await": await_the_bank,
     "gather": lambda: asyncio.gather(await_the_bank(), asyncio.sleep(0)),
     "wait_for": lambda: asyncio.wait_for(await_the_bank(), 600),
     "task group": in_task_group,
+    "semaphore": behind_semaphore,
     "generator": in_generator,
     "sync_to_async": sync_to_async(ask_the_bank),
     "to_thread": lambda: asyncio.to_thread(ask_the_bank),

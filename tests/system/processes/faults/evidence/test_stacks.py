@@ -26,7 +26,7 @@ def assert_has_evidence(outcome):
 
 def test_timeout_keeps_the_stack_and_the_log(runner):
     cases = [
-        *((jobs.plain, way) for way in ("socket", "own loop")),
+        *((jobs.plain, way) for way in ("socket", "own loop", "async_to_sync")),
         *((jobs.isolated, way) for way in ("socket", "C")),
         *((jobs.on_loop, way) for way in jobs.AWAITS if way != "blocking"),
         *(
