@@ -1,11 +1,13 @@
 """Samples the threads and tasks of an attempt that runs in this process."""
 
 import asyncio
+import math
 import threading
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from backwave_django.core.lifecycle.stacks import StackSample
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
@@ -14,12 +16,31 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.stacks import frames
 from backwave_django.pumps.stacks.formatting import format_stacks, parse_dump
 
-_FIRST_SAMPLE_AFTER: Final = timedelta(seconds=10)
-_SAMPLE_EVERY: Final = timedelta(seconds=5)
+_SAMPLE_INTERVAL: Final = timedelta(seconds=10)
 #: Thousands of tasks may be waiting for the one that hangs.
-_MAX_TASKS: Final = 10_000
+_TASKS_PER_INTERVAL: Final = 10_000
+_MIN_TASKS_PER_ATTEMPT: Final = 10
 _IN_TASK: Final = "In a task of the job:"
 _IN_THREAD: Final = "In a thread of the job:"
+
+
+class _TaskBudget(threading.local):
+    """Limits the tasks that each thread reads, so that many timeouts cannot delay a heartbeat."""
+
+    _remaining = 0
+    _renews_at = -math.inf
+
+    def take(self, wanted: int) -> int:
+        """Return how many of an attempt's tasks may be read now."""
+        if (now := time.perf_counter()) >= self._renews_at:
+            self._remaining = _TASKS_PER_INTERVAL
+            self._renews_at = now + _SAMPLE_INTERVAL.total_seconds()
+        granted = min(wanted, max(self._remaining, _MIN_TASKS_PER_ATTEMPT))
+        self._remaining -= granted
+        return granted
+
+
+_task_budget: Final = _TaskBudget()
 
 
 def sample_if_due(
@@ -27,9 +48,9 @@ def sample_if_due(
 ) -> StackSample | None:
     """Renew the sample of an attempt that has been running for a while, and return any new one."""
     began_at, last = assignment.began_at, assignment.sample
-    if began_at is None or now - began_at < _FIRST_SAMPLE_AFTER:
+    if began_at is None or now - began_at < _SAMPLE_INTERVAL:
         return None
-    if last is not None and abs(now - last.taken_at) < _SAMPLE_EVERY:
+    if last is not None and abs(now - last.taken_at) < _SAMPLE_INTERVAL:
         return None
     if not (text := read_stacks(assignment, owns_process=owns_process)):
         return None
@@ -44,18 +65,20 @@ def read_stacks(assignment: Assignment, *, owns_process: bool = False) -> str:
     """
     if assignment.is_in_other_process or not frames.can_read_frames():
         return ""
-    text = _format_safely(assignment, _iter_stacks(assignment, owns_process=owns_process))
+    text = _read_safely(assignment, lambda: _format_attempt(assignment, owns_process=owns_process))
     return "" if assignment.has_ended else text  # Its thread may have gone on to the next job.
 
 
 def read_dump(assignment: Assignment, dump: str) -> str:
     """Return the frames in what ``faulthandler`` wrote when an attempt's process was aborted."""
-    return _format_safely(assignment, ((_IN_THREAD, stack) for stack in parse_dump(dump)))
+    return _read_safely(
+        assignment, lambda: format_stacks((_IN_THREAD, stack) for stack in parse_dump(dump))
+    )
 
 
-def _format_safely(assignment: Assignment, stacks: Iterable[tuple[str, frames.Stack]]) -> str:
+def _read_safely(assignment: Assignment, read: Callable[[], str]) -> str:
     try:
-        text = format_stacks(stacks)
+        text = read()
         secrets = assignment.log.secrets if assignment.log else get_attempt_secrets(assignment.job)
         return secrets.mask_for_storage(text, max_chars=len(text))
     except Exception as error:
@@ -63,20 +86,26 @@ def _format_safely(assignment: Assignment, stacks: Iterable[tuple[str, frames.St
         return ""
 
 
-def _iter_stacks(
-    assignment: Assignment, *, owns_process: bool
-) -> Iterator[tuple[str, frames.Stack]]:
-    """Yield the stack of the job function, then those of other threads and of its other tasks."""
+def _format_attempt(assignment: Assignment, *, owns_process: bool) -> str:
+    """Format the stack of the job function, then those of other threads and of its other tasks."""
     thread_id = assignment.thread.ident if assignment.thread else None
-    if main_task := assignment.signals.task:
-        yield _IN_TASK, frames.read_task(main_task)
+    main_task = assignment.signals.task
+    stacks = [(_IN_TASK, frames.read_task(main_task))] if main_task else []
     others = [each.ident for each in threading.enumerate()] if owns_process else []
-    for each in filter(None, (thread_id, *assignment.list_calling_threads(), *others)):
-        yield _IN_THREAD, frames.read_thread(each)
-    if assignment.tasks is not None:
-        tasks = assignment.tasks.all()
-    else:  # Any event loop is the job's own.
-        loop = main_task.get_loop() if main_task else frames.find_event_loop(thread_id)
-        tasks = asyncio.all_tasks(loop) if loop else set()
-    stacks = {frames.read_task(task) for task in islice(tasks, _MAX_TASKS) if task is not main_task}
-    yield from ((_IN_TASK, stack) for stack in sorted(stacks))
+    thread_ids = filter(None, (thread_id, *assignment.list_calling_threads(), *others))
+    stacks += [(_IN_THREAD, frames.read_thread(each)) for each in thread_ids]
+
+    tasks = _find_tasks(assignment, thread_id) - {main_task}
+    count = _task_budget.take(len(tasks))
+    task_stacks = {frames.read_task(task) for task in islice(tasks, count)}
+    stacks += [(_IN_TASK, stack) for stack in sorted(task_stacks)]
+    text, unread = format_stacks(stacks), len(tasks) - count
+    return f"{text}... {unread:,} more tasks, not sampled ...\n" if text and unread else text
+
+
+def _find_tasks(assignment: Assignment, thread_id: int | None) -> set[asyncio.Task[Any]]:
+    if tracked := assignment.tasks:
+        return tracked.all()
+    main_task = assignment.signals.task  # Any event loop is the job's own.
+    loop = main_task.get_loop() if main_task else frames.find_event_loop(thread_id)
+    return asyncio.all_tasks(loop) if loop else set()
