@@ -12,6 +12,8 @@ _MAX_PENDING_CHARS: Final = 100_000
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 _REDRAW_PATTERN: Final = re.compile(r"\r(?!\n)")
 _CURSOR_UP: Final = "\x1b[A"
+#: A command's ``self.stdout`` adds a line break to everything that a bar writes.
+_REDRAW_WITH_BREAK_PATTERN: Final = re.compile(r"(?:\r.+|(?:\x1b\[A)+)\n")
 
 
 class LineStream(TextIOBase):
@@ -34,6 +36,7 @@ class LineStream(TextIOBase):
         self._show_line = show_line
         self._mask = mask
         self._pending = ""
+        self._has_deferred_break = False
         self._lock = threading.RLock()
 
     def writable(self) -> bool:
@@ -45,8 +48,8 @@ class LineStream(TextIOBase):
         with self._lock:
             if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
                 self._pending = ""  # A nested bar gives way to whatever comes next.
-            self._pending += text
-            if text.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
+            self._append(text)
+            if self._pending.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
                 self._pass_on(len(self._pending))
             elif _REDRAW_PATTERN.search(text):
                 self.flush()
@@ -67,6 +70,17 @@ class LineStream(TextIOBase):
     def list_unfinished_lines(self) -> list[str]:
         """Return the lines that have not been passed on. This never waits for a writer."""
         return self._split(self._pending)
+
+    def _append(self, text: str) -> None:
+        """Add ``text``, but defer the line break after a bar's state, since another may follow."""
+        starts_line = self._has_deferred_break or not self._pending
+        defers_break = starts_line and bool(_REDRAW_WITH_BREAK_PATTERN.fullmatch(text))
+        if defers_break:
+            text = text.removesuffix("\n")
+        elif self._has_deferred_break:
+            text = f"\n{text}"
+        self._pending += text
+        self._has_deferred_break = defers_break
 
     def _pass_on(self, length: int) -> None:
         text, self._pending = self._pending[:length], self._pending[length:]

@@ -59,6 +59,10 @@ def test_logged_exception_is_kept_without_its_secret():
         # tqdm draws a bar one line down while another job has one too.
         (["\n", "\r1%", "\x1b[A", "\n", "\r2%", "\x1b[A"], ["2%"]),
         (["a\r\nb\r", "\n"], ["a", "b"]),
+        # In a management command, each write ends with a line break.
+        ([*(f"\r{n}%\n" for n in range(1_001)), "done\n"], ["1000%", "done"]),
+        (["\router\n", *["\n", "\rinner\n", "\x1b[A\n"] * 9, "done\n"], ["outer", "done"]),
+        (["\r1%", "\ra is done\n", "\r1%", "\rb is done\n"], ["a is done", "b is done"]),
     ],
 )
 def test_bar_that_redraws_itself_takes_one_line(writes, expected):
