@@ -121,8 +121,16 @@ class Browser:
 
     def wait_for(self, script: str) -> None:
         """Wait until an expression is true, in this page or in one that follows."""
-        ready = f"document.readyState === 'complete' && Boolean({script})"
-        until(lambda: self.run(ready), seconds=60, what=script)
+
+        def is_true() -> bool:
+            try:
+                return bool(self.run(f"document.readyState === 'complete' && Boolean({script})"))
+            except AssertionError as error:
+                if "Inspected target navigated" not in str(error):
+                    raise
+                return False
+
+        until(is_true, seconds=60, what=script)
 
     def tab_to(self, label: str) -> None:
         """Press Tab until something with this label has the focus."""

@@ -151,6 +151,47 @@ def test_next_is_followed_once_and_only_if_it_is_an_ordinary_url(browser, live_s
 
 
 @pytest.mark.cost("long")
+def test_quick_second_run_under_the_same_url_goes_to_next_but_back_does_not(browser, live_server):
+    answers["a"] = says("succeeded", 100)
+    for _run in range(2):
+        browser.open(f"{live_server}/?bar=a&next=/?result")
+        browser.wait_for("location.search === '?result'")
+    browser.open(f"{live_server}/?bar=a")
+    browser.wait_for("events.length")
+    browser.run("onunload = () => {}")  # keeps the page out of the back/forward cache
+    browser.open(f"{live_server}/")
+    browser.run("history.back()")
+    browser.wait_for("bar()?.dataset.state")
+    assert browser.run("events") == []
+
+
+@pytest.mark.cost("long")
+@pytest.mark.parametrize("renew", ["location.reload()", "document.body.innerHTML = html"])
+def test_end_is_announced_again_only_after_the_user_has_acted(browser, live_server, renew):
+    def events_of_new_bar():
+        browser.run(f"html = {render(urls=['a'])!r}; events.length = 0; bar().remove(); {renew}")
+        browser.wait_for("bar()?.dataset.state")
+        return browser.run("events")
+
+    answers["a"] = says("failed")
+    browser.open(f"{live_server}/?bar=a")
+    browser.wait_for("events.length")
+    browser.run("document.body.click()")
+    assert events_of_new_bar() == []
+    browser.press("Enter")
+    assert [events_of_new_bar() for _ in range(3)] == [["failed"], [], []]
+
+
+@pytest.mark.cost("long")
+def test_finished_bar_follows_a_new_url_as_when_a_page_is_morphed(browser, live_server):
+    answers.update(a=says("failed"), b=says("running", 10))
+    browser.open(f"{live_server}/?bar=a")
+    browser.wait_for("events.length")
+    browser.run("events.length = 0; bar().dataset.url = 'b'")
+    assert poll(browser) == ["10% In progress…", 1000]
+
+
+@pytest.mark.cost("long")
 def test_inserted_bar_has_one_request_at_a_time_until_it_is_removed(browser, live_server):
     gate = threading.Event()
     answers.update(a=says("gone"), b=lambda: gate.wait(PATIENCE_SECONDS) and says("waiting")())

@@ -46,16 +46,45 @@
     });
   }
 
-  // Saves a state for this tab, and returns whether it is news. Otherwise, a page that reloads at the end would never stop.
-  function saveState(url, state) {
+  function load(key) {
     try {
-      const key = `backwave-progress ${new URL(url, document.baseURI)}`;
-      const isNews = sessionStorage.getItem(key) !== state;
-      sessionStorage.setItem(key, state);
-      return isNews;
+      return JSON.parse(sessionStorage.getItem(`backwave-progress ${key}`));
     } catch {
-      return false; // The storage is blocked or full.
+      return null;
     }
+  }
+
+  // Saves a value for this tab. Returns false if the storage is blocked or full.
+  function save(key, value) {
+    try {
+      sessionStorage.setItem(`backwave-progress ${key}`, JSON.stringify(value));
+      return true;
+    } catch {
+      return false;
+    }
+  }
+
+  function lastActionBeforeThisPage() {
+    if (performance.getEntriesByType("navigation")[0]?.type === "back_forward") return 0; // Going back starts no job.
+    // A navigation starts before the previous page is left. Otherwise, the user has been on a page without this script.
+    const previous = load("page");
+    const startedAt = Date.now() - performance.now();
+    return previous?.leftAt >= startedAt ? previous.actedAt : startedAt;
+  }
+
+  // When the user last did something that may have started a job.
+  let actedAt = lastActionBeforeThisPage();
+  for (const type of ["click", "keydown", "drop"]) {
+    addEventListener(type, (event) => { if (event.isTrusted) actedAt = Date.now(); }, { capture: true });
+  }
+  addEventListener("pagehide", () => save("page", { actedAt, leftAt: Date.now() }));
+
+  // Saves a state, and returns whether it is news. Otherwise, a page that reloads at the end would never stop.
+  // After the user has acted, the same state is news again, because it may be another job's.
+  function saveState(url, state) {
+    const key = new URL(url, document.baseURI);
+    const last = load(key);
+    return save(key, { state, at: Date.now() }) && (last?.state !== state || last.at < actedAt);
   }
 
   function goTo(next) {
@@ -69,10 +98,16 @@
   }
 
   class ProgressElement extends HTMLElement {
+    static observedAttributes = ["data-url"];
     #isPolling = false;
 
+    // A library that morphs the page, such as Turbo, reuses a finished bar for the next job.
+    attributeChangedCallback() {
+      if (this.isConnected) this.connectedCallback();
+    }
+
     async connectedCallback() {
-      if (this.#isPolling) return; // The element was only moved.
+      if (this.#isPolling) return; // The element was only moved or changed.
       this.#isPolling = true;
       try {
         await this.#poll();
@@ -87,14 +122,15 @@
       let failures = 0;
       let wasUnfinished = false;
       while (this.isConnected) {
-        const latest = await fetchStatus(this.dataset.url);
-        if (!this.isConnected) return;
+        const { url } = this.dataset;
+        const latest = await fetchStatus(url);
+        if (!this.isConnected || url !== this.dataset.url) continue;
         status = { ...status, ...latest };
         this.#show(status);
         if (latest === RECONNECTING) {
           failures += 1;
         } else {
-          const isNews = saveState(this.dataset.url, status.state);
+          const isNews = saveState(url, status.state);
           if (status.finished) {
             if (isNews || wasUnfinished) this.#announceEnd(status);
             return;
