@@ -624,7 +624,7 @@ def progress_of(
     """Read the progress of a job, a workflow or several jobs, as a dict that is safe for a browser.
 
     Each job weighs the same. One that reports no total counts as its gathered parts do. In a list,
-    deleted and superseded jobs don't count.
+    superseded jobs don't count, and a deleted one turns ``succeeded`` into ``gone``.
 
     >>> backwave.progress_of([add.enqueue(1, 2).wait(5), add.enqueue(3, 4)])
     {'state': 'running', 'finished': False, 'percent': 50, 'message': ''}

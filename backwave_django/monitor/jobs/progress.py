@@ -122,7 +122,10 @@ def summarize_jobs(job_ids: Sequence[UUID]) -> ProgressSummary:
     rows = _read_visible_jobs(_SELECT_JOBS, jobs=list(job_ids)) if job_ids else []
     causes = {row.id: row.cause for row in rows if row.state is JobState.CANCELLED}
     obsolete = find_obsolete_job_ids(causes) if causes else ()
-    return _summarize([row for row in rows if row.id not in obsolete] or rows)
+    summary = _summarize([row for row in rows if row.id not in obsolete] or rows)
+    if summary["state"] == "succeeded" and len(rows) < len(set(job_ids)):
+        return _summarize([])  # The missing jobs may have failed.
+    return summary
 
 
 def summarize_workflow(workflow_id: UUID) -> ProgressSummary:

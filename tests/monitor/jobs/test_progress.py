@@ -59,6 +59,14 @@ def test_failure_has_only_the_jobs_own_message(harness, message):
     assert progress_of(job) == async_to_sync(backwave.aprogress_of)(job) == expected
 
 
+def test_list_does_not_succeed_because_its_failed_job_was_deleted(harness):
+    good, bad, deleted = (step.enqueue(end).wait(5) for end in ("succeed", "fail", "fail"))
+    deleted.delete(actor="ada")
+    assert summary([good, deleted]) == ("gone", True, None, "")
+    assert summary([good, bad, deleted])[0] == "failed"
+    assert summary([good, good])[0] == "succeeded"
+
+
 def test_message_has_no_password(harness):
     message = progress_of(step.enqueue("fail", "Tried ", "hunter2").wait(5))["message"]
     assert (message[:6], "hunter2" in message) == ("Tried ", False)
