@@ -38,6 +38,7 @@ from backwave_django.monitor.jobs.explain import (
 )
 from backwave_django.monitor.jobs.lines import previous_in_line
 from backwave_django.monitor.jobs.parts import PartsProgress, read_parts_progress
+from backwave_django.monitor.jobs.records import jobs_with_leases
 from backwave_django.monitor.jobs.selection import filter_by_current_tenant
 from backwave_django.monitor.messages import last_error_expression
 from backwave_django.monitor.pumps import PumpView, build_pump_view
@@ -141,7 +142,7 @@ def read_job(
     alias = get_config().database
     actions = OperatorAction.objects.using(alias).filter(target_kind="job", target=str(job_id))
     # Most jobs have none of these, which saves a query for each.
-    jobs = Job.objects.using(alias).annotate(
+    jobs = jobs_with_leases(alias, with_logs=failures).annotate(
         has_actions=Exists(actions),
         has_parents=Exists(Dependency.objects.filter(child_id=job_id)),
         has_children=Exists(Dependency.objects.filter(parent_id=job_id)),
@@ -150,7 +151,7 @@ def read_job(
     job = (jobs if values else jobs.defer(*SENSITIVE_JOB_COLUMNS)).filter(pk=job_id).first()
     if job is None or other_tenants_job_ids(pk=job_id):
         return None
-    lease = _read_lease(job_id, include_log=failures) if job.state == JobState.LEASED else None
+    lease = getattr(job, "lease", None) if job.state == JobState.LEASED else None
     attempts = _read_recent_outcomes(job_id, include_failure_details=failures)
     pumps = _read_pumps_by_id(
         [lease.pump_id if lease else None, *(outcome.pump_id for outcome in attempts)]
@@ -205,11 +206,6 @@ def read_payload_and_error_previews(
         pk: (payload if len(payload) <= MAX_PAYLOAD_PREVIEW_CHARS else None, errors.get(pk))
         for pk, payload, *_error in rows
     }
-
-
-def _read_lease(job_id: UUID, *, include_log: bool) -> Lease | None:
-    leases = Lease.objects.using(get_config().database).filter(job_id=job_id)
-    return (leases if include_log else leases.defer("log", "stack")).first()
 
 
 def _read_recent_outcomes(job_id: UUID, *, include_failure_details: bool) -> list[Outcome]:

@@ -38,7 +38,7 @@ def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
     ``using`` is the alias of another database connection to read from.
     """
     using = using or get_config().database
-    job = _jobs_with_leases(using).defer("payload").filter(pk=job_id).first()
+    job = jobs_with_leases(using).defer("payload").filter(pk=job_id).first()
     if job is None or other_tenants_job_ids(pk=job_id):
         return None
     return to_job_record(
@@ -68,7 +68,7 @@ def read_histories(
     for start in range(0, len(job_ids), _HISTORY_BATCH_SIZE):
         batch = job_ids[start : start + _HISTORY_BATCH_SIZE]
         visible = set(batch) - other_tenants_job_ids(pk__in=batch)
-        by_id = {job.pk: job for job in _jobs_with_leases(using).filter(pk__in=visible)}
+        by_id = {job.pk: job for job in jobs_with_leases(using).filter(pk__in=visible)}
         jobs = [by_id[job_id] for job_id in batch if job_id in by_id]
         outcomes = defaultdict(list)
         for row in (
@@ -117,9 +117,13 @@ def _build_history(
     )
 
 
-def _jobs_with_leases(using: str) -> QuerySet[Job]:
-    # An attempt's end moves its progress from the lease to the job, so two reads could miss it.
-    return Job.objects.using(using).select_related("lease").defer("lease__log", "lease__stack")
+def jobs_with_leases(using: str, *, with_logs: bool = False) -> QuerySet[Job]:
+    """Return jobs that are read together with their leases.
+
+    An attempt's end moves its progress from the lease to the job, so two reads could miss it.
+    """
+    jobs = Job.objects.using(using).select_related("lease")
+    return jobs if with_logs else jobs.defer("lease__log", "lease__stack")
 
 
 def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAttempt:

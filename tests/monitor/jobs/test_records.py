@@ -1,5 +1,7 @@
 """A job's progress stays until the job reports again."""
 
+from itertools import count
+
 import pytest
 from django.db import connection
 
@@ -41,21 +43,33 @@ def test_count_stays_until_a_later_attempt_reports_one(report, expected):
         assert flaky.enqueue().wait(5).progress == expected
 
 
-@pytest.mark.parametrize("read", ["refresh", "history"])
-def test_job_that_ends_during_a_read_keeps_its_progress(read):
-    lease = LeaseFactory.create(progress_done=95, progress_total=100)
-    statements = []
+def end_jobs_before_statement(number):
+    statements = count(1)
 
-    def end_before_the_second_statement(execute, sql, *args):
-        statements.append(sql)
-        if len(statements) == 2:
+    def execute_or_end_first(execute, sql, *args):
+        if next(statements) == number:
             Lease.objects.all().delete()
             Job.objects.update(
                 state="succeeded", cause="succeeded", terminal_at=T0, progress='[95, 100, ""]'
             )
         return execute(sql, *args)
 
-    handle = backwave.JobHandle(lease.job_id)
-    with connection.execute_wrapper(end_before_the_second_statement):
+    return connection.execute_wrapper(execute_or_end_first)
+
+
+@pytest.mark.parametrize("read", ["refresh", "history"])
+def test_job_that_ends_during_a_read_keeps_its_progress(read):
+    handle = backwave.JobHandle(LeaseFactory.create(progress_done=95, progress_total=100).job_id)
+    with end_jobs_before_statement(2):
         getattr(handle, read)()
     assert handle.progress == (95, 100, "")
+
+
+def test_job_that_ends_while_its_page_is_read_keeps_its_progress(admin_client):
+    for number in count(1):
+        lease = LeaseFactory.create(progress_done=95, progress_total=100)
+        with end_jobs_before_statement(number):
+            page = admin_client.get(f"/admin/backwave/job/{lease.job_id}/change/")
+        assert b'max="100" value="95"' in page.content
+        if Lease.objects.exists():  # The page has no more statements.
+            break
