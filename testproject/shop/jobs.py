@@ -106,8 +106,8 @@ def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
     rows = csv.writer(file)
     rows.writerow(["number", "placed", "total"])
     for order in ctx.track(Order.objects.order_by("-placed_at")[:500]):
-        # A spreadsheet would run a cell such as "=1+1" as a formula.
-        number = order.number if order.number[:1].isalnum() else f"'{order.number}"
+        # A spreadsheet would run "=1+1" as a formula, and turn "007" into 7.
+        number = order.number if order.number[:1].isalpha() else f"'{order.number}"
         rows.writerow([number, order.placed_at.date(), order.total])
     return file.getvalue()
 

@@ -34,7 +34,8 @@ def jobs(transactional_db, project, settings, tmp_path):
 
 
 def download(client, page):
-    return list(csv.reader(client.get(f"{page}file/").getvalue().decode("utf-8-sig").splitlines()))
+    text = client.get(f"{page}file/").getvalue().decode("utf-8-sig")
+    return list(csv.reader(text.splitlines(keepends=True)))
 
 
 @pytest.mark.parametrize("stop_after", [1, 2])
@@ -54,11 +55,14 @@ def test_interrupted_export_has_each_row_once_and_one_file(
         harness.run_until_idle()
     assert (job.record.run, len(list(tmp_path.iterdir())), export.parts.count()) == (2, 1, 0)
     job.delete(actor="ada")
-    assert download(admin_client, page) == [["SKU", "Name"], *([str(n), "Thé"] for n in range(600))]
+    assert download(admin_client, page) == [
+        ["SKU", "Name"],
+        *([f"'{n}", "Thé"] for n in range(600)),
+    ]
 
 
-def test_file_has_no_formulas_and_is_the_owners_until_the_clean_up(jobs, admin_client, tmp_path):
-    cells = ["=1+1", "+1", "-1", "@SUM(A1)", "\t=1"]
+def test_file_has_only_text_and_is_the_owners_until_the_clean_up(jobs, admin_client, tmp_path):
+    cells = ["=1+1", "+1", "-1", "@SUM(A1)", "\t=1", "\tA", "\rA", "007", "1E5", "1-2"]
     Product.objects.bulk_create(Product(sku=cell, name=cell, unit_price=1) for cell in cells)
     with Harness() as harness:
         page = admin_client.post("/exports/").url

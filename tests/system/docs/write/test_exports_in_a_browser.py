@@ -135,7 +135,7 @@ def test_export_outlasts_its_worker_and_explains_a_failure(site, tmp_path, need_
             (tmp_path / "hold").unlink()
             see("Download products.csv", "done")
             text = browser.run("fetch(document.links[0]).then((response) => response.text())")
-            assert text.splitlines() == ["SKU,Name", *(f'"{n}",""' for n in range(4000))]
+            assert text.splitlines() == ["SKU,Name", *(f'"\'{n}",""' for n in range(4000))]
 
             manage(tmp_path, """shell -c 'Product.objects.create(name="<b>Teapot")'""")
             browser.open(site)
