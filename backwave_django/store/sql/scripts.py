@@ -93,7 +93,7 @@ def _collect_rows(executor: Executor, script: Statement[R]) -> Iterator[list[R]]
 
 def _recover_transaction(cursor: Any, savepoint: Mapping[str, int]) -> None:
     """Roll a failed script back. If that fails too, mark the transaction as ``atomic()`` would."""
-    if cursor.connection.info.transaction_status.name == "INTRANS":
+    if cursor.connection.info.transaction_status.name in {"IDLE", "INTRANS"}:
         return  # The error is not the server's, so there may be no savepoint.
     try:
         cursor.execute(_ROLL_BACK, savepoint)

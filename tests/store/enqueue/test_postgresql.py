@@ -228,6 +228,20 @@ def test_a_wrapper_may_add_statements_and_skip_their_results(build):
 
 
 @of_both_kinds
+def test_transaction_stays_usable_if_its_first_query_is_never_sent(build):
+    def block_inserts(execute, sql, *rest):
+        if "INSERT" in sql:
+            raise PermissionError
+        return execute(sql, *rest)
+
+    with transaction.atomic():
+        with connection.execute_wrapper(block_inserts), pytest.raises(PermissionError):
+            enqueue(build(1))
+        enqueue(build(2))
+    assert Job.objects.get().pk == uid(2)
+
+
+@of_both_kinds
 def test_server_side_binding_takes_the_general_path(build, monkeypatch):
     connection.close()
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "server_side_binding", value=True)
