@@ -11,12 +11,14 @@ from django.db import OperationalError, connection
 from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
+from backwave_django import JobHandle
 from backwave_django.models import Bucket, Job, Limit, Queue
 from backwave_django.monitor import find_unrunnable_work
 from tests.support.factories import (
     T0,
     DependencyFactory,
     JobFactory,
+    LeaseFactory,
     OutcomeFactory,
     ScheduleFactory,
 )
@@ -136,3 +138,10 @@ def test_indexes_that_exist_are_kept() -> None:
     executor = MigrationExecutor(connection)
     executor.migrate([("backwave", "0022_last_lines_and_former_pumps")], fake=True)
     migrated("0023_indexes_of_jobs")
+
+
+def test_data_migration_that_was_written_for_1_5_can_read_jobs() -> None:
+    waiting, running = JobHandle(JobFactory.create().pk), JobHandle(LeaseFactory.create().job_id)
+    migrated("0057_lease_timeouts")
+    assert (waiting.state, running.history().record.state) == ("scheduled", "leased")
+    assert running.explain()

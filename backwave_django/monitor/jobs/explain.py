@@ -578,7 +578,7 @@ def _explain_waiting_for_unique_key(
 
 
 def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
-    leases = Lease.objects.using(get_config().database).defer("log", "stack")
+    leases = Lease.objects.using(get_config().database).defer("log", "stack", "sampled_at")
     lease = leases.filter(job_id=job.pk).first()
     if lease is None:
         yield Reason(

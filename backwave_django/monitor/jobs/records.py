@@ -123,7 +123,8 @@ def jobs_with_leases(using: str, *, with_logs: bool = False) -> QuerySet[Job]:
     An attempt's end moves its progress from the lease to the job, so two reads could miss it.
     """
     jobs = Job.objects.using(using).select_related("lease")
-    return jobs if with_logs else jobs.defer("lease__log", "lease__stack")
+    # A project's data migration may read jobs before the columns of stack samples exist.
+    return jobs if with_logs else jobs.defer("lease__log", "lease__stack", "lease__sampled_at")
 
 
 def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAttempt:
