@@ -112,6 +112,11 @@ class HintHub:
         self._listeners: tuple[Callable[[Hint], object], ...] = ()
         self._last_sent_at: dict[tuple[str, str | None, str | None], float] = {}
 
+    @property
+    def has_listeners(self) -> bool:
+        """Whether anything in this process would receive a notification."""
+        return bool(self._listeners)
+
     def subscribe(self, listener: Callable[[Hint], object]) -> Callable[[], None]:
         """Call ``listener`` with each wake-up notification. Return a function that stops this.
 
@@ -189,8 +194,9 @@ def announce_cancel_request(session: Session) -> None:
 
 def request_early_sweep(session: Session, *, is_urgent: bool) -> None:
     """Ask this process's pumps for a settle sweep after the commit, even without ``HINTS``."""
-    hint = Hint(None, jobs=0, settle="urgent" if is_urgent else "soon")
-    session.executor.on_commit(lambda: hub.publish(hint))
+    if hub.has_listeners:  # Otherwise, the callback would only show up in a project's tests.
+        hint = Hint(None, jobs=0, settle="urgent" if is_urgent else "soon")
+        session.executor.on_commit(lambda: hub.publish(hint))
 
 
 class _SendHintsCallback:
