@@ -5,6 +5,7 @@ after a real death, it is claimed again under its limits, and has not used up an
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final, TypeVar
 from uuid import UUID
 
@@ -46,7 +47,8 @@ class WorkerDeaths:
         """Add a note to an attempt's errors if the job's first success was lost."""
         if job.job_id in self._victims:
             for error in errors:
-                error.add_note(_SECOND_RUN_NOTE)
+                with suppress(AttributeError):  # It may be a frozen dataclass.
+                    error.add_note(_SECOND_RUN_NOTE)
 
 
 class DyingAtomicRunner(AtomicRunner, frozen=True, kw_only=True):

@@ -1,6 +1,7 @@
 """Each likely mistake fails a strict harness, and its deliberate spelling does not."""
 
 from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass
 from unittest import mock
 
 import pytest
@@ -169,6 +170,18 @@ def test_only_an_error_of_the_second_run_mentions_run_twice(good_runs, on_commit
     with Harness(run_twice=True), pytest.raises(IndexError) as caught:
         declare(lambda: transaction.on_commit(take) if on_commit else take()).enqueue().wait(5)
     assert str(getattr(caught.value, "__notes__", "")).count("run_twice") == good_runs
+
+
+def test_frozen_error_of_the_second_run_is_retried():
+    @dataclass(frozen=True)
+    class DeclinedError(Exception):
+        code: int
+
+    bank = mock.Mock(**{"charge.side_effect": ["paid", DeclinedError(51), "paid"]})
+    with Harness(run_twice=True, raises=False) as harness:
+        handle = declare(lambda: bank.charge(100)).enqueue()
+        harness.advance(hours=1)
+    assert handle.refresh().output == "paid"
 
 
 def test_output_of_a_failed_part(is_meant):
