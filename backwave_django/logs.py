@@ -3,8 +3,8 @@
 import logging
 import traceback
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import cached_property, lru_cache
 from typing import Any, Final
@@ -22,6 +22,7 @@ mistake_listeners: Final[list[Callable[[str], object]]] = []
 _logged_mistakes: Final[set[tuple[str, str]]] = set()
 _known_failures: Final[OrderedDict[UUID, None]] = OrderedDict()
 _MAX_KNOWN_FAILURES: Final = 50_000
+_notes_failures: Final = ContextVar("backwave_notes_failures", default=True)
 #: The attribute of a log record about a failed attempt. It is true if the job is not retried.
 IS_FINAL_FAILURE: Final = "_backwave_is_final_failure"
 #: The name of the handler that ``runpumps`` adds if the project has none for Backwave's log.
@@ -96,10 +97,22 @@ def note_failures(ids: Iterable[UUID]) -> None:
     It is then no mistake to read their missing output. A program can learn of a failure from any
     handle, a search, an action or an event. Only the latest are kept, so a very old one may warn.
     """
+    if not _notes_failures.get():
+        return
     for each in ids:
         _known_failures[each] = None
         if len(_known_failures) > _MAX_KNOWN_FAILURES:
             _known_failures.popitem(last=False)
+
+
+@contextmanager
+def without_noting_failures() -> Iterator[None]:
+    """Let Backwave read a public property, which a project may override, for its own use."""
+    token = _notes_failures.set(False)
+    try:
+        yield
+    finally:
+        _notes_failures.reset(token)
 
 
 def note_state(job_id: UUID, state: JobState | None) -> None:

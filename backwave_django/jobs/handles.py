@@ -40,6 +40,7 @@ from backwave_django.logs import (
     note_failures,
     note_state,
     warn_of_mistake,
+    without_noting_failures,
 )
 
 if TYPE_CHECKING:
@@ -500,21 +501,19 @@ class WorkflowHandle:
     @property
     def record(self) -> WorkflowRecord:
         """The workflow as it was last read. Raises ``WorkflowGone``."""
-        record = self._load_record()
+        if self._record is None:
+            self.refresh()
+        record = self._record
+        assert record is not None
         if any(map(record.counts.get, _UNSUCCESSFUL_STATES)) and not is_known_failure(self.id):
             note_failures([*record.steps.values(), self.id])
         return record
 
-    def _load_record(self) -> WorkflowRecord:
-        if self._record is None:
-            self.refresh()
-        assert self._record is not None
-        return self._record
-
     @property
     def name(self) -> str:
         """The workflow's name. Raises ``WorkflowGone``."""
-        return self._load_record().name
+        with without_noting_failures():
+            return self.record.name
 
     @property
     def counts(self) -> Mapping[JobState, int]:
@@ -534,7 +533,8 @@ class WorkflowHandle:
     @property
     def is_finished(self) -> bool:
         """Whether all jobs are over, successfully or not, as last read. Raises ``WorkflowGone``."""
-        return self._load_record().counts.keys() <= TERMINAL_JOB_STATES
+        with without_noting_failures():
+            return self.counts.keys() <= TERMINAL_JOB_STATES
 
     def wait(self, timeout: Duration, *, raises: bool = False) -> Self:
         """Wait until all jobs have finished, and return this handle.
@@ -566,7 +566,8 @@ class WorkflowHandle:
 
         To get all jobs, such as those of a chain, call ``find_jobs(workflow=handle.id)``.
         """
-        return {name: JobHandle(job_id) for name, job_id in self._load_record().steps.items()}
+        with without_noting_failures():
+            return {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
 
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.

@@ -2,6 +2,7 @@
 
 import pickle
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 
@@ -103,3 +104,12 @@ def test_state_from_before_the_failure_is_no_check():
 
     with pytest.raises(AssertionError, match="read as None"), Harness(raises=False, strict=True):
         read_output()
+
+
+def test_workflow_handle_follows_a_mock_of_its_record_or_counts():
+    flow = start_workflow()
+    record = mock.Mock(steps={}, counts={"dead_lettered": 1})
+    with mock.patch.object(backwave.WorkflowHandle, "record", record):
+        assert (flow.name, flow.steps, flow.is_finished) == (record.name, {}, True)
+    with mock.patch.object(backwave.WorkflowHandle, "counts", record.counts):
+        assert flow.is_finished
