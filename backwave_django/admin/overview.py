@@ -191,9 +191,8 @@ class _DashboardBuilder:
                     lease,
                     self._admin_url("job", "change", lease.job_id),
                     monitor.format_duration(clock - lease.acquired_at),
-                    progress,
                 )
-                for lease, progress in overview.running
+                for lease in overview.running
             ],
             "schedules": [
                 (

@@ -13,7 +13,7 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.jobs.records import Alert, JobProgress
+from backwave_django.jobs.records import Alert
 from backwave_django.models import Job, Lease, OperatorAction
 from backwave_django.monitor.failures import FailureGroupSummary, read_failure_messages
 from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
@@ -65,7 +65,7 @@ class SystemOverview(NamedTuple):
     error_messages: Mapping[tuple[str, str], str]
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
-    running: Sequence[tuple[Lease, JobProgress | None]]
+    running: Sequence[Lease]
     schedules: Sequence[ScheduleView]
     actions: Sequence[OperatorAction]
 
@@ -152,8 +152,8 @@ def _iter_chart_markers(
             yield ChartMarker(minute, text % {"count": count}, "pump")
 
 
-def _read_longest_running_leases(alias: str) -> list[tuple[Lease, JobProgress | None]]:
-    """Return the oldest leases with their jobs' progress.
+def _read_longest_running_leases(alias: str) -> list[Lease]:
+    """Return the oldest leases. One without progress shows that of its job's earlier attempts.
 
     Each lease also has its job's ``wire_name``, which is ``None`` without a job.
     """
@@ -166,10 +166,11 @@ def _read_longest_running_leases(alias: str) -> list[tuple[Lease, JobProgress | 
             earlier_progress=Subquery(job.values("progress")),
         )
     )
-    return [
-        (lease, get_job_progress(Job(progress=lease.earlier_progress), lease=lease))
-        for lease in leases.order_by("acquired_at")[:MAX_ROWS_PER_LIST]
-    ]
+    oldest = leases.order_by("acquired_at")[:MAX_ROWS_PER_LIST]
+    for lease in oldest:
+        if progress := get_job_progress(Job(progress=lease.earlier_progress), lease=lease):
+            lease.progress_done, lease.progress_total = progress.done, progress.total
+    return list(oldest)
 
 
 def status(*, clock: datetime) -> dict[str, Any]:
