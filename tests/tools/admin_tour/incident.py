@@ -166,6 +166,11 @@ class Incident:
             progress_total=10_000,
             progress_message="rows",
             log="\n".join(f"{self.now:%T}.{n}00 INFO imports: read 6,{n}00 rows" for n in range(5)),
+            stack='  File "/srv/shop/imports/jobs.py", line 41, in import_rows\n'
+            "    price = supplier.fetch_price(row.sku)\n"
+            '  File "/srv/shop/imports/supplier.py", line 18, in fetch_price\n'
+            "    reply = connection.recv(1024)\n",
+            sampled_at=self.now,
         )
 
     def _add_failed_workflow(self, name: str, *, step: str) -> None:

@@ -19,7 +19,7 @@ IMAGES = {
     "first-page": (pages.DASHBOARD, "", 1135),
     "order": ("order", "", 1200),
     "jobs": ("jobs", "?state=dead_lettered", 850),
-    "running-job": ("running job", "", 780),
+    "running-job": ("running job", "", 900),
     "admin-job": ("dead job", "", 1080),
     "workflow": ("workflow", "", 1000),
     "failures": ("failures", "", 1150),
