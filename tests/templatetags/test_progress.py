@@ -151,6 +151,32 @@ def test_next_is_followed_once_and_only_if_it_is_an_ordinary_url(browser, live_s
 
 
 @pytest.mark.cost("long")
+def test_next_loads_the_same_page_again_unless_it_is_only_a_fragment(browser, live_server):
+    for next_url, loads in [("#result", 1), ("/?bar=a#result", 2)]:
+        requests.clear()
+        answers["a"] = says("running")
+        browser.open(f"{live_server}/?bar=a")
+        browser.wait_for("pauses().length")
+        answers["a"] = says("succeeded", 100)
+        browser.run(f"bar().dataset.next = {next_url!r}; tick()")
+        until(lambda loads=loads: requests["page"] == loads)
+        browser.wait_for("location.hash === '#result' && bar().dataset.state === 'succeeded'")
+        assert requests["page"] == loads
+
+
+@pytest.mark.cost("long")
+def test_two_bars_of_one_quick_job_both_announce_its_end_once(browser, live_server):
+    both_ended = "document.querySelectorAll('[data-state]').length === 2"
+    answers["a"] = says("succeeded", 100)
+    browser.open(f"{live_server}/?bar=a&bar=a")
+    browser.wait_for(both_ended)
+    assert browser.run("events") == ["succeeded"] * 2
+    browser.run("bar().remove(); location.reload()")
+    browser.wait_for(both_ended)
+    assert browser.run("events") == []
+
+
+@pytest.mark.cost("long")
 def test_quick_second_run_under_the_same_url_goes_to_next_but_back_does_not(browser, live_server):
     answers["a"] = says("succeeded", 100)
     for _run in range(2):

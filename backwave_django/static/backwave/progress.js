@@ -81,16 +81,23 @@
 
   // Saves a state, and returns whether it is news. Otherwise, a page that reloads at the end would never stop.
   // After the user has acted, the same state is news again, because it may be another job's.
-  function saveState(url, state) {
+  function saveState(url, state, barStartedAt) {
     const key = new URL(url, document.baseURI);
     const last = load(key);
-    return save(key, { state, at: Date.now() }) && (last?.state !== state || last.at < actedAt);
+    if (last?.state !== state || last.at < actedAt) return save(key, { state, at: Date.now() });
+    return last.at > barStartedAt; // Another bar of the same job got its response first.
   }
 
   function goTo(next) {
     const url = new URL(next, document.baseURI);
-    if (["http:", "https:"].includes(url.protocol)) location.assign(url);
-    else console.warn("backwave_progress: next must be an HTTP or HTTPS URL");
+    if (!["http:", "https:"].includes(url.protocol)) {
+      console.warn("backwave_progress: next must be an HTTP or HTTPS URL");
+      return;
+    }
+    // For this page's own URL with a fragment, the browser only scrolls.
+    const onlyScrolls = url.href.startsWith(`${location.href.split("#")[0]}#`);
+    location.assign(url);
+    if (onlyScrolls && !next.startsWith("#")) location.reload();
   }
 
   function setText(element, text) {
@@ -118,6 +125,7 @@
 
     // Each request waits for the one before, so responses can neither pile up nor overtake each other.
     async #poll() {
+      const startedAt = Date.now();
       let status = { percent: null, message: "" };
       let failures = 0;
       let wasUnfinished = false;
@@ -130,7 +138,7 @@
         if (latest === RECONNECTING) {
           failures += 1;
         } else {
-          const isNews = saveState(url, status.state);
+          const isNews = saveState(url, status.state, startedAt);
           if (status.finished) {
             if (isNews || wasUnfinished) this.#announceEnd(status);
             return;
