@@ -622,10 +622,10 @@ class WorkflowHandle:
 def progress_of(
     work: JobHandle | WorkflowHandle | Iterable[JobHandle | JobHistory | UUID | str],
 ) -> ProgressSummary:
-    """Read the progress of a job, a workflow or several jobs, as a dict that is safe for a browser.
+    """Read the progress of a job, a workflow or several jobs, as a browser-safe dict.
 
     Each job weighs the same. One that reports no total counts as its gathered parts do. In a list,
-    superseded jobs don't count, and a deleted one turns ``succeeded`` into ``gone``.
+    superseded jobs don't count, and deleted ones count fully but turn ``succeeded`` into ``gone``.
 
     >>> backwave.progress_of([add.enqueue(1, 2).wait(5), add.enqueue(3, 4)])
     {'state': 'running', 'finished': False, 'percent': 50, 'message': ''}

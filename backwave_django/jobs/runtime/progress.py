@@ -49,7 +49,7 @@ class AttemptProgress:
         if done is None:
             done, last_total, last_message = self._last
             if self.stored is None and total is None and self._earlier:
-                done, last_total = _decode_count(self._earlier)
+                done, last_total, last_message = _decode_report(self._earlier)
             total, message = last_total if total is None else total, message or last_message
         self.stored = self._send(*self._to_integers(done, total), message, self.stored_data)
         self._last = done, total, message
@@ -79,12 +79,12 @@ class AttemptProgress:
         return int(done), int(total)
 
 
-def _decode_count(encoded: str) -> tuple[int, int | None]:
+def _decode_report(encoded: str) -> tuple[int, int | None, str]:
     try:
-        done, total, *_rest = json.loads(encoded)
-        return int(done), None if total is None else int(total)
+        done, total, message, *_rest = json.loads(encoded)
+        return int(done), None if total is None else int(total), str(message)
     except (ValueError, TypeError):  # the row was edited outside Backwave
-        return 0, None
+        return 0, None, ""
 
 
 def _has_fraction(number: float) -> bool:

@@ -9,7 +9,7 @@ progress from one to the other.
 import json
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Final, NamedTuple
@@ -118,12 +118,13 @@ WHERE c.job_id IN (SELECT id FROM gatherer) AND {is_gather}
 
 
 def summarize_jobs(job_ids: Sequence[UUID]) -> ProgressSummary:
-    """Return the progress of those jobs that exist. Superseded ones count only without others."""
+    """Return the progress of a list of jobs. Superseded ones count only without others."""
     rows = _read_visible_jobs(_SELECT_JOBS, jobs=list(job_ids)) if job_ids else []
     causes = {row.id: row.cause for row in rows if row.state is JobState.CANCELLED}
     obsolete = find_obsolete_job_ids(causes) if causes else ()
-    summary = _summarize([row for row in rows if row.id not in obsolete] or rows)
-    if summary["state"] == "succeeded" and len(rows) < len(set(job_ids)):
+    missing = set(job_ids) - {row.id for row in rows}
+    summary = _summarize([row for row in rows if row.id not in obsolete] or rows, missing=missing)
+    if summary["state"] == "succeeded" and missing:
         return _summarize([])  # The missing jobs may have failed.
     return summary
 
@@ -155,8 +156,10 @@ def read_masked_messages(jobs: Sequence[JobReport]) -> dict[UUID, str]:
     }
 
 
-def _summarize(rows: Sequence[_JobRow]) -> ProgressSummary:
+def _summarize(rows: Sequence[_JobRow], *, missing: Iterable[UUID] = ()) -> ProgressSummary:
     jobs = [_to_report(row, is_only_job=len(rows) == 1) for row in rows]
+    # Missing jobs count as done, or each purge would move the bar back.
+    jobs += [JobReport(job_id, JobState.SUCCEEDED, has_started=True) for job_id in missing]
     state, chosen = overall_state(jobs), choose_job_with_message(jobs)
     if state in {"failed", "cancelled"}:
         for job in jobs:

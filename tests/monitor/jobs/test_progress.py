@@ -36,6 +36,15 @@ def gather(ends, ctx=backwave.context()):
     ctx.gather("parts", [(gather if isinstance(end, list) else step).s(end) for end in ends])
 
 
+@backwave.job("tests.progress.draft")
+def draft(ctx=backwave.context()):
+    if ctx.attempt == 1:
+        ctx.progress(3, 10, "rows")
+        raise backwave.RetryAfter(60)
+    ctx.progress(data="draft")
+    raise backwave.GiveUp("an internal detail")
+
+
 def summary(work):
     return tuple(progress_of(work).values())
 
@@ -65,6 +74,19 @@ def test_list_does_not_succeed_because_its_failed_job_was_deleted(harness):
     assert summary([good, deleted]) == ("gone", True, None, "")
     assert summary([good, bad, deleted])[0] == "failed"
     assert summary([good, good])[0] == "succeeded"
+
+
+def test_list_does_not_go_back_when_its_succeeded_jobs_are_deleted(harness):
+    done, later = step.enqueue().wait(5), step.options(delay=60).enqueue()
+    before = summary([done, later])
+    done.delete(actor="ada")
+    assert summary([done, later]) == before == ("running", False, 50, "")
+
+
+def test_data_of_a_later_attempt_keeps_the_count_and_the_message(harness):
+    job = draft.enqueue()
+    harness.advance(seconds=90)
+    assert summary(job) == ("failed", True, 30, "rows")
 
 
 def test_message_has_no_password(harness):
@@ -114,11 +136,12 @@ def test_nested_parts_count_within_five_queries(harness, django_assert_num_queri
     jobs = list(Job.objects.values_list("pk", flat=True))
     harness.run_until_idle()
     assert summary(whole) == ("running", False, 87, "")
+    assert summary(jobs) == ("running", False, 62, "rows")
     with django_assert_num_queries(5):
         assert summary([*jobs, *(UUID(int=n) for n in range(40_000))]) == (
             "running",
             False,
-            62,
+            99,
             "rows",
         )
 
