@@ -198,7 +198,12 @@ class JobHandle(Generic[R_co]):
     @property
     def type(self) -> str:
         """The job's name, as ``find_jobs(type=...)`` takes it. Raises ``JobGone``."""
-        return self._load_record().wire_name
+        own: Mapping[str, str] = getattr(self, "__dict__", {})
+        return own["type"] if "type" in own else self._load_record().wire_name
+
+    @type.setter  # noqa: A003 - the property above
+    def type(self, value: str) -> None:
+        self.__dict__["type"] = value  # Subclasses could use this name before version 1.6.
 
     @property
     def is_finished(self) -> bool:

@@ -36,7 +36,7 @@ class LineStream(TextIOBase):
         self._show_line = show_line
         self._mask = mask
         self._pending = ""
-        self._has_deferred_break = False
+        self._has_deferred_break = self._was_flushed = False
         self._lock = threading.RLock()
 
     def writable(self) -> bool:
@@ -45,6 +45,8 @@ class LineStream(TextIOBase):
 
     def write(self, text: str) -> int:
         """Write ``text``, and return its length."""
+        if not text:
+            return 0
         with self._lock:
             if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
                 self._pending = ""  # A nested bar gives way to whatever comes next.
@@ -52,11 +54,15 @@ class LineStream(TextIOBase):
             if self._pending.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
                 self._pass_on(len(self._pending))
             elif _REDRAW_PATTERN.search(text):
-                self.flush()
+                self._show_state()
         return len(text)
 
     def flush(self) -> None:
         """Show the state of a line that is being redrawn."""
+        self._was_flushed = True
+        self._show_state()
+
+    def _show_state(self) -> None:
         with self._lock:
             if not _REDRAW_PATTERN.search(self._pending):
                 return
@@ -72,15 +78,18 @@ class LineStream(TextIOBase):
         return self._split(self._pending)
 
     def _append(self, text: str) -> None:
-        """Add ``text``, but defer the line break after a bar's state, since another may follow."""
+        """Add ``text``, but defer the line break after a bar's state, since another may follow.
+
+        A bar flushes each of its states, which tells them from ordinary lines.
+        """
         starts_line = self._has_deferred_break or not self._pending
         defers_break = starts_line and bool(_REDRAW_WITH_BREAK_PATTERN.fullmatch(text))
         if defers_break:
             text = text.removesuffix("\n")
-        elif self._has_deferred_break:
+        if self._has_deferred_break and not (defers_break and self._was_flushed):
             text = f"\n{text}"
         self._pending += text
-        self._has_deferred_break = defers_break
+        self._has_deferred_break, self._was_flushed = defers_break, False
 
     def _pass_on(self, length: int) -> None:
         text, self._pending = self._pending[:length], self._pending[length:]

@@ -67,9 +67,17 @@ def test_logged_exception_is_kept_without_its_secret():
 )
 def test_bar_that_redraws_itself_takes_one_line(writes, expected):
     def job():
-        backwave.current().stdout.writelines(writes)
+        for text in writes:
+            print(text, end="", file=backwave.current().stdout, flush=True)
 
     assert messages(log_of(job)) == expected
+
+
+def test_whole_lines_that_begin_with_a_carriage_return_are_kept():
+    def job():
+        backwave.current().stdout.writelines(["\ra is done\n", "\rb is done\n"])
+
+    assert messages(log_of(job)) == ["a is done", "b is done"]
 
 
 def test_bar_is_visible_while_it_runs():
