@@ -286,7 +286,8 @@ def normalize_timezone_name(text: str) -> str:
     """Return the IANA name of a zone typed in any letter case. Raises ``InvalidOption``."""
     name = match_ignoring_case(text, ["UTC"]) or strip_invisible(text)
     # Zones are files, so Windows and macOS also find spellings that Linux would refuse.
-    if not _can_load_timezone(name) or _can_load_timezone(name.swapcase()):
+    folder, slash, file = name.rpartition("/")
+    if not _can_load_timezone(name) or _can_load_timezone(folder + slash + file.swapcase()):
         name = match_ignoring_case(name.replace(" ", "_"), _available_zone_names()) or text
         load_timezone(name)
     return name

@@ -83,6 +83,10 @@ def test_a_time_zone_is_found_in_any_letter_case(data):
     assert normalize_timezone_name(typed(data, name)) == name
 
 
+def test_a_time_zone_is_corrected_if_only_its_city_has_another_case():
+    assert normalize_timezone_name("America/New_york") == "America/New_York"
+
+
 @seeded
 def test_a_window_is_read_as_it_is_printed_and_with_whole_names(data):
     window = Window.parse("Sat-Mon,Wed 20:00-06:00 Europe/Zurich")

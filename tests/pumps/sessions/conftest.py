@@ -14,6 +14,7 @@ from django.db.backends.signals import connection_created
 import backwave_django as backwave
 from backwave_django.core.driver import events as e
 from backwave_django.pumps.sessions.pool import SessionPools
+from tests.support.pumps import dirty_sqlite
 from tests.support.pumps.attempts import AttemptHarness
 from tests.support.store.poolers import start_pooler  # noqa: F401 - a fixture
 
@@ -62,6 +63,13 @@ def long_reset_timeout() -> Iterator[pytest.MonkeyPatch]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("backwave_django.pumps.sessions.postgresql._RESET_TIMEOUT_SECONDS", 20)
         yield patch
+
+
+@pytest.fixture(autouse=True)
+def _free_leaked_cursors() -> Iterator[None]:
+    """An unread cursor keeps SQLite's file open, and Windows could not delete that."""
+    yield
+    dirty_sqlite.LEAKED_OBJECTS.clear()
 
 
 @pytest.fixture
