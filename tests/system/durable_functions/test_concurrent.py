@@ -226,3 +226,16 @@ def test_operator_ends_one_of_several_waits(start):
     answers = [handle.end_wait("no", actor="ada").result for _ in range(2)]
     assert (answers, handle.send("no").result) == (["done", "conflict"], "conflict")
     assert handle.wait(60).output == ["no"]
+
+
+def test_of_two_waits_that_end_together_the_first_to_begin_wins(start, monkeypatch):
+    begin_step = concurrency.StepScheduler._begin_step
+
+    async def answer_late(scheduler, begin):
+        pending = await begin_step(scheduler, begin)
+        while pending.wait.name == "yes" and not scheduler._parked:
+            await asyncio.sleep(0.001)
+        return pending
+
+    monkeypatch.setattr(concurrency.StepScheduler, "_begin_step", answer_late)
+    assert start(decide).wait(10 * DAY).output == ["yes"]

@@ -7,7 +7,7 @@ order:
 1. steps that an earlier attempt has finished, in the order in which they were saved, so that the
    first of two events is also the first in each replay;
 2. new calls, which come after the replay because the replay may cancel their task;
-3. waits that are over, in the order of their ends.
+3. waits that are over, in the order of their ends, and then of their calls.
 
 The attempt ends when nothing can continue, and no call is running. The job then wakes for any of
 its parked waits.
@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from inspect import isawaitable
+from itertools import count
 from math import inf
 from time import perf_counter
 from typing import Any, Final, TypeVar, cast
@@ -73,6 +74,8 @@ class _ParkedStep(Struct, eq=False):
     resume_future: asyncio.Future[None]
     saved_row_id: int | None
     wait: PendingWait | None
+    #: Counts waits in the order of their calls. The order in which they park depends on threads.
+    number: int
 
 
 class StepScheduler:
@@ -107,6 +110,7 @@ class StepScheduler:
         self._changed_at = self._polled_at = self.loop.time()
         #: When the last resumed wait ended, and the loop's time at which it was resumed.
         self._last_wait_end: tuple[datetime, float] | None = None
+        self._wait_numbers = count()
         self._has_replayed = False
         self._has_cancelled = False
 
@@ -123,11 +127,12 @@ class StepScheduler:
         ``begin`` starts the wait.
         """
         with self._cancel_job_if_attempt_ends():
+            number = next(self._wait_numbers)
             pending, waits = await self._begin_step(begin), self._waits()
             if not self._is_only_running_task():
                 key = ReplayMarker.OVER.key(pending.wait.name)
                 saved = self._checkpoints.saved.rows.get(key)
-                await self._park_until_resumed(saved and saved.id, pending)
+                await self._park_until_resumed(saved and saved.id, pending, number)
                 if saved is None:
                     self._checkpoints.queue_markers([Checkpoint(key, "null")])
             elif pending.ended_at(waits.now()) is None:
@@ -235,10 +240,12 @@ class StepScheduler:
             raise cancelled
         return database_task.result()
 
-    async def _park_until_resumed(self, saved_row_id: int | None, wait: PendingWait | None) -> None:
+    async def _park_until_resumed(
+        self, saved_row_id: int | None, wait: PendingWait | None, number: int = 0
+    ) -> None:
         task, parked = (
             _get_current_task(),
-            _ParkedStep(self.loop.create_future(), saved_row_id, wait),
+            _ParkedStep(self.loop.create_future(), saved_row_id, wait, number),
         )
         self._parked[task] = parked
         self._signal_state_change()
@@ -387,10 +394,10 @@ class StepScheduler:
         self, parked: dict[Task, _ParkedStep], *, is_idle: bool
     ) -> list[Task]:
         now, ended_waits = self._waits().now() if parked else None, []
-        for index, (task, step) in enumerate(parked.items()):
+        for task, step in parked.items():
             if now and step.wait and (ended_at := step.wait.ended_at(now)):
                 ended_waits.append(
-                    (ended_at, step.wait.event.id if step.wait.event else 0, index, task)
+                    (ended_at, step.wait.event.id if step.wait.event else 0, step.number, task)
                 )
         if not ended_waits:
             return []
