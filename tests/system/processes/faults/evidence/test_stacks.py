@@ -4,7 +4,6 @@ import os
 import signal
 from io import StringIO
 
-import pytest
 from django.core.management import call_command
 
 from backwave_django.models import Job, Lease, Outcome
@@ -48,7 +47,6 @@ def test_timeout_keeps_the_stack_and_the_log(runner):
     assert worker.log.count("no further attempt") == len(handles)
 
 
-@pytest.mark.database(each=True)
 def test_running_jobs_show_where_they_are_and_keep_that_after_a_kill(runner):
     handles = [jobs.plain.enqueue("socket"), jobs.on_loop.enqueue("blocking")]
     out_of_memory = jobs.isolated.enqueue("socket")
