@@ -57,7 +57,7 @@ IN_OLDEST = _paths("system/conformance")
 #: The long tier repeats these on each database.
 ABOUT_RECOVERY = _paths(
     "system/processes/faults/database system/processes/faults/machines "
-    "system/processes/faults/overlaps "
+    "system/processes/faults/evidence system/processes/faults/overlaps "
     "system/processes/features/test_fatal_jobs.py system/processes/test_crashes.py system/torture"
 )
 #: These are not in the folders' ``__init__.py``, or each worker process would import pytest.
