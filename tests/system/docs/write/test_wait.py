@@ -1,3 +1,4 @@
+from contextlib import suppress
 from unittest.mock import Mock, call
 
 import pytest
@@ -30,6 +31,32 @@ def test_nobody_answers(jobs, harness):
     handles = jobs.fulfil.enqueue(["tea"]), jobs.decide.enqueue()
     harness.advance(days=3)
     assert [handle.refresh().output for handle in handles] == ["not approved", "no answer"]
+
+
+def test_numbered_waits_take_an_event_that_comes_again(harness):
+    cards = []
+
+    @backwave.job("billing.collect")
+    def collect(ctx=backwave.context()):
+        for number in range(5):
+            with suppress(backwave.WaitTimeout):
+                ctx.wait_for(f"card {number}", timeout="3 days")
+            if ctx.remember(f"charge {number}", lambda: "valid" in cards):
+                return number
+        return None
+
+    def save_card(card):
+        cards.append(card)
+        return [handle.send(name).result for name in handle.refresh().waiting_for]
+
+    handle = collect.enqueue()
+    harness.advance(days=4)
+    assert save_card("expired") == ["done"]
+    harness.run_until_idle()
+    assert save_card("stolen") == ["done"]
+    assert save_card("valid") == []  # The job is between two waits, so only its check finds this.
+    harness.run_until_idle()
+    assert handle.refresh().output == 2
 
 
 def test_batches_are_published_without_their_failed_parts(project, harness, products):
