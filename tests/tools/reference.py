@@ -109,11 +109,14 @@ def settings_tables() -> dict[str, str]:
 def settings_table(section: type, *, parent_section: type | None = None) -> str:
     """Return the settings of a section as a table in Markdown."""
     from backwave_django.conf.reference import iter_settings_with_defaults  # noqa: PLC0415 - after Django's setup
+    from backwave_django.core.settings.fields import get_declared_settings  # noqa: PLC0415 - as above
 
     settings_with_defaults = iter_settings_with_defaults(section, parent_section)
     types = {field.name: field.type for field in fields(section)}
+    inherited = get_declared_settings(parent_section) if parent_section else ()
     rows = (
-        f"| `{item.key}` | {_documented_type(types[item.attribute])} | {value} | {item.meaning} |"
+        f"| `{item.key}` | {_documented_type(types[item.attribute])} | {value} | "
+        f"{'As for the [project](#project).' if item in inherited else item.meaning} |"
         for item, value in settings_with_defaults
     )
     return "\n".join(("| Setting | Type | Default | Meaning |", "| --- | --- | --- | --- |", *rows))
@@ -131,17 +134,12 @@ def setting_check_list() -> str:
     from backwave_django.core.settings.fields import get_declared_settings  # noqa: PLC0415 - as above
 
     meanings = {conf._ROOT_SETTING_PATH.check: "`BACKWAVE` is invalid, or has an unknown key."}
-    of_project, of_group = (
-        {setting.check: setting.key for setting in get_declared_settings(section) if setting.check}
+    meanings |= {
+        setting.check: f"`{setting.key}` is invalid."
         for section in (conf.Config, conf.GroupSettings)
-    )
-    for check_id, key in (of_project | of_group).items():
-        if check_id not in of_group:
-            meanings[check_id] = f"The `{key}` setting is invalid."
-        elif check_id in of_project:
-            meanings[check_id] = f"The `{key}` setting of the project or of a group is invalid."
-        else:
-            meanings[check_id] = f"The `{key}` setting of a group is invalid."
+        for setting in get_declared_settings(section)
+        if setting.check
+    }
     return "\n".join(f"- `backwave.{key}`: {meanings[key]}" for key in sorted(meanings))
 
 
@@ -157,12 +155,16 @@ def command_sections() -> Iterator[str]:
     helps, options = {}, {}
     for name in sorted(path.stem for path in folder.glob("[!_]*.py")):
         command = load_command_class("backwave_django", name)
+        if _is_deprecated(command.help):
+            continue
         parser: ArgumentParser = command.create_parser("manage.py", name)
         helps[name] = command.help
         options[name] = {
             f"- {_format_option(action)}: {_format_help(action)}": action
             for action in parser._actions
-            if action.dest not in common and action.help != SUPPRESS
+            if action.dest not in common
+            and action.help != SUPPRESS
+            and not _is_deprecated(action.help)
         }
     uses = Counter(line for lines in options.values() for line in lines)
     shared = {
@@ -192,6 +194,11 @@ def command_sections() -> Iterator[str]:
     yield "\n".join(conditions)
     yield "## Shared options"
     yield "\n".join(line for line in shared if line not in conditions)
+
+
+def _is_deprecated(help_text: str | None) -> bool:
+    """Return whether a command or option belongs only in the guide to upgrading."""
+    return (help_text or "").lower().startswith("deprecated")
 
 
 def _format_option(action: Action) -> str:

@@ -124,7 +124,7 @@ def _render_entry(path: str, value: Any) -> Iterator[str]:
     yield _docstring_to_markdown(value)
     if issubclass(value, Enum):
         yield f"Members: {_format_names(value.__members__)}."
-    elif hasattr(value, "_meta"):
+    elif hasattr(value, "_meta") and not value._meta.proxy:
         yield f"Fields: {_format_names(field.name for field in value._meta.concrete_fields)}."
     elif lists_members:
         yield from _render_members(name, value, backwave_bases)
@@ -148,9 +148,10 @@ def _render_members(name: str, kind: type, backwave_bases: list[type]) -> Iterat
     for member, value in members.items():
         function = getattr(value, "__func__", value)
         if inspect.isfunction(function):
+            signature = _code_block(_format_signature(member, function))
             methods += [
                 f"### `{name}.{member}`",
-                _code_block(_format_signature(member, function)),
+                "" if _is_async_twin(function, kind) else signature,
                 _docstring_to_markdown(function),
             ]
         elif isinstance(value, property):
@@ -169,6 +170,15 @@ def _render_members(name: str, kind: type, backwave_bases: list[type]) -> Iterat
         yield "Attributes:"
         yield "\n".join(attributes)
     yield from methods
+
+
+def _is_async_twin(function: Any, kind: type) -> bool:
+    """Return whether a method is the async version of another, with the same signature."""
+    named = re.match(r"``(\w+)`` for async ", inspect.getdoc(function) or "")
+    original = inspect.getattr_static(kind, named[1], None) if named else None
+    return inspect.isfunction(original) and inspect.signature(original) == inspect.signature(
+        function
+    )
 
 
 def _render_attribute(name: str, annotation: str, doc: str) -> str:

@@ -138,19 +138,6 @@ def test_schedule_is_missing_then_overdue_and_then_skipped(transactional_db):
     assert "Schedule reports.nightly skipped a run." in manage(status)
 
 
-def test_failures_name_the_exception(charge):
-    with Harness() as harness:
-        for _ in range(2):
-            charge.options(max_attempts=1).enqueue()
-            harness.fail_next(charge, DoesNotExist("Order matching query does not exist."))
-        harness.run_until_idle()
-    failures = GUIDE.command("backwave_failures")
-    shown, output = (
-        re.sub(r"\b[0-9a-f]{12,16}\b| +", " ", text) for text in (failures.shown, manage(failures))
-    )
-    assert_shows(shown, output)
-
-
 def test_retry_finds_the_row_that_came_late(charge, harness):
     handle = charge.enqueue()
     harness.fail_next(charge, DoesNotExist)

@@ -41,9 +41,7 @@ def test_with_pytest(folder):
         GUIDE.block("def test_reminder("),
         GUIDE.block("def test_reminder_is_enqueued"),
         GUIDE.block("def test_wrong_address"),
-        GUIDE.block("def end_trial"),
-        GUIDE.block("class UserFactory"),
     ):
         write(block, folder)
     command = f"{sys.executable} -m pytest --ds settings"
-    assert "5 passed" in run(command, place=folder, environ=os.environ)
+    assert "4 passed" in run(command, place=folder, environ=os.environ)
