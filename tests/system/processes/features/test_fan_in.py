@@ -8,12 +8,15 @@ from django.db import transaction
 import backwave_django as backwave
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
 from backwave_django.models import Job, Pump, SettleQueue
-from tests.system.processes.app import jobs
+from tests.system.processes.app import jobs, parts
+
+LONG_ON_SERVERS = (pytest.mark.cost("long"), pytest.mark.database("postgresql", "mysql"))
 
 
 def start_workers(runner, count=1, **settings):
+    environ = {"FIELD_PARTS": "1", "FIELD_BACKWAVE": json.dumps(settings)}
     for _ in range(count):
-        runner.runpumps(environ={"FIELD_BACKWAVE": json.dumps(settings)}, MAINTENANCE_INTERVAL=3600)
+        runner.runpumps(environ=environ, MAINTENANCE_INTERVAL=3600)
     runner.until(lambda: Pump.objects.count() == count)
     for _ in range(3):  # The first round of maintenance ends meanwhile.
         await_success(runner, jobs.noop.enqueue())
@@ -24,20 +27,20 @@ def await_success(runner, handle):
 
 
 @pytest.mark.database(each=True)
-@pytest.mark.parametrize("workers", [1, pytest.param(3, marks=pytest.mark.cost("long"))])
+@pytest.mark.parametrize("workers", [1, pytest.param(3, marks=LONG_ON_SERVERS)])
 def test_gathers_and_joins_of_quick_parts_finish(runner, workers):
     start_workers(runner, workers)
     for atomic in [False, True] * workers:
-        await_success(runner, jobs.gather_parts.enqueue(atomic=atomic))
-        parts = [(jobs.atomic_part if atomic else jobs.plain_part).s() for _ in range(10)]
-        backwave.chain(backwave.parallel(parts), jobs.noop.s()).enqueue()
+        await_success(runner, parts.gather_parts.enqueue(atomic=atomic))
+        calls = [(parts.atomic_part if atomic else parts.plain_part).s() for _ in range(10)]
+        backwave.chain(backwave.parallel(calls), jobs.noop.s()).enqueue()
         runner.until(lambda: not Job.objects.exclude(state="succeeded").exists())
 
 
 @pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize(
     ("part", "hints"),
-    [(jobs.plain_part, False), (jobs.isolated_part, True)],
+    [(parts.plain_part, False), (parts.isolated_part, True)],
     ids=["without notifications", "own process"],
 )
 def test_a_locked_child_starts_once_it_is_free(runner, part, hints):

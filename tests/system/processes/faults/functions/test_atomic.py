@@ -83,7 +83,7 @@ def test_pool_of_django_serves_atomic_bodies(runner):
 def test_sqlite_lets_no_other_pump_start_beside_atomic_bodies(runner, options):
     process = runner.start_pump(*options, environ=ATOMIC)
     assert process.wait() == 1
-    assert "'field.atomic_part' is atomic, and 2 pumps would share" in process.log
+    assert "'field.write_atomically' is atomic, and 2 pumps would share" in process.log
 
 
 @pytest.mark.cost("long")
