@@ -167,7 +167,8 @@ class JobChangeList(KeysetChangeList):
         order = self.order or ("" if column == "due" else f"-{column}")
         link = self.get_query_string({ORDER_VAR: f"-{column}" if order == column else column})
         direction = {column: "ascending", f"-{column}": "descending"}.get(order)
-        headers[self.list_display.index(column)].update(link=link, direction=direction)
+        if column in self.list_display:  # A subclass of JobAdmin may leave it out.
+            headers[self.list_display.index(column)].update(link=link, direction=direction)
         return headers
 
     def get_results(self, request: HttpRequest) -> None:

@@ -331,6 +331,12 @@ def test_job_of_an_observer_names_the_job_that_it_is_about(admin_client, message
     assert "hunter2" not in text
 
 
+def test_list_without_the_column_to_sort_by(admin_client, monkeypatch):
+    monkeypatch.setattr("backwave_django.admin.JobAdmin.list_display", ("wire_name", "attempt"))
+    link = reverse("admin:backwave_job_change", args=[JobFactory.create().pk])
+    assert link in admin_client.get(LIST).text
+
+
 def test_list_without_the_job_type_links_the_id(admin_client, monkeypatch):
     monkeypatch.setattr("backwave_django.admin.JobAdmin.list_display", ("attempt", "short_id"))
     job = JobFactory.create()
