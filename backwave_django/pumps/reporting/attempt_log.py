@@ -146,7 +146,7 @@ class AttemptLogger(AttemptObserver):
         limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
         if not phrase or not limiter.try_acquire():
             return
-        reason, fields = "", self.fields(job)
+        reason, stack, fields = "", "", self.fields(job)
         if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
             fields = failure_log_fields(job, pump=self.pump, is_final=level == logging.ERROR)
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
@@ -155,8 +155,7 @@ class AttemptLogger(AttemptObserver):
         # Error trackers group lines by this text, so the words are not an argument.
         message = f"job %s (%s) {phrase}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
         if end.kind is OutcomeKind.TIMED_OUT and end.sample is not None:
-            message = message.removesuffix("%s") + "\n%s"
-            reason = get_attempt_secrets(job).mask_quotes(end.sample.format().rstrip())
+            stack = get_attempt_secrets(job).mask_quotes(end.sample.format().rstrip())
         logger.log(
             level,
             message,
@@ -168,6 +167,7 @@ class AttemptLogger(AttemptObserver):
             end.wait_seconds,
             end.run_seconds,
             reason,
+            stack=stack,
             extra=fields,
         )
 

@@ -8,13 +8,16 @@ import sys
 import time
 from datetime import timedelta
 
+import django
 import pytest
 import structlog
+from django.utils.log import AdminEmailHandler
 
 import backwave_django as backwave
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, UNKNOWN_TYPE
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.stacks import StackSample
 from backwave_django.models import AttemptCount, Job, Pump
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.joblog import JobFilter
@@ -105,6 +108,18 @@ def test_a_busy_pump_logs_the_first_lines_of_a_second_and_counts_the_rest(caplog
     left_out = [int(line.split()[0]) for line in said if "more jobs" in line]
     assert len(single) + sum(left_out) == many
     assert len(single) <= 2 * MAX_LOG_LINES_PER_SECOND
+
+
+def test_email_about_a_timeout_has_the_stack_only_in_its_body(caplog, settings, mailoutbox):
+    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    assignment = Assignment(build_leased_job(pack, spent=2))
+    assignment.sample = StackSample('  File "bank.py", line 7, in pay\n    recv(\x1b)\n', T0)
+    AttemptHarness().attempts.notify_timed_out(assignment)
+    (record,) = caplog.records
+    AdminEmailHandler().handle(record)
+    (email,) = mailoutbox
+    assert email.subject.endswith("ran 0.00 s")
+    assert '\n  File "bank.py", line 7, in pay\n    recv(\\x1b)' in email.body
 
 
 def test_every_way_to_end_is_one_line_and_one_count(caplog):
