@@ -12,15 +12,13 @@ _MAX_PENDING_CHARS: Final = 100_000
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 _REDRAW_PATTERN: Final = re.compile(r"\r(?!\n)")
 _CURSOR_UP: Final = "\x1b[A"
-#: A command's ``self.stdout`` adds a line break to everything that a bar writes.
-_REDRAW_WITH_BREAK_PATTERN: Final = re.compile(r"(?:\r.+|(?:\x1b\[A)+)\n")
 
 
 class LineStream(TextIOBase):
     """A text stream that passes on only whole lines, so that no secret is cut in two.
 
-    A carriage return starts its line again, as a progress bar does. Each state of such a line goes
-    to ``show_line``, and only the last one to ``add_line``.
+    A progress bar starts its line again with carriage returns. Each state of such a line goes to
+    ``show_line``, and only the last one to ``add_line``.
     """
 
     encoding = "utf-8"
@@ -36,7 +34,6 @@ class LineStream(TextIOBase):
         self._show_line = show_line
         self._mask = mask
         self._pending = ""
-        self._has_deferred_break = self._was_flushed = False
         self._lock = threading.RLock()
 
     def writable(self) -> bool:
@@ -50,46 +47,29 @@ class LineStream(TextIOBase):
         with self._lock:
             if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
                 self._pending = ""  # A nested bar gives way to whatever comes next.
-            self._append(text)
+            self._pending += text
             if self._pending.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
                 self._pass_on(len(self._pending))
             elif _REDRAW_PATTERN.search(text):
-                self._show_state()
+                self.flush()
         return len(text)
 
     def flush(self) -> None:
         """Show the state of a line that is being redrawn."""
-        self._was_flushed = True
-        self._show_state()
-
-    def _show_state(self) -> None:
         with self._lock:
             if not _REDRAW_PATTERN.search(self._pending):
                 return
             self._pending = self._mask(self._pending)
             self._pass_on(self._pending.rfind("\n") + 1)
-            last_state_at = self._pending.rstrip().rfind("\r")
-            self._pending = self._pending[max(last_state_at, 0) :]
+            if _is_bar(self._pending):
+                last_state_at = self._pending.rstrip().rfind("\r")
+                self._pending = self._pending[max(last_state_at, 0) :]
             for line in self.list_unfinished_lines():
                 self._show_line(line)
 
     def list_unfinished_lines(self) -> list[str]:
         """Return the lines that have not been passed on. This never waits for a writer."""
         return self._split(self._pending)
-
-    def _append(self, text: str) -> None:
-        """Add ``text``, but defer the line break after a bar's state, since another may follow.
-
-        A bar flushes each of its states, which tells them from ordinary lines.
-        """
-        starts_line = self._has_deferred_break or not self._pending
-        defers_break = starts_line and bool(_REDRAW_WITH_BREAK_PATTERN.fullmatch(text))
-        if defers_break:
-            text = text.removesuffix("\n")
-        if self._has_deferred_break and not (defers_break and self._was_flushed):
-            text = f"\n{text}"
-        self._pending += text
-        self._has_deferred_break, self._was_flushed = defers_break, False
 
     def _pass_on(self, length: int) -> None:
         text, self._pending = self._pending[:length], self._pending[length:]
@@ -100,7 +80,11 @@ class LineStream(TextIOBase):
         text = _ESCAPE_SEQUENCE_PATTERN.sub("", text)
         if len(text.splitlines()) > 1:  # Splitting cuts a secret that has several lines.
             text = self._mask(text)
-        states = (
-            line.rstrip().rpartition("\r")[2] if "\r" in line else line for line in text.split("\n")
-        )
+        lines = text.replace("\r\n", "\n").split("\n")
+        states = (line.rstrip().rpartition("\r")[2] if _is_bar(line) else line for line in lines)
         return [line for state in states for line in state.splitlines() if line]
+
+
+def _is_bar(line: str) -> bool:
+    """Return whether a line is redrawn. A single carriage return inside it may be part of data."""
+    return line.startswith("\r") or line.count("\r") > 1

@@ -59,9 +59,6 @@ def test_logged_exception_is_kept_without_its_secret():
         # tqdm draws a bar one line down while another job has one too.
         (["\n", "\r1%", "\x1b[A", "\n", "\r2%", "\x1b[A"], ["2%"]),
         (["a\r\nb\r", "\n"], ["a", "b"]),
-        # In a management command, each write ends with a line break.
-        ([*(f"\r{n}%\n" for n in range(1_001)), "done\n"], ["1000%", "done"]),
-        (["\router\n", *["\n", "\rinner\n", "\x1b[A\n"] * 9, "done\n"], ["outer", "done"]),
         (["\r1%", "\ra is done\n", "\r1%", "\rb is done\n"], ["a is done", "b is done"]),
     ],
 )
@@ -73,11 +70,22 @@ def test_bar_that_redraws_itself_takes_one_line(writes, expected):
     assert messages(log_of(job)) == expected
 
 
-def test_whole_lines_that_begin_with_a_carriage_return_are_kept():
+@pytest.mark.parametrize("flush", [False, True])
+@pytest.mark.parametrize(
+    ("writes", "expected"),
+    [
+        (["\ra is done\n", "\rb is done\n"], ["a is done", "b is done"]),
+        (["bad SKU ", "AB-1\r", " (skipped)", "\n"], ["bad SKU AB-1", " (skipped)"]),
+        (["bad SKU AB-1\r (skipped)\r\n"], ["bad SKU AB-1", " (skipped)"]),
+        (["1\t\r\n", "2\t\r\n"], ["1\t", "2\t"]),
+    ],
+)
+def test_carriage_return_outside_a_bar_erases_nothing(writes, expected, flush):
     def job():
-        backwave.current().stdout.writelines(["\ra is done\n", "\rb is done\n"])
+        for text in writes:
+            print(text, end="", file=backwave.current().stdout, flush=flush)
 
-    assert messages(log_of(job)) == ["a is done", "b is done"]
+    assert messages(log_of(job)) == expected
 
 
 def test_bar_is_visible_while_it_runs():
