@@ -14,7 +14,6 @@ from django.core import mail
 from django.core.mail.backends.base import BaseEmailBackend
 from django.core.mail.backends.smtp import EmailBackend as SMTPBackend
 from django.db import Error as DatabaseError
-from django.db import transaction
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, InvalidOption, StoreError
@@ -41,6 +40,7 @@ from backwave_django.mail.replies import (
     mask_addresses_in_errors,
 )
 from backwave_django.store import inputs
+from backwave_django.store.opening import atomic
 from backwave_django.store.pooled import wrap_to_release_connection
 
 logger = SafeLogger("backwave")
@@ -129,7 +129,7 @@ class EmailBackend(BaseEmailBackend):
             return 0
 
     def _enqueue_all(self, messages: Sequence[tuple[dict[str, Any], Any]]) -> None:
-        with transaction.atomic(using=get_config().database):
+        with atomic(get_config().database):
             for fields, about in messages:
                 self._enqueue(fields, about=about)
 

@@ -6,8 +6,6 @@ import warnings
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from django.db import transaction
-
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
@@ -21,6 +19,7 @@ from backwave_django.jobs.validators import validate_instant
 from backwave_django.models import Job, Queue
 from backwave_django.operations.arguments import to_actor, to_time, validate_queue_name
 from backwave_django.store import default_store
+from backwave_django.store.opening import atomic
 from backwave_django.store.pooled import releases_pooled_connection
 
 if TYPE_CHECKING:
@@ -132,7 +131,7 @@ def pause_job_type(
     if not _is_known_job_type(names[0]):
         message = f"pausing the job type {names[0]!r}, which no code or stored job has"
         warnings.warn(message, stacklevel=3)
-    with transaction.atomic(using=get_config().database):
+    with atomic(get_config().database):
         changed = [
             store.pause_job_type(wire_name, until=paused_until, actor=actor, now=now)
             for wire_name in names
@@ -161,7 +160,7 @@ def resume_job_type(
     """
     actor, now = to_actor(actor, reason), to_time(now)
     store = default_store()
-    with transaction.atomic(using=get_config().database):
+    with atomic(get_config().database):
         changed = [
             store.resume_job_type(wire_name, actor=actor, now=now)
             for wire_name in _resolve_job_name_and_aliases(name)

@@ -48,7 +48,7 @@ class DjangoExecutor(Executor):
         from backwave_django.store.sql.deadlocks import stop_retrying_at_commit  # noqa: PLC0415
 
         is_outermost = connections[self.using].get_autocommit()
-        with _with_write_lock(self, transaction.atomic(using=self.using)):
+        with _with_write_lock(self, atomic(self.using)):
             if is_outermost:
                 stop_retrying_at_commit(self)
                 if self.database.read_committed is not None:
@@ -137,6 +137,20 @@ def _cursor_marking_rollback(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
         if wrapper.in_atomic_block and is_outage(error):
             wrapper.set_rollback(True)
         raise
+
+
+def atomic(using: str) -> AbstractContextManager[None]:
+    """Return Django's ``atomic()``, but one that never commits while autocommit is off.
+
+    SQLite's driver begins such a transaction only at its first write. Until then, releasing a
+    savepoint would commit.
+    """
+    wrapper = connections[using]
+    is_manual = not wrapper.in_atomic_block and not wrapper.get_autocommit()
+    if is_manual and wrapper.vendor == "sqlite" and not wrapper.connection.in_transaction:
+        with wrapper.cursor() as cursor:
+            cursor.execute("BEGIN IMMEDIATE")
+    return transaction.atomic(using=using)
 
 
 def open_job_transaction(

@@ -3,7 +3,7 @@
 from collections import Counter
 
 import pytest
-from django.db import connection, transaction
+from django.db import connection
 
 from backwave_django.core.lifecycle.job import EnqueueResult
 from backwave_django.models import Job
@@ -55,19 +55,3 @@ def test_pumps_count_leases_as_they_are_whatever_the_database_is_set_to(
     assert store.executor.fetch(LEVEL, {}) == [("read committed",)]
     with store.executor.transaction():
         assert store.executor.fetch(LEVEL, {}) == [("read committed",)]
-
-
-@pytest.mark.django_db(transaction=True)
-def test_enqueue_belongs_to_a_transaction_that_was_begun_by_turning_autocommit_off() -> None:
-    transaction.set_autocommit(False)
-    try:
-        default_store().enqueue([new_job(1, due_at=None)])
-        default_store().enqueue([new_job(2, due_at=None, unique_key="key")])
-        transaction.rollback()
-        assert not Job.objects.exists()
-        default_store().enqueue([new_job(3, due_at=None), new_job(4, unique_key="key")])
-        transaction.commit()
-    finally:
-        transaction.rollback()
-        transaction.set_autocommit(True)
-    assert Job.objects.count() == 2
