@@ -2,9 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.sampling import read_stacks
 from backwave_django.pumps.event_loop.task_groups import AttemptTasks
+from tests.support.interpreter import HAS_GIL
 from tests.support.pumps.attempts import build_leased_job, call_on_new_thread
 
 
@@ -12,6 +15,7 @@ async def hang():
     await asyncio.Future()  # hangs here
 
 
+@pytest.mark.skipif(not HAS_GIL, reason="reading other threads' frames is unsafe without the GIL")
 def test_burst_of_samples_reads_fewer_tasks_and_says_so():
     async def sample():
         job = build_leased_job("a")

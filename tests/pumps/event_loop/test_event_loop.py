@@ -14,6 +14,7 @@ import backwave_django as backwave
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.pumps.event_loop.loops import EventLoops
+from tests.support.interpreter import HAS_GIL
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO, SEEN
 from tests.support.waiting import until
@@ -215,8 +216,11 @@ def test_job_that_blocks_the_loop_is_named_while_others_run(caplog):
         GO.set()
         until(lambda: blocking.refresh().output == "unblocked")
     assert line.startswith(f"job {blocking.id} (loop.block) has blocked")
-    assert line.endswith("in block")
-    assert __file__ in line
+    if HAS_GIL:
+        assert line.endswith("in block")
+        assert __file__ in line
+    else:
+        assert line.endswith("its line is unknown without the GIL")
 
 
 def test_new_jobs_run_on_another_loop_when_the_first_one_is_blocked_permanently(caplog):
