@@ -49,25 +49,25 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         """
         return logging.getLogger(self._name)
 
-    def log(self, level: int, msg: object, *args: object, stack: str = "", **kwargs: Any) -> None:
+    def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
         """Log a line as ``Logger.log`` does, but escape control characters in ``args``.
 
         If ``msg`` puts the last value on a line of its own, as for a stack, that value keeps its
-        line breaks. A ``stack`` becomes the record's ``stack_info`` instead, which keeps it out of
-        the subject of Django's error email.
+        line breaks. A string passed as ``stack`` becomes the record's ``stack_info`` instead, which
+        keeps it out of the subject of Django's error email.
         """
         try:
             if args and self.logger.isEnabledFor(level):
                 last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
                 args = (*map(_escape_value, args[:-1]), last_arg)
-            if not stack:
+            if not (stack := kwargs.pop("stack", "")):
                 self.logger.log(level, msg, *args, stacklevel=2, **kwargs)
             elif self.logger.isEnabledFor(level):
                 file, line, function, _ = self.logger.findCaller(stacklevel=2)
+                kwargs["sinfo"] = _escape_value(stack, keep_line_breaks=True)
                 record = self.logger.makeRecord(
                     self._name, level, file, line, msg, args, None, function, **kwargs
                 )
-                record.stack_info = str(_escape_value(stack, keep_line_breaks=True))
                 self.logger.handle(record)
         except Exception:
             if not self._has_failed:
