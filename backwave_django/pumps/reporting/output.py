@@ -11,6 +11,7 @@ _MAX_PENDING_CHARS: Final = 100_000
 #: Django's commands colour their output if the worker has a terminal, whatever stream they get.
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 _REDRAW_PATTERN: Final = re.compile(r"\r(?!\n)")
+_REDRAW_IN_FIRST_LINE_PATTERN: Final = re.compile(r".*\r(?!\n)")
 _CURSOR_UP: Final = "\x1b[A"
 
 
@@ -47,6 +48,7 @@ class LineStream(TextIOBase):
         with self._lock:
             if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
                 self._pending = ""  # A nested bar gives way to whatever comes next.
+            self._mark_redrawn_line(text)
             self._pending += text
             if self._pending.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
                 self._pass_on(len(self._pending))
@@ -61,7 +63,7 @@ class LineStream(TextIOBase):
                 return
             self._pending = self._mask(self._pending)
             self._pass_on(self._pending.rfind("\n") + 1)
-            if _is_bar(self._pending):
+            if self._pending.startswith("\r"):
                 last_state_at = self._pending.rstrip().rfind("\r")
                 self._pending = self._pending[max(last_state_at, 0) :]
             for line in self.list_unfinished_lines():
@@ -70,6 +72,15 @@ class LineStream(TextIOBase):
     def list_unfinished_lines(self) -> list[str]:
         """Return the lines that have not been passed on. This never waits for a writer."""
         return self._split(self._pending)
+
+    def _mark_redrawn_line(self, text: str) -> None:
+        """Put a carriage return before the current line if ``text`` redraws it a second time.
+
+        That marks the line as a bar. The carriage returns of a single write may be part of data.
+        """
+        earlier, line_break, line = self._pending.rpartition("\n")
+        if "\r" in line and _REDRAW_IN_FIRST_LINE_PATTERN.match(text):
+            self._pending = f"{earlier}{line_break}\r{line}"
 
     def _pass_on(self, length: int) -> None:
         text, self._pending = self._pending[:length], self._pending[length:]
@@ -81,10 +92,10 @@ class LineStream(TextIOBase):
         if len(text.splitlines()) > 1:  # Splitting cuts a secret that has several lines.
             text = self._mask(text)
         lines = text.replace("\r\n", "\n").split("\n")
-        states = (line.rstrip().rpartition("\r")[2] if _is_bar(line) else line for line in lines)
+        states = (_last_state(line) for line in lines)
         return [line for state in states for line in state.splitlines() if line]
 
 
-def _is_bar(line: str) -> bool:
-    """Return whether a line is redrawn. A single carriage return inside it may be part of data."""
-    return line.startswith("\r") or line.count("\r") > 1
+def _last_state(line: str) -> str:
+    """Return the last state of a bar, and any other line as it is."""
+    return line.rstrip().rpartition("\r")[2] if line.startswith("\r") else line

@@ -53,6 +53,8 @@ def test_logged_exception_is_kept_without_its_secret():
     [
         ([*(f"\r{n}%" for n in range(1_001)), "\n", "done\n"], ["1000%", "done"]),
         (["1%", "\r", "2%", "\r"], ["2%"]),
+        (["start\n1%\r", "2%\r", "3%\r", "\n"], ["start", "3%"]),
+        (["\x1b[2K\r1%", "\x1b[2K\r2%"], ["2%"]),
         (["\r1%", "\r  \r", "note", "\n", "\r2%"], ["note", "2%"]),
         (["start\n\r1%", "\r\x1b[K2%"], ["start", "2%"]),
         (["\router", *["\n", "\rinner", "\x1b[A"] * 9, "\n"], ["outer"]),
@@ -77,6 +79,8 @@ def test_bar_that_redraws_itself_takes_one_line(writes, expected):
         (["\ra is done\n", "\rb is done\n"], ["a is done", "b is done"]),
         (["bad SKU ", "AB-1\r", " (skipped)", "\n"], ["bad SKU AB-1", " (skipped)"]),
         (["bad SKU AB-1\r (skipped)\r\n"], ["bad SKU AB-1", " (skipped)"]),
+        (["AB-1\rAB-2\rAB-3\n"], ["AB-1", "AB-2", "AB-3"]),
+        (["SKUs: ", "AB-1\rAB-2\r", " (skipped)\r\n"], ["SKUs: AB-1", "AB-2", " (skipped)"]),
         (["1\t\r\n", "2\t\r\n"], ["1\t", "2\t"]),
     ],
 )
