@@ -7,8 +7,6 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.db import transaction
-
 from backwave_django.compat import deprecation
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -16,6 +14,7 @@ from backwave_django.core.actions import Actor
 from backwave_django.models import FailureGroup
 from backwave_django.operations.arguments import create_audit_log_entry, to_actor, to_time
 from backwave_django.store import default_store
+from backwave_django.store.opening import atomic
 from backwave_django.store.pooled import releases_pooled_connection
 
 
@@ -70,7 +69,7 @@ def acknowledge_failure(
     """
     actor, now = to_actor(actor, reason), to_time(now)
     alias = get_config().database
-    with transaction.atomic(using=alias):
+    with atomic(alias):
         acknowledgement = {
             "acknowledged_at": now,
             "acknowledged_by": actor.name,

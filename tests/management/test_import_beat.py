@@ -7,7 +7,7 @@ from io import StringIO
 import pytest
 from django.core.management import call_command
 from django.core.management.base import CommandError
-from django.db import connection
+from django.db import connection, transaction
 
 import backwave_django as backwave
 from backwave_django.models import Schedule
@@ -94,6 +94,17 @@ def test_written_schedules_are_paused_until_they_are_enabled(beat_tables):
     assert not Schedule.objects.filter(enabled=True).exists()
     run("--write", "--enable")
     assert list(Schedule.objects.filter(enabled=True).values_list("name", flat=True)) == ["nightly"]
+
+
+def test_import_is_rolled_back_with_a_manual_transaction(beat_tables):
+    transaction.set_autocommit(False)
+    try:
+        run("--write")
+        assert Schedule.objects.exists()
+    finally:
+        transaction.rollback()
+        transaction.set_autocommit(True)
+    assert not Schedule.objects.exists()
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from argparse import ArgumentParser
 from typing import Any
 
 from django.core.management.base import CommandError
-from django.db import connections, transaction
+from django.db import connections
 
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
@@ -16,6 +16,7 @@ from backwave_django.core.settings.validators import choice_validator
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.management.base import DatabaseCommand, actor_from_options, add_actor_arguments
 from backwave_django.management.beat import read_beat_schedules
+from backwave_django.store.opening import atomic
 
 
 class Command(DatabaseCommand):
@@ -100,7 +101,7 @@ def _save_imported_schedule(spec: ScheduleSpec, *, enabled: bool, actor: Actor) 
     Raises ``ValueError`` if it cannot be changed.
     """
     now = monitor.database_clock()
-    with transaction.atomic(using=get_config().database):
+    with atomic(get_config().database):
         answer = operations.save_schedule(spec, actor=actor, now=now)
         if answer.result is not ActionResult.DONE:
             raise ValueError(answer.detail)
