@@ -21,6 +21,7 @@ COMMITS = {
     "1.3.0": "ea971a36fec90a80401aba719bde1607bf4550a4",
     "1.4.0": "1240109730105ae91cdca431d5ee8d590660dc08",
     "1.5.0": "04f6a3a105a6a7fd45c473212c839d6822fb2e52",
+    "1.6.0": "7d732f90f474d89dd37b8ba365caa9d04ae3961b",
 }
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
 CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
