@@ -21,6 +21,7 @@ from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.pumps.attempts.interruption import InterruptGuard
+from backwave_django.pumps.attempts.leaked_locks import release_leaked_locks
 from backwave_django.store import celery_results as tables
 
 T = TypeVar("T")
@@ -138,8 +139,11 @@ def _run_with_sigusr1_soft_limit(
     call: Callable[[], T], seconds: float, announce: Callable[[], object]
 ) -> T:
     """Enforce a soft limit with SIGUSR1, as Celery does, because tasks may use SIGALRM."""
+    was_interrupted = False
 
     def exceed(*_: object) -> NoReturn:
+        nonlocal was_interrupted
+        was_interrupted = True
         raise SoftTimeLimitExceeded
 
     interrupt = partial(signal.pthread_kill, threading.get_ident(), signal.SIGUSR1)
@@ -150,6 +154,8 @@ def _run_with_sigusr1_soft_limit(
         return call()
     finally:
         signal.signal(signal.SIGUSR1, lambda *_: None)
+        if was_interrupted:
+            release_leaked_locks()
         timer.cancel()
         timer.join()
         signal.signal(signal.SIGUSR1, previous_handler)

@@ -69,6 +69,11 @@ PRIVATE_NAMES: Final = (
     *TASK_STATE,
     *_apis_from_paths("workers cannot start", "importlib._imp"),
     *_apis_from_paths(
+        "an interrupted job fails with an AttributeError, and may block logging",
+        "logging._lock",
+        "logging._handlerList",
+    ),
+    *_apis_from_paths(
         "an asyncio timeout around a durable wait is ignored instead of refused",
         "asyncio:BaseEventLoop._scheduled",
         "asyncio:TimerHandle._callback",
@@ -260,7 +265,8 @@ PRIVATE_NAMES: Final = (
 PATCHES: Final = (
     # In pumps and the test harness
     *_apis_from_paths(
-        "attempts do not keep INFO lines",
+        "attempts do not keep all their log lines",
+        "logging:Logger.callHandlers",
         "logging:Logger.isEnabledFor",
         "logging:Logger.handle",
     ),

@@ -24,7 +24,6 @@ after a lock is acquired. The exception is set at most once. So it may leave ``r
 instruction, and no other follows.
 """
 
-import _imp
 import asyncio
 import ctypes
 import signal
@@ -38,6 +37,7 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
+from backwave_django.pumps.attempts.leaked_locks import release_leaked_locks
 from backwave_django.pumps.clock import Clock, SystemClock
 from backwave_django.pumps.event_loop.task_groups import get_attempt_tasks
 from backwave_django.pumps.exception_groups import find_control_exception
@@ -85,10 +85,7 @@ class InterruptGuard:
                 exception_set.acquire()
                 for _ in range(_PENDING_EXCEPTION_CHECKS):
                     continue
-                # An exception just after importlib has taken its global lock leaves that locked,
-                # and every other thread would hang at its next import.
-                with suppress(RuntimeError):  # This thread does not hold it.
-                    _imp.release_lock()
+                release_leaked_locks()
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` and return its result. A stop request or a timeout cancels the task.
