@@ -1,12 +1,17 @@
-"""Loggers that never raise, and that escape values so that no value can forge a log line."""
+"""Loggers that are safe to use anywhere.
+
+They never raise, they escape values so that no value can forge a log line, and they keep Sentry
+from attaching our variables, which hold the arguments of jobs.
+"""
 
 import logging
+import sys
 import traceback
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from functools import cached_property, lru_cache
+from functools import cache, cached_property, lru_cache
 from typing import Any, Final
 from uuid import UUID
 
@@ -57,6 +62,8 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         keeps it out of the subject of Django's error email.
         """
         try:
+            if sentry_scope := sys.modules.get("sentry_sdk.scope"):
+                _register_with_sentry(getattr(sentry_scope, "add_global_event_processor", None))
             if args and self.logger.isEnabledFor(level):
                 last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
                 args = (*map(_escape_value, args[:-1]), last_arg)
@@ -74,6 +81,33 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
                 self._has_failed = True
                 with suppress(Exception):  # the standard error stream may be closed
                     traceback.print_exc()
+
+
+@cache
+def _register_with_sentry(add_event_processor: Callable[[Any], object] | None) -> None:
+    if add_event_processor is not None:  # Another thread may still be importing the SDK.
+        add_event_processor(_remove_variables_from_event)
+
+
+def _remove_variables_from_event(event: dict[str, Any], hint: dict[str, Any]) -> dict[str, Any]:
+    """Remove our variables from the event that Sentry makes of one of our log lines."""
+    record = hint.get("log_record")
+    if record is None or record.name.partition(".")[0] != "backwave":
+        return event
+    # The stack of the thread that logs is ours. Without this key, the SDK would add it later.
+    event["threads"] = {"values": []}
+    frames = [
+        frame
+        for exception in event.get("exception", {}).get("values", ())
+        for frame in (exception.get("stacktrace") or {}).get("frames", ())
+    ]
+    # In the traceback of a failed job, our frames are already empty, and the job's own are wanted.
+    # In any other traceback, the libraries that we have called hold the same values as we do.
+    our_frames = (each for each in frames if str(each.get("module")).startswith("backwave_django"))
+    if any(frame.get("vars") for frame in our_frames):
+        for frame in frames:
+            frame.pop("vars", None)
+    return event
 
 
 @lru_cache(maxsize=1_000)

@@ -23,6 +23,10 @@ if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
 
 _FRAME_PATTERN: Final = re.compile(r'(?m)^  File "(.*)", line (\d+), in (.*)\n(?:    (.*))?')
+#: The source lines under a frame, with the markers below them.
+_SOURCE_LINES_PATTERN: Final = re.compile(r'(?m)^(  File ".*\n)(?:    .*\n)+')
+#: The indented lines of one stack. A heading stands between two stacks.
+_STACK_PATTERN: Final = re.compile(r'(?m)^  File ".*\n(?:  .*\n)*')
 #: What to report for the causes that may have no exception.
 _FAILURE_BY_CAUSE: Final = {
     Cause.INTERRUPTED: Failure(
@@ -73,7 +77,8 @@ def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None
         "value": mask_text(failure.message),
         "mechanism": _exception_mechanism(is_final=is_final),
     }
-    if frames := _parse_frames(failure.traceback):
+    traceback = _apply_source_context_option(failure.traceback)
+    if frames := _parse_first_stack(traceback):
         exception["stacktrace"] = {"frames": frames}
     event: Event = {
         "level": "error" if is_final else "warning",
@@ -81,12 +86,26 @@ def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None
         "transaction": wire_name,
         # Sentry would group by the stack, but samples differ, and there may be none.
         "fingerprint": ["backwave", wire_name, failure.error_class],
-        "extra": {"traceback": mask_traceback(failure.traceback)} if failure.traceback else {},
+        "extra": {"traceback": mask_traceback(traceback)} if traceback else {},
     }
     sentry_sdk.capture_event(event)
 
 
-def _parse_frames(traceback: str) -> list[dict[str, object]]:
+def _apply_source_context_option(traceback: str) -> str:
+    """Return ``traceback``, without its source lines if the project sends Sentry no source."""
+    options = sentry_sdk.get_client().options
+    is_off_in_version_2 = not options.get("include_source_context", True)
+    is_off_in_version_3 = (options.get("data_collection") or {}).get("frame_context_lines") == 0
+    if is_off_in_version_2 or is_off_in_version_3:
+        return _SOURCE_LINES_PATTERN.sub(r"\1", traceback)
+    return traceback
+
+
+def _parse_first_stack(traceback: str) -> list[dict[str, object]]:
+    """Return the frames of the job function. Its other tasks and threads have their own stacks."""
+    stack = _STACK_PATTERN.search(traceback)
+    if stack is None:
+        return []
     return [
         {
             "abs_path": file,
@@ -95,14 +114,14 @@ def _parse_frames(traceback: str) -> list[dict[str, object]]:
             "function": function,
             "context_line": source,
         }
-        for file, line, function, source in _FRAME_PATTERN.findall(traceback)
+        for file, line, function, source in _FRAME_PATTERN.findall(stack[0])
     ]
 
 
 @log_and_suppress_errors()
 def add_traceback_to_scope(traceback: str) -> None:
     """Put a stored traceback on the events that others send from the current isolation scope."""
-    sentry_sdk.set_extra("traceback", mask_traceback(traceback))
+    sentry_sdk.set_extra("traceback", mask_traceback(_apply_source_context_option(traceback)))
 
 
 @log_and_suppress_errors()

@@ -1,5 +1,6 @@
 """The events of failed jobs, from pumps in the test's own process."""
 
+import asyncio
 import json
 import logging
 import threading
@@ -12,6 +13,8 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.payload.codec import decode_call
+from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, Lease
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
@@ -253,3 +256,64 @@ def test_the_event_of_a_job_without_a_lease_says_why_it_ended(init_sentry, inbox
     default_store().expire_leases(limit=10, now=timezone.now())
     (event,) = inbox.events
     assert reason in event["exception"]["values"][0]["value"]
+
+
+def hang(password: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    ctx.wait(60)
+
+
+@pytest.mark.parametrize("attach_stacktrace", [False, True])
+@pytest.mark.parametrize("is_integrated", [False, True])
+def test_line_about_a_timeout_has_no_variables(
+    init_sentry, inbox, settings, attach_stacktrace, is_integrated
+):
+    if not is_integrated:
+        configure(settings, ENABLED=False)
+    init_sentry(event_level=logging.WARNING, attach_stacktrace=attach_stacktrace)
+    with temporary_job_type(hang, retry=TWICE, timeout=0.3) as job:
+        job.enqueue(password=TOKEN)
+        run_jobs()
+    assert any("exceeded its timeout" in error_name(each) for each in inbox.events)
+    assert TOKEN not in json.dumps(inbox.events)
+    assert '"vars"' not in json.dumps(inbox.events)
+
+
+def test_line_about_an_error_in_our_code_has_no_variables(init_sentry, inbox):
+    init_sentry()
+    try:
+        decode_call("{" + TOKEN)
+    except backwave.BackwaveError:
+        SafeLogger("backwave.pump").exception("halted")
+    (event,) = inbox.events
+    assert event["exception"]["values"][-1]["stacktrace"]["frames"]
+    assert '"vars"' not in json.dumps(event)
+
+
+def test_timeout_has_no_source_lines_if_the_project_sends_none(init_sentry, inbox):
+    if IS_VERSION_2:
+        init_sentry(include_source_context=False)
+    else:
+        init_sentry(data_collection={"frame_context_lines": 0})
+    with temporary_job_type(hang, retry=ONCE, timeout=0.3) as job:
+        job.enqueue(password=TOKEN)
+        run_jobs()
+    (event,) = inbox.events
+    assert event["exception"]["values"][0]["stacktrace"]["frames"][0]["function"] == "hang"
+    assert "ctx.wait(60)" not in json.dumps(event)
+
+
+def test_timeout_of_a_job_with_several_tasks_has_one_stack(init_sentry, inbox):
+    async def fetch():
+        await asyncio.Event().wait()
+
+    async def fetch_all():
+        await asyncio.gather(fetch(), fetch())
+
+    init_sentry()
+    with temporary_job_type(fetch_all, retry=ONCE, timeout=0.3) as job:
+        job.enqueue()
+        run_jobs()
+    (event,) = inbox.events
+    frames = event["exception"]["values"][0]["stacktrace"]["frames"]
+    assert [each["function"] for each in frames] == ["fetch_all"]
+    assert ", in fetch\n" in event["extra"]["traceback"]
