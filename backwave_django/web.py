@@ -197,7 +197,8 @@ class _WebProcessPumps:
 
     def _drain(self) -> None:
         self._stopping.set()
-        if self._node is not None:
+        if self._node is not None and not self._node.is_draining:
+            logger.info("the web server is stopping, shutting down its pumps")
             self._node.drain()
 
     def _run_pumps_until_stopped(self) -> None:

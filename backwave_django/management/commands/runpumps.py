@@ -51,8 +51,8 @@ from backwave_django.pumps.node.old_pumps import warn_of_outdated_pumps
 from backwave_django.pumps.node.shutdown import (
     EXIT_DRAINED,
     EXIT_JOBS_ABANDONED,
+    log_planned_exit,
     stopping_after,
-    warn_of_due_jobs_left,
 )
 from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite
 from backwave_django.pumps.node.terminal import (
@@ -343,12 +343,8 @@ class Command(BaseCommand):
             _start_supervisor_threads(runner, plan, config, stack)
             _start_max_time_timer(runner, options["max_time"], stack)
             code = runner.run(ends_process=self._is_run_from_command_line())
-            if (
-                plan.stop != PumpStopConditions()
-                and code == EXIT_DRAINED
-                and not runner.is_draining
-            ):
-                warn_of_due_jobs_left(plan, using=config.database)
+            if plan.stop != PumpStopConditions() and not runner.is_draining:
+                log_planned_exit(plan, code=code, using=config.database)
             return code
 
     def _create_runner(

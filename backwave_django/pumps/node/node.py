@@ -151,7 +151,11 @@ class Node:
                 pump.start()
             remaining = set(self.pumps)
             supervise = partial(
-                self._supervise_pumps, remaining, announce_shutdown, ends_process=ends_process
+                self._supervise_pumps,
+                remaining,
+                signals,
+                announce_shutdown,
+                ends_process=ends_process,
             )
             if self._main_thread is None:
                 supervise()
@@ -170,11 +174,17 @@ class Node:
         return self._exit_code(has_stuck_pumps=bool(remaining))
 
     def _supervise_pumps(
-        self, remaining: set[Pump], announce_shutdown: ShutdownNotifier, *, ends_process: bool
+        self,
+        remaining: set[Pump],
+        signals: StopSignals,
+        announce_shutdown: ShutdownNotifier,
+        *,
+        ends_process: bool,
     ) -> None:
         """Supervise the pumps in ``remaining`` until they have ended, or a shutdown times out."""
         while (remaining or self._scheduled_restarts) and self._shutdown.should_wait(remaining):
             self._wait_for_pump_exit(remaining)
+            signals.log_first_signal()
             remaining.update(self._restart_due_pumps())
             self._stop_if_requested_or_oversized()
             if self._shutdown.is_requested:

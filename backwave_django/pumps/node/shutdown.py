@@ -187,6 +187,7 @@ class StopSignals:
         self._ends_process = ends_process
         self._clock = SystemClock()
         self._first_signal_at: float | None = None
+        self._unlogged_signal: int | None = None
         self._previous_handlers: dict[
             int, signal.Handlers | Callable[..., object] | int | None
         ] = {}
@@ -198,11 +199,21 @@ class StopSignals:
         return self
 
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        self.log_first_signal()
         if self._ends_process and exc_type is None:
             self.ignore()
             return
         for signum, handler in self._previous_handlers.items():
             signal.signal(signum, handler)
+
+    def log_first_signal(self) -> None:
+        """Log the signal that has asked for the shutdown, once. Call it regularly.
+
+        The signal's handler cannot do that, because it may have interrupted a write to the log.
+        """
+        if (signum := self._unlogged_signal) is not None:
+            self._unlogged_signal = None
+            logger.info("received %s, shutting down", signal.Signals(signum).name)
 
     def ignore(self) -> None:
         """Ignore SIGINT and SIGTERM from now on, because nothing is left to stop."""
@@ -214,6 +225,7 @@ class StopSignals:
         now = self._clock.monotonic()
         if self._first_signal_at is None:
             self._first_signal_at = now
+            self._unlogged_signal = signum
             self._on_first_signal(signum)
         elif not is_same_request(signum, seconds_later=now - self._first_signal_at):
             self._on_repeated_signal(signum)
@@ -243,7 +255,19 @@ def exit_immediately(signum: int) -> None:
     os._exit(exit_code_for_signal(signum))
 
 
-def warn_of_due_jobs_left(plan: NodePlan, *, using: str) -> None:
+def log_planned_exit(plan: NodePlan, *, code: int, using: str) -> None:
+    """Log which options have ended the worker, and any due jobs that it leaves."""
+    if code not in {EXIT_DRAINED, EXIT_JOBS_ABANDONED}:
+        return  # An error has ended it, and was logged.
+    stop = plan.stop
+    options = {"--drain": stop.when_idle, "--once": stop.once, "--max-jobs": stop.max_jobs}
+    given = [option for option, value in options.items() if value]
+    logger.info("finished, exiting because of %s", " or ".join(given))
+    if code == EXIT_DRAINED:
+        _warn_of_due_jobs_left(plan, using=using)
+
+
+def _warn_of_due_jobs_left(plan: NodePlan, *, using: str) -> None:
     """Log the queues in which ``--drain`` leaves due jobs. Raises nothing.
 
     A limit, a pause or a window may hold such jobs back, or they became due after their group

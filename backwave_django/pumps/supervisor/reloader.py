@@ -109,7 +109,7 @@ class Reloader:
         With ``ends_process``, later signals are ignored, because the caller exits with this code.
         """
         put = self._events.put
-        with StopSignals(on_first=put, on_repeat=put, ends_process=ends_process):
+        with StopSignals(on_first=put, on_repeat=put, ends_process=ends_process) as signals:
             self._start_child()
             while not (self._is_done or (self.is_draining and self._child is None)):
                 try:
@@ -123,6 +123,7 @@ class Reloader:
                     kill_children((self._child,) if self._child else ())
                     return exit_code_for_signal(event)
                 else:
+                    signals.log_first_signal()
                     self.is_draining = True
                     if self._child is not None:
                         self._child.drain()

@@ -146,6 +146,7 @@ class Supervisor:
         )
         with signals, worker_context as announce_shutdown:
             while True:
+                signals.log_first_signal()
                 if self._is_drain_requested:
                     self._begin_graceful_shutdown()
                 if self.is_draining:

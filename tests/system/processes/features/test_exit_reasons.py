@@ -1,0 +1,29 @@
+"""A worker that exits in an orderly way says why, once."""
+
+import signal
+
+import pytest
+
+from backwave_django.models import Pump
+from tests.system.processes.app import jobs
+
+
+@pytest.mark.platform("posix")
+@pytest.mark.parametrize(
+    ("name", "options"),
+    [("SIGTERM", []), ("SIGINT", []), ("SIGTERM", ["--processes=2"]), ("SIGTERM", ["--reload"])],
+)
+def test_idle_worker_names_the_signal(runner, name, options):
+    worker = runner.runpumps(*options)
+    runner.until(Pump.objects.exists)
+    worker.signal(getattr(signal, name))
+    assert worker.wait() == 0
+    assert worker.log.count(f"received {name}, shutting down") == 1
+
+
+@pytest.mark.parametrize("option", ["--drain", "--once", "--max-jobs=1"])
+def test_worker_names_the_option_that_ends_it(runner, option):
+    jobs.noop.enqueue()
+    worker = runner.runpumps(option)
+    assert worker.wait() == 0
+    assert worker.log.count(f"exiting because of {option.partition('=')[0]}") == 1
