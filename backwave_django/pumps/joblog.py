@@ -1,6 +1,9 @@
 """Keeps the log lines of a job function with its attempt.
 
-While a job function runs, every record made in its context is kept with the attempt, up to a limit.
+While a job function runs, every record that is logged in its context is kept with the attempt, up
+to a limit. In a job's own process, so are the records of all other threads. A record must pass the
+filters of its logger, and then those of the logger ``backwave.stored_logs``.
+
 To have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
     "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter", "default": "-"}}
@@ -17,11 +20,12 @@ import threading
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
+from copy import copy
 from datetime import UTC, datetime
 from functools import lru_cache
 from io import TextIOBase
-from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Final
+from itertools import accumulate, count
+from typing import TYPE_CHECKING, ClassVar, Final
 from uuid import UUID
 
 from backwave_django.conf import get_config
@@ -33,6 +37,7 @@ from backwave_django.jobs.masking.quotes import JobSecrets, get_attempt_secrets
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.logs import current_job_log
 from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_fields
+from backwave_django.pumps.reporting.journal import MAX_LINES, LogJournal
 from backwave_django.pumps.reporting.output import LineStream
 from backwave_django.pumps.reporting.tracebacks import describe_exception, truncate_middle
 
@@ -42,39 +47,63 @@ if TYPE_CHECKING:
 #: A log is read next to the outcome. Longer logs belong in a logging system.
 MAX_LOG_CHARS: Final = 16_000
 _MAX_LINE_CHARS: Final = 1_000
-#: Beyond this, lines in the middle are only counted, so that a verbose job cannot grow the process.
-_MAX_LINES: Final = 500
 _GAP_NOTE_CHARS: Final = 40
 #: Lines that people see while the attempt is running.
-_LIVE_TAIL_LINES: Final = 10
+LIVE_TAIL_LINES: Final = 10
+#: The filters of this logger apply to every stored line. Nothing is ever logged to it.
+_STORED_LOGS: Final = logging.getLogger("backwave.stored_logs")
 _stream_creation_lock: Final = threading.Lock()
 
 
 class JobLog:
-    """The lines that one attempt has logged so far."""
+    """The lines that one attempt has logged so far.
+
+    In the attempt's own process, the lines also go to ``journal``, from which the pump reads them.
+    """
+
+    #: In a job's own process, the log of its only attempt.
+    of_whole_process: ClassVar[JobLog | None] = None
 
     __slots__ = (
         "_dropped_count",
         "_job",
+        "_journal",
+        "_line_numbers",
         "_lines",
         "_mistakes",
         "_progress_buffer",
         "_pump",
         "_secrets",
         "_stream",
+        "_unfinished_lines",
+        "has_ended",
     )
 
     def __init__(
-        self, job: LeasedJob, *, pump: PumpInfo | None, progress_buffer: ProgressBuffer
+        self,
+        job: LeasedJob,
+        *,
+        pump: PumpInfo | None,
+        progress_buffer: ProgressBuffer,
+        journal: LogJournal | None = None,
     ) -> None:
         self._job = job
         self._pump = pump
         self._lines: list[str] = []
+        self._line_numbers = count(1)
+        #: The output of ``ctx.stdout`` that has been flushed, but has no final line break yet.
+        self._unfinished_lines: list[str] = []
         self._dropped_count = 0
         self._progress_buffer = progress_buffer
+        self._journal = journal
         self._secrets: JobSecrets | None = None
         self._mistakes: tuple[tuple[str, str], ...] = ()
         self._stream: LineStream | None = None
+        #: Whether the attempt is over. Its stream is still flushed when it is garbage collected,
+        #: and heartbeats must not spend their room on that.
+        self.has_ended = False
+        if journal is not None:
+            JobLog.of_whole_process = self
 
     @property
     def lease_id(self) -> UUID:
@@ -93,16 +122,28 @@ class JobLog:
         """The stream behind ``ctx.stdout``."""
         with _stream_creation_lock:
             self._stream = self._stream or LineStream(
-                add_line=lambda line: self.add(_make_output_record(line)),
-                show_line=self._show_output,
+                add_line=self._add_output,
+                show_lines=self._show_unfinished_output,
                 mask=lambda text: self.secrets.mask_for_storage(text, max_chars=0),
             )
         return self._stream
 
-    def _show_output(self, line: str) -> None:
-        if get_config().history == "detail":
-            tail = [*self._lines[1 - _LIVE_TAIL_LINES :], self._format(_make_output_record(line))]
-            self._progress_buffer.set_log_lines(self._job.lease_id, tail)
+    def _add_output(self, line: str) -> None:
+        if self._unfinished_lines:
+            self._show_unfinished_output([])  # They are whole lines now.
+        self.add(_make_output_record(line))
+
+    def _show_unfinished_output(self, lines: list[str]) -> None:
+        self._unfinished_lines = self._format_output(lines[-LIVE_TAIL_LINES:])
+        if self._journal is not None:
+            self._journal.write_unfinished(self._unfinished_lines)
+        else:
+            self._show_last_lines()
+
+    def _show_last_lines(self) -> None:
+        if not self.has_ended:
+            lines = self._lines[-LIVE_TAIL_LINES:] + self._unfinished_lines
+            self._progress_buffer.set_log_lines(self._job.lease_id, lines[-LIVE_TAIL_LINES:])
 
     def add_mistake(self, key: tuple[str, str], message: str) -> None:
         """Add a warning of ``warn_of_mistake``, once for each text and subject in ``key``."""
@@ -118,18 +159,39 @@ class JobLog:
         is_known_mistake = any(record.msg is text for text, _subject in self._mistakes)
         if is_known_mistake or get_config().history != "detail":
             return
-        self._lines.append(self._format(record))
-        if len(self._lines) > _MAX_LINES:
-            del self._lines[_MAX_LINES // 2]
+        line = self._filter_and_format(record)
+        if line is None:
+            return
+        self._lines.append(line)
+        if len(self._lines) > MAX_LINES:  # A verbose job must not grow the process.
+            del self._lines[MAX_LINES // 2]
             self._dropped_count += 1
-        self._progress_buffer.set_log_lines(self._job.lease_id, self._lines[-_LIVE_TAIL_LINES:])
+        if self._journal is None:
+            self._show_last_lines()
+        elif not self.has_ended:  # Our own line about the end is not part of the job's log.
+            self._journal.write_line(line, number=next(self._line_numbers))
+
+    def _format_output(self, lines: list[str]) -> list[str]:
+        if get_config().history != "detail":
+            return []
+        formatted = (self._filter_and_format(_make_output_record(line)) for line in lines)
+        return [line for line in formatted if line is not None]
+
+    def _filter_and_format(self, record: logging.LogRecord) -> str | None:
+        if not _STORED_LOGS.filters:
+            return self._format(record)
+        # Filters may change a record, and the project's handlers are still to get this one.
+        filtered = _apply_filters(_STORED_LOGS, copy(record))
+        return None if filtered is None else self._format(filtered)
 
     def _format(self, record: logging.LogRecord) -> str:
         timestamp = datetime.fromtimestamp(record.created, UTC).time().isoformat("milliseconds")
         prefix = f"{timestamp} {record.levelname} {record.name}: "
         try:
             message = record.getMessage()
-            if isinstance(record.exc_info, tuple) and record.exc_info[1] is not None:
+            if record.exc_text:  # No formatter has seen the record yet, so a filter has set this.
+                message += f"\n{record.exc_text}"
+            elif isinstance(record.exc_info, tuple) and record.exc_info[1] is not None:
                 message += f"\n{describe_exception(record.exc_info[1])}"
             message = self.secrets.mask_for_storage(
                 message, max_chars=_MAX_LINE_CHARS - len(prefix)
@@ -163,20 +225,34 @@ class JobLog:
     def text(self) -> str | None:
         """Return the log so far, or ``None`` if it is empty. Safe from any thread."""
         lines = self._lines.copy()
-        if self._stream is not None and get_config().history == "detail":
-            unfinished = self._stream.list_unfinished_lines()
-            lines += [self._format(_make_output_record(line)) for line in unfinished]
-        return _join_start_and_end(lines, dropped=self._dropped_count) if lines else None
+        if self._stream is not None:
+            lines += self._format_output(self._stream.list_unfinished_lines())
+        return join_start_and_end(lines, dropped=self._dropped_count) if lines else None
+
+
+def _apply_filters(logger: logging.Logger, record: logging.LogRecord) -> logging.LogRecord | None:
+    """Return ``record`` as the filters of ``logger`` leave it, or ``None`` if they drop it.
+
+    A filter that raises must neither fail the job, nor let through what it was meant to hide.
+    """
+    try:
+        result: object = logger.filter(record)
+    except Exception as error:
+        note = f"<withheld, because a filter raised {type(error).__name__}>"
+        return logging.LogRecord(record.name, record.levelno, "", 0, note, None, None)
+    if isinstance(result, logging.LogRecord):  # From Python 3.12, a filter may return a new one.
+        return result
+    return record if result else None
 
 
 def _make_output_record(line: str) -> logging.LogRecord:
     return logging.LogRecord("stdout", logging.INFO, "", 0, line, None, None)
 
 
-def _join_start_and_end(lines: list[str], *, dropped: int) -> str:
+def join_start_and_end(lines: list[str], *, dropped: int) -> str:
     """Join as many of the first and last lines as fit. ``dropped`` are missing from the middle."""
     text = "\n".join(lines)
-    if not dropped and len(text) <= MAX_LOG_CHARS and len(lines) <= _MAX_LINES:
+    if not dropped and len(text) <= MAX_LOG_CHARS and len(lines) <= MAX_LINES:
         return text
     first, last = _count_lines_in_half(lines), _count_lines_in_half(reversed(lines))
     note = f"... {dropped + len(lines) - first - last:,} more lines ..."
@@ -185,7 +261,7 @@ def _join_start_and_end(lines: list[str], *, dropped: int) -> str:
 
 def _count_lines_in_half(lines: Iterable[str]) -> int:
     sizes = list(accumulate(len(line) + 1 for line in lines))
-    return min(bisect_right(sizes, (MAX_LOG_CHARS - _GAP_NOTE_CHARS) // 2), _MAX_LINES // 2)
+    return min(bisect_right(sizes, (MAX_LOG_CHARS - _GAP_NOTE_CHARS) // 2), MAX_LINES // 2)
 
 
 def _has_configured_level(logger: logging.Logger) -> bool:
@@ -227,54 +303,49 @@ class JobFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""
-        log = current_log.get()
+        log = current_log.get() or JobLog.of_whole_process
         for name, value in (self._no_job_fields if log is None else log.fields()).items():
             if not hasattr(record, name):
                 setattr(record, name, value)
         return True
 
 
-class _CapturingRecordFactory:
-    """A log record factory that adds each record to its attempt's log.
-
-    It wraps the factory that was installed before it.
-    """
-
-    def __init__(self, wrapped_factory: Any) -> None:
-        self._wrapped_factory = wrapped_factory
-
-    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
-        record: logging.LogRecord = self._wrapped_factory(*args, **kwargs)
-        log = current_log.get()
-        # Without a name it comes from makeLogRecord(), which fills in its fields only later.
-        if log is not None and record.name is not None:
-            log.add(record)
-        return record
-
-
-def install_job_log_capture() -> None:
-    """Set up logging in this process so that each attempt stores the lines that it logs."""
-    factory = logging.getLogRecordFactory()
-    if not isinstance(factory, _CapturingRecordFactory):
-        logging.setLogRecordFactory(_CapturingRecordFactory(factory))
-    _enable_info_in_jobs()
-
-
 @lru_cache(maxsize=1)
-def _enable_info_in_jobs() -> None:
-    """Patch ``Logger`` once, so that jobs can log ``INFO`` lines while other code cannot."""
-    is_enabled, handle = logging.Logger.isEnabledFor, logging.Logger.handle
+def install_job_log_capture() -> None:
+    """Patch ``Logger`` once, so that each attempt stores the lines that it logs.
 
-    def is_captured(logger: logging.Logger, level: int) -> bool:
-        log = current_log.get() if logging.INFO <= level < logging.WARNING else None
-        return log is not None and log.should_capture_info_from(logger)
+    Jobs can then log ``INFO`` lines while other code cannot.
+    """
+    is_enabled = logging.Logger.isEnabledFor
+    handle = logging.Logger.handle
+    call_handlers = logging.Logger.callHandlers
 
     def is_enabled_or_captured(self: logging.Logger, level: int) -> bool:
-        return is_enabled(self, level) or (level >= logging.INFO and is_captured(self, level))
+        if is_enabled(self, level):
+            return True
+        return level >= logging.INFO and _find_log_that_alone_wants(self, level) is not None
 
-    def handle_unless_capture_only(self: logging.Logger, record: logging.LogRecord) -> None:
-        if not (record.levelno and is_captured(self, record.levelno)):
+    def handle_or_only_store(self: logging.Logger, record: logging.LogRecord) -> None:
+        log = _find_log_that_alone_wants(self, record.levelno or logging.NOTSET)
+        if log is None:
             handle(self, record)
+        elif filtered := _apply_filters(self, record):
+            log.add(filtered)
+
+    def store_and_call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
+        # ``handle`` calls this once the record has passed the logger's filters.
+        if log := current_log.get() or JobLog.of_whole_process:
+            log.add(record)
+        call_handlers(self, record)
 
     logging.Logger.isEnabledFor = is_enabled_or_captured  # type: ignore[method-assign]
-    logging.Logger.handle = handle_unless_capture_only  # type: ignore[method-assign]
+    logging.Logger.handle = handle_or_only_store  # type: ignore[method-assign]
+    logging.Logger.callHandlers = store_and_call_handlers  # type: ignore[method-assign]
+
+
+def _find_log_that_alone_wants(logger: logging.Logger, level: int) -> JobLog | None:
+    """Return the attempt's log if a line of this level is made for it, and for no handler."""
+    if not logging.INFO <= level < logging.WARNING:
+        return None
+    log = current_log.get() or JobLog.of_whole_process
+    return log if log is not None and log.should_capture_info_from(logger) else None

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.event_loop.task_groups import AttemptTasks
     from backwave_django.pumps.joblog import JobLog
     from backwave_django.pumps.reporting.error_tracker import AttemptReporter
+    from backwave_django.pumps.reporting.journal import LogJournal
 
 
 STILL_WAITING: Final = datetime.max.replace(tzinfo=UTC)
@@ -95,8 +96,10 @@ class Assignment(Struct, eq=False):
     #: Set while the attempt runs in its own process. It is done once that process has sent the
     #: stack of its timeout, or has ended.
     timeout_stack_sent: Future[None] | None = None
-    #: What the attempt's own process has sent of its log.
+    #: What the attempt's own process has logged so far.
     relayed_log: str | None = None
+    #: In a job's own process, where its log goes.
+    journal: LogJournal | None = None
 
     @property
     def is_in_other_process(self) -> bool:

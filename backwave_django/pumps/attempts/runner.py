@@ -326,6 +326,8 @@ class AttemptRunner:
         except BaseException as error:
             return self._fail_after_scope_error(assignment, error, started_at=started_at)
         finally:
+            if assignment.log is not None:
+                assignment.log.has_ended = True
             self._progress.forget(job.lease_id)
 
     async def _arun_on_event_loop(self, assignment: Assignment) -> e.AttemptEnded:
@@ -345,6 +347,8 @@ class AttemptRunner:
         except BaseException as error:
             return self._fail_after_scope_error(assignment, error, started_at=started_at)
         finally:
+            if assignment.log is not None:
+                assignment.log.has_ended = True
             self._progress.forget(job.lease_id)
 
     def _fail_after_scope_error(
@@ -468,7 +472,10 @@ class AttemptRunner:
         for observer in self._observers:
             observer.on_attempt_started(job)
         log = assignment.log = JobLog(
-            job, pump=self.attempt_logger.pump, progress_buffer=self._progress
+            job,
+            pump=self.attempt_logger.pump,
+            progress_buffer=self._progress,
+            journal=assignment.journal,
         )
         current_log.set(log)
         current_signals.set(assignment.signals)

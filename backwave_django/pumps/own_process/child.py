@@ -47,6 +47,7 @@ from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.client import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job, encode_end_event
+from backwave_django.pumps.reporting.journal import LogJournal
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
 from backwave_django.pumps.sessions.pool import SessionPools
@@ -78,7 +79,7 @@ def load_project() -> None:
 def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
     """Run one attempt for the pump, and exit.
 
-    A crash writes its traceback to the file descriptor ``trace``.
+    The job's log, and the traceback of a crash, go to the file descriptor ``trace``.
     """
     try:
         if IS_LINUX:
@@ -94,7 +95,7 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
                 environment = InheritedEnvironment()
                 environment.capture(SentryTracker())
                 # As on a worker thread, the job starts without this thread's context variables.
-                Context().run(_run_requested_attempt, channel, environment, *messages)
+                Context().run(_run_requested_attempt, channel, environment, *messages, trace=trace)
         logging.shutdown()
         sys.stdout.flush()
         sys.stderr.flush()
@@ -120,6 +121,7 @@ def _run_requested_attempt(
     environment: InheritedEnvironment,
     request: dict[str, Any],
     *later_messages: dict[str, Any],
+    trace: int,
 ) -> None:
     config = get_config()
     clock, progress = SystemClock(), ProgressBuffer()
@@ -134,6 +136,9 @@ def _run_requested_attempt(
         send_to_pump=lambda saved: channel.send(setbacks=saved.failure_counts),
         handed_over=request.get("handed_over"),
     )
+    # After an upgrade in place, the pump may be older than this process, and read no journal.
+    if offset := request.get("journal_offset"):
+        assignment.journal = LogJournal(trace, offset=offset)
     attempts = build_attempt_runner(
         config.group(request["group"]),
         config=config,
@@ -203,8 +208,6 @@ class _PumpMessageRelay:
                 self._channel.send(timeout_stack=frames)
             elif "cancel" in message:
                 self._signals.cancel(CancelReason(message["cancel"]))
-            if "cancel" in message or "halt" in message:
-                self._channel.send(whole_log=self._assignment.read_log())
             if "halt" in message:
                 self._assignment.halt()
                 self._channel.send(halted=True)
@@ -228,8 +231,6 @@ class _PumpMessageRelay:
                 self._channel.send(waited_until=waited_until)
             for progress in self._progress.take():
                 _send_progress(self._channel, progress)
-            for _lease_id, log in self._progress.take_logs():
-                self._channel.send(log=log)
             if sample := sample_if_due(self._assignment, now=self._clock.now(), owns_process=True):
                 self._channel.send(stack=sample.frames)
 

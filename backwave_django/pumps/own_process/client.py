@@ -40,7 +40,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
-from backwave_django.pumps.own_process.evidence import RelayedEvidence
+from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET, RelayedEvidence
 from backwave_django.pumps.own_process.headroom import read_memory_headroom
 from backwave_django.pumps.own_process.protocol import Channel, decode_end_event
 from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
@@ -169,11 +169,14 @@ class OwnProcessRunner:
         config = assignment.config
         assert config is not None, "a pump has claimed the job"
         with ExitStack() as stack:
-            evidence = stack.enter_context(closing(RelayedEvidence(assignment, clock)))
             try:
+                trace = stack.enter_context(TemporaryFile())
+                evidence = RelayedEvidence(
+                    assignment, clock=clock, progress=progress, trace=trace.fileno()
+                )
+                stack.enter_context(closing(evidence))
                 job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
                 control, server_control = map(stack.enter_context, socket.socketpair())
-                trace = stack.enter_context(TemporaryFile())
                 if not self._request_child_process(child_job_socket, server_control, trace):
                     return None
                 child_job_socket.close()
@@ -201,13 +204,14 @@ class OwnProcessRunner:
                 pump_id=assignment.pump_id,
                 needs_permit=assignment.permit is not None,
                 session_poolers=list(verified_session_poolers),
+                journal_offset=JOURNAL_OFFSET,
                 now=clock.now(),
                 mark=clock.monotonic(),
             ):
                 logger.warning("could not send a job to its process")
                 return None
             child.relay_until_exit(timeout=config.resolve_timeout(assignment.job))
-            return child.build_end_event(clock=clock, trace=trace)
+            return child.build_end_event(clock=clock)
 
     def close(self) -> None:
         """End the helper process that forks the jobs' processes, and kill those processes."""
@@ -357,6 +361,7 @@ class _AttemptProcess:
                 is_alive, was_open = self._is_alive(), not self._job_channel.closed
                 # All messages of a child arrive before its exit is reported.
                 self._handle_child_messages()
+                self._evidence.read_log()
                 if not is_alive or self._should_report_before_exit(timeout):
                     return
                 if was_open and self._job_channel.closed:
@@ -364,12 +369,11 @@ class _AttemptProcess:
                 self._forward_lease_and_stop_requests()
                 self._kill_if_unresponsive()
 
-    def build_end_event(self, *, clock: Clock, trace: IO[bytes]) -> e.AttemptEnded:
+    def build_end_event(self, *, clock: Clock) -> e.AttemptEnded:
         job = self._assignment.job
         if self._event is not None:
             return self._event
-        trace.seek(0)
-        traceback_text = trace.read().decode("utf-8", "replace")
+        traceback_text = self._evidence.read_dump()
         now = clock.now()
         started_at = min(self._assignment.began_at or now, now)
         fields = job_log_fields(job, pump=None)
@@ -427,7 +431,7 @@ class _AttemptProcess:
             kill_group(self._pid)
         return not self._control.closed
 
-    def _handle_child_messages(self) -> None:  # noqa: C901, PLR0912 - one dispatch
+    def _handle_child_messages(self) -> None:  # noqa: C901 - one dispatch
         for message in self._job_channel.receive():
             self._evidence.receive(message)
             if "event" in message:
@@ -447,8 +451,6 @@ class _AttemptProcess:
                 hub.publish(Hint(None, jobs=0, settle=message["settle"]))
             elif "halted" in message:
                 self._abort_at = time.perf_counter()
-            elif "log" in message:
-                self._progress.set_log_lines(self._assignment.job.lease_id, [message["log"]])
 
     def _forward_lease_and_stop_requests(self) -> None:
         lease = (self._assignment.leased_until, self._assignment.has_lost_lease)

@@ -1,36 +1,66 @@
-"""The stacks and the log that a pump receives from an attempt's own process."""
+"""The stacks and the log that a pump gets from an attempt's own process.
 
+Stacks arrive as messages. The rest is in a file that both processes have open, so that it survives
+a crash: ``faulthandler`` writes its dump at the start, and the log's journal follows.
+"""
+
+import os
 from collections.abc import Mapping
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, Final
 
 from backwave_django.core.lifecycle.stacks import StackSample
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.sampling import read_dump
 from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.joblog import LIVE_TAIL_LINES, join_start_and_end
+from backwave_django.pumps.reporting.journal import JournalContents, LogJournal
+from backwave_django.pumps.reporting.progress import ProgressBuffer
+
+#: No dump reaches this far. The gap before the journal takes no room on the disk.
+JOURNAL_OFFSET: Final = 2**24
 
 
 class RelayedEvidence:
-    """Puts what a process sends where the evidence of any other attempt is. Close it at the end."""
+    """Puts a process's evidence where that of any other attempt is. Close it at the end.
 
-    def __init__(self, assignment: Assignment, clock: Clock) -> None:
+    ``trace`` is the descriptor of the shared file.
+    """
+
+    def __init__(
+        self, assignment: Assignment, *, clock: Clock, progress: ProgressBuffer, trace: int
+    ) -> None:
         self._assignment = assignment
         self._clock = clock
-        self._has_whole_log = False
+        self._progress = progress
+        self._trace = trace
+        self._journal = LogJournal(trace, offset=JOURNAL_OFFSET)
+        self._known_log = JournalContents([], dropped=0)
         self._timeout_stack_sent = assignment.timeout_stack_sent = Future[None]()
 
     def receive(self, message: Mapping[str, Any]) -> None:
-        """Keep any stack or log in a message."""
+        """Keep any stack in a message."""
         assignment = self._assignment
         if frames := message.get("stack"):
             assignment.sample = StackSample(frames, self._clock.now())
         elif frames := message.get("timeout_stack"):
             assignment.timeout_sample = StackSample(frames, self._clock.now(), is_at_timeout=True)
             self._stop_waiting()
-        elif log := message.get("whole_log") or message.get("event", {}).get("log"):
-            assignment.relayed_log, self._has_whole_log = log, True
-        elif "log" in message and not self._has_whole_log:
-            assignment.relayed_log = message["log"]
+
+    def read_log(self) -> None:
+        """Keep what the process has logged, and give any new lines to the next heartbeat."""
+        log = self._journal.read()
+        if log == self._known_log or not log.lines:
+            return
+        self._known_log = log
+        self._assignment.relayed_log = join_start_and_end(log.lines, dropped=log.dropped)
+        self._progress.set_log_lines(self._assignment.job.lease_id, log.lines[-LIVE_TAIL_LINES:])
+
+    def read_dump(self) -> str:
+        """Return what ``faulthandler`` wrote when the process crashed or was aborted."""
+        # The processes share the file's position, and only the dump moves it.
+        length = os.lseek(self._trace, 0, os.SEEK_CUR)
+        return os.pread(self._trace, length, 0).decode("utf-8", "replace")
 
     def receive_dump(self, dump: str) -> None:
         """Keep the stack of an aborted process. One that is stuck in C code has sent no other."""

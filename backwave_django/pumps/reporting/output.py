@@ -8,6 +8,8 @@ from typing import Final
 
 #: Output that does not end with a line break is held back only up to this length.
 _MAX_PENDING_CHARS: Final = 100_000
+#: Only so much of it is shown early, because a job may flush after every character.
+_MAX_SHOWN_CHARS: Final = 2_000
 #: Django's commands colour their output if the worker has a terminal, whatever stream they get.
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 _REDRAW_PATTERN: Final = re.compile(r"\r(?!\n)")
@@ -18,8 +20,9 @@ _CURSOR_UP: Final = "\x1b[A"
 class LineStream(TextIOBase):
     """A text stream that passes on only whole lines, so that no secret is cut in two.
 
-    A progress bar starts its line again with carriage returns. Each state of such a line goes to
-    ``show_line``, and only the last one to ``add_line``.
+    Whole lines go to ``add_line``. Output that is held back goes to ``show_lines`` when it is
+    flushed. A progress bar starts its line again with carriage returns, so each of its states is
+    shown, and only the last one is added.
     """
 
     encoding = "utf-8"
@@ -28,11 +31,11 @@ class LineStream(TextIOBase):
         self,
         *,
         add_line: Callable[[str], None],
-        show_line: Callable[[str], None],
+        show_lines: Callable[[list[str]], None],
         mask: Callable[[str], str],
     ) -> None:
         self._add_line = add_line
-        self._show_line = show_line
+        self._show_lines = show_lines
         self._mask = mask
         self._pending = ""
         self._lock = threading.RLock()
@@ -52,22 +55,26 @@ class LineStream(TextIOBase):
             self._pending += text
             if self._pending.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
                 self._pass_on(len(self._pending))
-            elif _REDRAW_PATTERN.search(text):
+            elif "\n" in text or _REDRAW_PATTERN.search(text):
                 self.flush()
         return len(text)
 
     def flush(self) -> None:
-        """Show the state of a line that is being redrawn."""
+        """Show the output that is held back."""
         with self._lock:
-            if not _REDRAW_PATTERN.search(self._pending):
+            if not self._pending:
                 return
             self._pending = self._mask(self._pending)
-            self._pass_on(self._pending.rfind("\n") + 1)
-            if self._pending.startswith("\r"):
-                last_state_at = self._pending.rstrip().rfind("\r")
-                self._pending = self._pending[max(last_state_at, 0) :]
-            for line in self.list_unfinished_lines():
-                self._show_line(line)
+            if _REDRAW_PATTERN.search(self._pending):
+                self._keep_only_current_line()
+            self._show_lines(self._split(self._pending[-_MAX_SHOWN_CHARS:]))
+
+    def _keep_only_current_line(self) -> None:
+        """Pass on the whole lines, and drop the earlier states of a bar."""
+        self._pass_on(self._pending.rfind("\n") + 1)
+        if self._pending.startswith("\r"):
+            last_state_at = self._pending.rstrip().rfind("\r")
+            self._pending = self._pending[max(last_state_at, 0) :]
 
     def list_unfinished_lines(self) -> list[str]:
         """Return the lines that have not been passed on. This never waits for a writer."""

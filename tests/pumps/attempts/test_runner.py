@@ -379,12 +379,8 @@ class BadText:
 
 def test_a_logged_object_without_a_text_form_costs_nothing(bench, monkeypatch):
     monkeypatch.setattr(logging, "raiseExceptions", False)
-    factory = logging.getLogRecordFactory()
     install_job_log_capture()
-    try:
-        ended = bench.run(logs_odd)
-    finally:
-        logging.setLogRecordFactory(factory)
+    ended = bench.run(logs_odd)
     assert isinstance(ended, e.AttemptSucceeded)
     assert ended.log is not None
     assert ended.log.count("a message that has no text form") == 2

@@ -104,3 +104,70 @@ def test_bar_is_visible_while_it_runs():
             return harness.run(job_type).output
 
     assert call_on_new_thread(run) == '[["start","2%"]]'
+
+
+def redact(record):
+    record.msg = re.sub(r"\S+@\S+", "<email>", record.getMessage())
+    record.args = ()
+    return "private" not in record.msg
+
+
+def log_addresses():
+    logger.info("wrote to %s", "ann@example.com")
+    logger.warning("no reply from %s", "bob@example.com")
+    logger.warning("a private line")
+    print("cc", "eve@example.com", file=backwave.current().stdout)
+
+
+def test_filter_of_a_logger_applies_to_its_stored_lines(monkeypatch):
+    monkeypatch.setattr(logger, "filters", [redact])
+    assert messages(log_of(log_addresses))[:-1] == ["wrote to <email>", "no reply from <email>"]
+
+
+def test_filter_for_stored_logs_applies_to_all_lines_but_not_to_handlers(monkeypatch, caplog):
+    monkeypatch.setattr(logging.getLogger("backwave.stored_logs"), "filters", [redact])
+    stored = messages(log_of(log_addresses))
+    assert stored == ["wrote to <email>", "no reply from <email>", "cc <email>"]
+    assert "no reply from bob@example.com" in caplog.messages
+
+
+@pytest.mark.parametrize("name", [__name__, "backwave.stored_logs"])
+def test_broken_filter_withholds_a_line_that_only_the_attempt_gets(monkeypatch, name):
+    def job():
+        logger.info("wrote to ann@example.com")
+
+    monkeypatch.setattr(logging.getLogger(name), "filters", [lambda record: record.request])
+    assert messages(log_of(job)) == ["<withheld, because a filter raised AttributeError>"]
+
+
+def test_flushed_lines_are_visible_beside_later_ones():
+    def run():
+        harness = AttemptHarness()
+
+        def job():
+            print("Synced 6\nSyncing 7...", end="", file=backwave.current().stdout, flush=True)
+            logger.warning("slow")
+            return [sorted(messages(log)) for _lease, log in harness.progress.take_logs()]
+
+        with temporary_job_type(job) as job_type:
+            return harness.run(job_type).output
+
+    install_job_log_capture()
+    assert call_on_new_thread(run) == '[["Synced 6","Syncing 7...","slow"]]'
+
+
+def test_stream_of_an_ended_attempt_gives_heartbeats_nothing_to_store():
+    def run():
+        harness = AttemptHarness()
+        streams = []
+
+        def job():
+            streams.append(backwave.current().stdout)
+            streams[0].write("\r1%")
+
+        with temporary_job_type(job) as job_type:
+            harness.run(job_type)
+        streams[0].close()  # as the garbage collector does
+        return harness.progress.take_logs()
+
+    assert call_on_new_thread(run) == ()

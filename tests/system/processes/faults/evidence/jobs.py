@@ -1,12 +1,17 @@
 """Ordinary ways to hang. Each job logs a line first, and hangs at one that is marked."""
 
 import asyncio
+import ctypes
 import logging
 import os
 import re
+import signal
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 from asgiref.sync import async_to_sync, sync_to_async
+from django.contrib.auth.models import Group
 
 import backwave_django as backwave
 from tests.system.processes.app.jobs import ONCE
@@ -98,3 +103,34 @@ async def on_loop(way):
 @backwave.job("evidence.isolated_async", retry=ONCE, own_process=True)
 async def isolated_async(way):
     await AWAITS[way]()
+
+
+ENDS = {
+    "segfault": lambda: ctypes.string_at(0),
+    "kill": lambda: os.kill(os.getpid(), signal.SIGKILL),
+    "exit": lambda: os._exit(1),
+    "C": lambda: re.match(r"(a+)+$", "a" * 80 + "b"),
+}
+
+
+@backwave.job("evidence.convert", retry=ONCE, own_process=True)
+def convert(end, good_files=1):
+    for _ in range(good_files):
+        logger.info("opening good.pdf")
+    backwave.current().wait(0.5)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(logger.info, "opening bad.pdf").result()
+    backwave.current().stdout.write("page 1\npage 2...")
+    ENDS[end]()
+
+
+@backwave.job("evidence.book", retry=ONCE, atomic=True)
+def book():
+    Group.objects.create(name="booked")
+    backwave.current().wait(13)
+
+
+@backwave.job("evidence.in_euros", retry=ONCE)
+def in_euros(seconds):
+    logger.warning("charging 5 €")
+    threading.Event().wait(seconds)  # waits for 5 €

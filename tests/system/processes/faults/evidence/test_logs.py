@@ -1,0 +1,36 @@
+"""The log of a job's own process is complete, however that process ends."""
+
+from backwave_django.models import Lease, Outcome
+from tests.system.processes.faults.evidence import jobs
+
+LAST_LINES = ["opening good.pdf", "opening bad.pdf", "page 1", "page 2..."]
+
+
+def messages(log):
+    return [line.partition(": ")[2] for line in log.splitlines()]
+
+
+def test_last_lines_before_a_crash_are_kept(runner):
+    short = [jobs.convert.enqueue(end) for end in ("segfault", "kill", "exit")]
+    short.append(jobs.convert.options(timeout=3).enqueue("C"))
+    long = jobs.convert.enqueue("segfault", good_files=2_000)
+    runner.runpumps(POOL_SIZE=5)
+    runner.until(lambda: Outcome.objects.values("job").distinct().count() == 5)
+    for handle in short:
+        assert messages(Outcome.objects.filter(job=handle.id).earliest("id").log) == LAST_LINES
+    outcome = Outcome.objects.filter(job=long.id).earliest("id")
+    assert messages(outcome.log)[-4:] == LAST_LINES
+    note = next(line for line in outcome.log.splitlines() if "more lines" in line)
+    assert int(note.split()[1].replace(",", "")) + len(outcome.log.splitlines()) - 1 == 2_003
+    assert "in convert" in outcome.traceback
+    assert "opening" not in outcome.traceback
+
+
+def test_last_lines_before_a_hang_in_c_outlast_the_worker(runner):
+    jobs.convert.enqueue("C")
+    worker = runner.start_pump()
+    runner.until(Lease.objects.filter(log__endswith="page 2...").exists)
+    worker.kill()
+    runner.start_pump(QUEUES=["other"])
+    runner.until(Outcome.objects.exists)
+    assert messages(Outcome.objects.get().log) == LAST_LINES
