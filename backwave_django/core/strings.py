@@ -80,6 +80,11 @@ def make_storable(text: str) -> str:
     return re.sub(_UNSTORABLE_CHARS_PATTERN, lambda match: ascii(match[0])[1:-1], text)
 
 
+def to_ascii(text: str) -> str:
+    """Replace all other characters with ``?``, for a database whose encoding lacks some of them."""
+    return text.encode("ascii", "replace").decode()
+
+
 def dict_or_empty(value: object) -> dict[str, Any]:
     """Return ``value`` if it is a JSON object, otherwise an empty one."""
     return value if isinstance(value, dict) else {}

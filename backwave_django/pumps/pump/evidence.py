@@ -58,13 +58,27 @@ class EvidenceCollector:
             ):
                 self._unsent[assignment.job.lease_id] = assignment.queued_sample = new
 
-    def take_stacks(self) -> _SampledLeases:
-        """Return the samples that have waited longest, each with its leases."""
+    def take_stacks(self, *, renews_leases: bool = True) -> _SampledLeases:
+        """Return the samples that have waited longest, each with its leases.
+
+        Above READ COMMITTED, an atomic job cannot commit once its lease has been written to. So its
+        sample waits for a heartbeat that ``renews_leases``, which writes to the lease anyway.
+        """
+        ready = (
+            (lease_id, sample)
+            for lease_id, sample in self._unsent.copy().items()
+            if renews_leases or not self._is_atomic(lease_id)
+        )
         leases: dict[StackSample, list[UUID]] = {}
-        for lease_id, sample in islice(self._unsent.copy().items(), _MAX_LEASES_PER_HEARTBEAT):
+        for lease_id, sample in islice(ready, _MAX_LEASES_PER_HEARTBEAT):
             if sample in leases or len(leases) < _MAX_STACKS_PER_HEARTBEAT:
                 leases.setdefault(self._unsent.pop(lease_id), []).append(lease_id)
         return tuple((sample, tuple(lease_ids)) for sample, lease_ids in leases.items())
+
+    def _is_atomic(self, lease_id: UUID) -> bool:
+        assignment = self._find_running(lease_id)
+        # Only atomic jobs wait for a transaction. A job's own process reports that wait too.
+        return assignment is not None and assignment.waited_until is not None
 
     def put_back(self, stacks: _SampledLeases) -> None:
         """Queue samples again that a heartbeat did not store, unless there are newer ones."""

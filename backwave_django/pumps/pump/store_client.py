@@ -327,7 +327,7 @@ class StoreClient:
             status=self._get_status() if command.renews else PumpStatus(),
             progress=self._progress.take(),
             logs=self._progress.take_logs(),
-            stacks=self._evidence.take_stacks(),
+            stacks=self._evidence.take_stacks(renews_leases=command.renews),
             timeouts=tuple(self._add_evidence(command.timeouts)),
             in_transaction=frozenset(
                 each.lease_id

@@ -4,9 +4,9 @@ A heartbeat never waits for a lock. Leases that another transaction holds are bu
 row, which an operator may hold, is written by the next beat.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import datetime
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
 from msgspec.structs import asdict
@@ -20,14 +20,18 @@ from backwave_django.core.lifecycle.leases import (
     Progress,
     RenewalStatus,
 )
-from backwave_django.core.strings import make_storable
+from backwave_django.core.strings import make_storable, to_ascii
 from backwave_django.store.claim.lease_census import LeaseQuery
 from backwave_django.store.maintenance.pending_timeouts import encode_timeout
 from backwave_django.store.maintenance.shutdown_locks import ShutdownLock
+from backwave_django.store.sql.faults import is_invalid_value_error
 from backwave_django.store.sql.own_environment import IS_FOREIGN, environment_sql_parameters
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import chain_statements
+
+T = TypeVar("T")
+_Rows: TypeAlias = list[dict[str, object]]
 
 
 class _OwnedLeaseRow(NamedTuple):
@@ -156,7 +160,7 @@ def heartbeat(session: Session, beat: HeartbeatRequest, *, now: datetime) -> Hea
     )
     renewed_ids = {lease.id for lease in renewed}
     for statement, rows in _iter_lease_updates(beat, lease_ids=renewed_ids, now=now):
-        session.executor.execute_many(statement, rows)
+        _store_texts(session.executor.execute_many, statement, rows)
     cancel_requests = {lease.id: lease.cancel_requested for lease in owned}
     return HeartbeatResult(
         renewals=tuple(
@@ -206,14 +210,35 @@ def _heartbeat_without_renewal(
         registered=signals.drain_requested is not None,
         clock=session.record_database_time(signals.clock),
         stored=all(
-            executor.try_execute_many(statement, rows) for statement, rows in updates if rows
+            _store_texts(executor.try_execute_many, statement, rows)
+            for statement, rows in updates
+            if rows
         ),
     )
 
 
+def _store_texts(
+    execute_many: Callable[[Statement[Any], _Rows], T], statement: Statement[Any], rows: _Rows
+) -> T:
+    """Store what jobs have reported, in ASCII if the database's encoding lacks a character.
+
+    An error would halt the pump, although these texts are only there to be looked at.
+    """
+    try:
+        return execute_many(statement, rows)
+    except Exception as error:
+        if not is_invalid_value_error(error):
+            raise
+    ascii_rows = [
+        {name: to_ascii(value) if isinstance(value, str) else value for name, value in row.items()}
+        for row in rows
+    ]
+    return execute_many(statement, ascii_rows)
+
+
 def _iter_lease_updates(
     beat: HeartbeatRequest, *, lease_ids: Collection[UUID], now: datetime
-) -> Iterator[tuple[Statement[Any], list[dict[str, object]]]]:
+) -> Iterator[tuple[Statement[Any], _Rows]]:
     """Yield the statements that store progress, logs, timeouts and stacks, with their rows."""
     yield (
         _UPDATE_LEASE_PROGRESS,
@@ -236,7 +261,7 @@ def _iter_lease_updates(
         if outcome.lease_id in lease_ids
     ]
     yield _UPDATE_LEASE_TIMEOUT, timeouts
-    stacks: list[dict[str, object]] = [
+    stacks: _Rows = [
         {
             "pump": beat.pump_id,
             "leases": list(leases),

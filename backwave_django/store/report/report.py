@@ -14,7 +14,7 @@ from backwave_django.core.lifecycle.outcomes import (
     ReportStatus,
 )
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.strings import make_storable
+from backwave_django.core.strings import make_storable, to_ascii
 from backwave_django.logs import SafeLogger
 from backwave_django.store.report.dependents import delete_settle_queue_rows, settle_dependents
 from backwave_django.store.report.failure_groups import record_failure_groups
@@ -94,11 +94,24 @@ def _record_or_bisect_batch(
             raise
         problem = " ".join(str(error).split())
     if len(outcomes) == 1:
+        # The database's encoding may lack a character, which must not change how the job ends.
+        plain = _with_ascii_evidence(outcomes[0])
+        if plain != outcomes[0]:
+            return _record_or_bisect_batch(session, [plain], fence=fence, now=now)
         return _record_without_output_tags_log(session, outcomes[0], problem, fence=fence, now=now)
     middle = len(outcomes) // 2
     left, _ = _record_or_bisect_batch(session, outcomes[:middle], fence=fence, now=now)
     right, clock = _record_or_bisect_batch(session, outcomes[middle:], fence=fence, now=now)
     return [*left, *right], clock
+
+
+def _with_ascii_evidence(outcome: Outcome) -> Outcome:
+    failure = outcome.failure
+    if failure is not None:
+        failure = failure._replace(
+            message=to_ascii(failure.message), traceback=to_ascii(failure.traceback)
+        )
+    return outcome._replace(failure=failure, log=outcome.log and to_ascii(outcome.log))
 
 
 def record_and_update_dependents(

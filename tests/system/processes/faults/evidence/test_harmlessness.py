@@ -1,0 +1,43 @@
+"""Evidence that the database cannot take fails no job, and halts no pump."""
+
+import pytest
+
+from backwave_django.models import Lease, Outcome
+from tests.system.processes.faults.evidence import jobs
+from tests.system.processes.faults.servers import admin_session, use_database
+
+pytestmark = pytest.mark.database("postgresql")
+
+
+def test_sample_does_not_break_the_snapshot_of_an_atomic_job(runner, own_server):
+    own_server.set(default_transaction_isolation="repeatable read")
+    jobs.book.enqueue()
+    runner.runpumps(LEASE_DURATION=300)
+    runner.until(Outcome.objects.exists)
+    assert Outcome.objects.get().kind == "succeeded"
+
+
+def test_atomic_job_is_sampled_when_its_lease_is_renewed(runner):
+    jobs.book.enqueue()
+    runner.start_pump(LEASE_DURATION=30)
+    runner.until(Lease.objects.filter(stack__contains="in book").exists)
+
+
+def test_characters_that_the_database_lacks_are_replaced(runner, own_server, postgres_server):
+    name = f"{own_server.name}_latin1"
+    with admin_session(own_server.url) as session:
+        session.execute(f"CREATE DATABASE {name} ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    environ = {"DATABASE_URL": postgres_server.url(name)}
+    assert runner.manage("migrate", environ=environ).wait() == 0
+    with use_database(postgres_server, name):
+        slow = jobs.in_euros.enqueue(12)
+        hung = jobs.in_euros.options(timeout=1).enqueue(8)
+        exclusive = jobs.in_euros.options(timeout=1, unique="a").enqueue(8)
+        worker = runner.start_pump(environ=environ, LEASE_DURATION=30)
+        runner.until(Lease.objects.filter(job=slow.id, stack__contains="waits for 5").exists)
+        runner.until(lambda: Outcome.objects.count() == 3)
+        outcomes = [Outcome.objects.get(job=each.id) for each in (slow, hung, exclusive)]
+        assert [each.kind for each in outcomes] == ["succeeded", "timed_out", "timed_out"]
+        assert all("charging 5 ?" in each.log for each in outcomes)
+        assert all("waits for 5 ?" in each.traceback for each in outcomes[1:])
+        assert runner.stop(worker) == [0]
