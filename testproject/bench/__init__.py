@@ -104,7 +104,8 @@ Peers:
   celery             tasks with stored results, on a private redis-server
   celery-on-backwave, celery-prefork-on-backwave
                      the same tasks on backwave://, on threads or with a process for each core
-  limit              the slower of the job functions in a plain loop, and claims and reports alone;
+  limit              the job functions in the fastest plain loop, on up to a thread for each slot,
+                     or claims and reports alone if those are slower;
                      for own_process, a bare fork with the same queries
 
 Environment variables:
@@ -130,4 +131,7 @@ Environment variables:
 
 To compare the CPU time of an idle pump with 100,000 saved schedules and with none, run
 python -m testproject.bench.idle_schedules --postgres
+
+To measure the tables, startup time and test setup time that Backwave adds to a new project, run
+python -m testproject.bench.footprint --postgres
 """

@@ -6,12 +6,14 @@ import sys
 from argparse import ArgumentParser
 from contextlib import ExitStack
 from itertools import islice
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import psycopg
 import pytest
 from django.core.management import CommandError, call_command
 
+from testproject.bench.contestants import limit
 from testproject.bench.durations import rounds_lasting
 from testproject.bench.hosting import Hosting, add_hosting_options
 from testproject.bench.tls import find_postgres_with_tls
@@ -91,6 +93,38 @@ def test_reused_connections_are_not_counted():
     figures = run_round("--postgres", "--workload=async-queries", "--seconds=0.1")
     assert figures["connections_per_job"] < 0.2
     assert not figures["environment"]["tls"]
+
+
+def test_limit_is_the_fastest_of_several_loops(monkeypatch):
+    rates = {1: 300, 2: 500, 4: 700, 5: 600}
+    monkeypatch.setattr(limit, "time_claims", Mock(return_value=([1.0], None)))
+    monkeypatch.setattr(
+        limit,
+        "_run_loop",
+        lambda _bench, _body, threads: {
+            "functions_alone": rates.pop(threads),
+            "threads": threads,
+            "ran_once": True,
+        },
+    )
+    figures = limit.measure(Mock(slots=5, jobs=100), "orm")
+    assert (figures["rate_to_body"], figures["threads"], rates) == (700, 4, {})
+
+
+def test_limit_calls_each_function_once_on_threads():
+    command = [sys.executable, "testproject/manage.py", "bench", "--json", "--repeat=1"]
+    options = ["--postgres", "--slots=3", "--jobs=40", "--workload=orm", "--peer=limit"]
+    lines = subprocess.check_output([*command, *options], cwd=ROOT).splitlines()
+    (figures,) = (each for each in map(json.loads, lines) if each["contestant"] == "limit")
+    assert figures["ran_once"]
+    assert figures["threads"] in {1, 2, 3}
+
+
+def test_manual_has_the_number_of_tables_that_backwave_adds():
+    command = [sys.executable, "-m", "testproject.bench.footprint", "--repeat=1"]
+    added = json.loads(subprocess.check_output(command, cwd=ROOT))["added"]
+    page = (ROOT / "docs/explanation/throughput.md").read_text(encoding="utf-8")
+    assert f"{added['tables']} tables" in page
 
 
 def test_a_round_that_ends_too_soon_is_run_again_with_more_jobs():
