@@ -283,9 +283,9 @@ class Config(StoreSettings, JobDefaults):
         {},
         check="E051",
         meaning=(
-            "[Context that is passed on to jobs](../how-to/integrate/carry-context.md), by name: "
-            "the dotted paths of a function that reads the value, and of a context manager that "
-            "applies it."
+            "[Context that is passed on to jobs](../how-to/integrate/carry-context.md). Each "
+            "entry maps a name to two dotted paths: a function that reads the value when a job is "
+            "enqueued, and a context manager that applies the value while the job runs."
         ),
     )
     value_modules: tuple[str, ...] = setting(
@@ -340,7 +340,7 @@ class Config(StoreSettings, JobDefaults):
         meaning=(
             "Whether it is normal that [no worker is running]"
             "(../how-to/operate/monitor.md#say-whether-workers-may-be-absent): "
-            "`True`, `False`, or a list of the groups for which it is."
+            "`True`, `False`, or a list of the groups that may be without a worker."
         ),
     )
     mail: MailSettings = setting(

@@ -93,9 +93,10 @@ class JobDefaults(SettingsSection):
         "fresh",
         check="E019",
         meaning=(
-            '`"fresh"`: attempts reuse a session only if a new one would be no cleaner. '
-            '`"persistent"`: they also reuse sessions that cannot be reset. '
-            '`"new_session"`: each attempt opens a new session. See '
+            'Whether jobs reuse database connections. With `"fresh"`, a connection is reused only '
+            "if that passes no more state from job to job than a new connection would. With "
+            '`"persistent"`, connections are reused even if they cannot be reset. With '
+            '`"new_session"`, each attempt opens a new connection. See '
             "[Database connections](../how-to/operate/databases.md#database-connections)."
         ),
     )
@@ -125,8 +126,9 @@ class GroupSettings(JobDefaults):
         integer_validator(),
         20,
         check="E005",
-        meaning="How many threads, and so database connections, the async jobs of one pump share "
-        "for synchronous calls such as the ORM's. Never more than `POOL_SIZE`.",
+        meaning="How many threads the async jobs of one pump share for synchronous calls, such as "
+        "ORM queries. Each thread can hold a database connection. A pump never uses more of these "
+        "threads than `POOL_SIZE`.",
     )
     pumps: int = setting(
         integer_validator(), 1, check="E008", meaning="How many pumps each process has."
@@ -157,8 +159,9 @@ class GroupSettings(JobDefaults):
         check="E012",
         rule=_max_poll_interval_problem,
         meaning=(
-            "Lets an idle pump sleep until the next job is due, but no longer than this. If it "
-            "does not know when that is, each empty poll doubles the wait."
+            "If set, an idle pump polls less often: it sleeps until the next job is due, but no "
+            "longer than this. If the pump does not know when the next job is due, it doubles "
+            "its wait after each poll that finds nothing."
         ),
     )
     maintenance_interval: timedelta = setting(

@@ -78,7 +78,10 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--unique",
             metavar="KEY",
-            help="The unique key. If a job already has it, nothing is enqueued.",
+            help=(
+                "The unique key. By default, nothing is enqueued if a job with this key is "
+                "unfinished or has succeeded. The job type's if_duplicate option can change that."
+            ),
         )
         parser.add_argument(
             "--delay",

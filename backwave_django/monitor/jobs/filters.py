@@ -243,8 +243,8 @@ FILTERS: Final = {
         is_indexed=True,
     ),
     "stopped_by": JobFilter(
-        "A failure, as TYPE:FINGERPRINT. Selects its dead letters, and the jobs whose deadlines "
-        "passed in line behind them.",
+        "A failure, as TYPE:FINGERPRINT. Selects the jobs that this failure has dead-lettered, and "
+        "the jobs whose deadlines passed while they were waiting in line behind those.",
         label=gettext_lazy("Stopped by failure"),
         condition=stopped_by_condition,
     ),

@@ -284,7 +284,7 @@ def test_refusal_names_a_cure_for_a_value_that_has_no_upcast(deploy):
     old = deploy(TYPES, f"{MODEL}value: float", job)
     handle = old.charge.enqueue(old.Line(value=500.0)).wait(1)
     deploy(TYPES, f"{MODEL}value: FromEuros", job)
-    with pytest.raises(ValueError, match="allow its former type too"):
+    with pytest.raises(ValueError, match="former type in a union"):
         _ = handle.refresh().output
     deploy(TYPES, f"{MODEL}value: FromEuros | float", job)
     assert repr(handle.refresh().output.value) == "500.0"

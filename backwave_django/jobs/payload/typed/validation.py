@@ -23,8 +23,8 @@ class AmbiguousValue(ValueRefused):
     def __init__(self) -> None:
         super().__init__(
             "it may already have been through a validator, and its type has changed",
-            "allow its former type too, or, if it is in an argument or a position, convert it in "
-            "an upcast that returns a new instance",
+            "keep the field's former type in a union with the new one; in an argument or a "
+            "position, you can instead convert it in an upcast that returns a new instance",
         )
 
 
