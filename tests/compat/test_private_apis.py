@@ -36,7 +36,7 @@ DOCUMENTED = {
 }
 #: Our own names that look like another library's, as strings or as attributes of another object.
 OURS = {
-    *("_derived", "_header_values", "_note_effect", "_read_output"),
+    *("_derived", "_header_values", "_note_effect", "_progress", "_read_output"),
     *("_backwave_is_final_failure", "_backwave_mark", "_lost", "_stamps", "_value"),
     *("_bucket", "_count", "_saved_schedules", "_sum", "_total"),
     *(

@@ -289,7 +289,8 @@ class JobContext:
 
         Handles and the admin show it within a second, and keep showing it. A ``message`` is cut to
         200 characters, with a warning. Without ``done``, what you leave out stays as it was.
-        Fractions are rounded down, except that ``progress(0.75, 1)`` becomes 75 of 100.
+        Fractions are rounded down, except that ``progress(0.75, 1)`` becomes 75 of 100. The message
+        of a failed attempt is erased when a retry succeeds, waits or uses a step.
 
         ``data``, such as partial output, can be anything that a job can return, up to 64 KiB. It is
         kept until you pass other data, also across waits. Raises ``UnserializableValue`` and
@@ -304,14 +305,16 @@ class JobContext:
         """Yield ``rows`` and report progress after each one.
 
         Without ``total``, ``len(rows)`` is used if possible. Raises ``Cancelled`` before the next
-        row if the attempt must stop.
+        row if the attempt must stop. Without ``message``, the job's last message stays.
         """
         if total is None and isinstance(rows, Sized):
             total = len(rows)
         for done, row in enumerate(rows, start=1):
             self.raise_if_cancelled()
             yield row
-            self.progress(done, total, message)
+            self.progress(done, total, message or self._progress.message_for_loops)
+            if message:
+                self._progress.message_for_loops = ""  # It would not describe a later loop.
 
     @property
     def position(self) -> Any:
@@ -357,14 +360,18 @@ class JobContext:
         loops, or the same ones in a different order. You cannot use ``remember`` or wait inside a
         loop.
 
-        The loop reports its rows as progress, unless the job calls ``progress`` itself.
+        The loop reports its rows as progress, unless the job passes a count to ``progress`` itself.
+        The job's last message stays.
         """
         track_arguments = _get_track_arguments(rows)
 
         def report(done: int, total: Callable[[], int | None]) -> None:
-            if not self._has_reported_progress:
-                message = track_arguments.get("message") or name or ""
-                self._progress.report(done, total(), message, None)
+            if self._has_reported_progress:
+                return
+            message = track_arguments.get("message")
+            self._progress.report(done, total(), message or self._progress.message_for_loops, None)
+            if message:
+                self._progress.message_for_loops = ""  # It would not describe a later loop.
 
         with self._steps.checkpoints.end_attempt_on_usage_error():
             return self._steps.loops.begin(
@@ -481,8 +488,12 @@ class JobContext:
     def _progress(self) -> AttemptProgress:
         from backwave_django.jobs.runtime.progress import AttemptProgress  # noqa: PLC0415
 
+        job = self._job
         return AttemptProgress(
-            self._send_progress, wire_name=self.wire_name, earlier=self._job.progress
+            self._send_progress,
+            wire_name=self.wire_name,
+            earlier=job.progress,
+            follows_failure=bool(job.spent or job.lost or job.crashed),
         )
 
     @cached_property
@@ -495,6 +506,8 @@ class JobContext:
             from backwave_django.jobs.runtime.durable.steps import DurableSteps  # noqa: PLC0415
 
             checkpoints = self._open_checkpoints()
+            # A saved step resets the failure counts, so the next attempt would not know to do this.
+            self._progress.drop_failure_message()
             self.started_steps = DurableSteps(
                 checkpoints,
                 self._signals,
@@ -640,6 +653,11 @@ def _suggest_async_method(method: str) -> Iterator[None]:
         raise SynchronousOnlyOperation(
             f"In an async job, use `await ctx.{method}(...)`."
         ) from error
+
+
+def drop_failure_message(context: JobContext) -> None:
+    """Erase the progress message of an earlier failure, which this attempt has got past."""
+    context._progress.drop_failure_message()  # noqa: SLF001 - A method would be public API.
 
 
 def _get_track_arguments(rows: object) -> Mapping[str, Any]:

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from backwave_django.core.bounds import MAX_PROGRESS_DATA_BYTES, MAX_PROGRESS_MESSAGE_CHARS
 from backwave_django.core.lifecycle.leases import Progress
@@ -20,11 +20,27 @@ _FRACTION_WARNING: Final = "a progress of %s was rounded down to 0: pass a total
 _PERCENT: Final = 100
 
 
-class AttemptProgress:
-    """Passes a job's progress on to its pump. ``earlier`` is that of earlier attempts, encoded."""
+class _EarlierReport(NamedTuple):
+    done: int = 0
+    total: int | None = None
+    message: str = ""
+    data: str | None = None
 
-    def __init__(self, send: SendProgress, *, wire_name: str, earlier: str | None) -> None:
-        self._earlier = earlier
+
+class AttemptProgress:
+    """Passes a job's progress on to its pump.
+
+    ``earlier`` is the progress of earlier attempts, encoded. With ``follows_failure``, its message
+    may explain a failure, and so must not be shown beside a success.
+    """
+
+    def __init__(
+        self, send: SendProgress, *, wire_name: str, earlier: str | None, follows_failure: bool
+    ) -> None:
+        self._earlier = _decode_report(earlier)
+        self._shows_failure_message = follows_failure and bool(self._earlier.message)
+        #: What a loop shows if it has no message of its own.
+        self.message_for_loops = "" if follows_failure else self._earlier.message
         self._send = send
         self._wire_name = wire_name
         self._last: tuple[float, float | None, str] = (0, None, "")
@@ -46,13 +62,30 @@ class AttemptProgress:
         if len(str(message)) > MAX_PROGRESS_MESSAGE_CHARS:
             warn_once(_LONG_MESSAGE_WARNING, self._wire_name)
         self._has_counted |= done is not None
+        if message or done is not None:
+            self._shows_failure_message = False
+            self.message_for_loops = message
         if done is None:
             done, last_total, last_message = self._last
-            if self.stored is None and total is None and self._earlier:
-                done, last_total, last_message = _decode_report(self._earlier)
+            if self.stored is None and total is None:
+                done, last_total, last_message, _data = self._earlier
             total, message = last_total if total is None else total, message or last_message
         self.stored = self._send(*self._to_integers(done, total), message, self.stored_data)
         self._last = done, total, message
+
+    def drop_failure_message(self) -> None:
+        """Erase the message of a failed attempt, if it is still shown. Its count stays."""
+        if not self._shows_failure_message:
+            return
+        self._shows_failure_message = False
+        self._earlier = self._earlier._replace(message="")
+        if self.stored is None:
+            # This is no report of the attempt's own, so a wait has nothing to save.
+            self._send(*self._earlier)
+        else:
+            done, total, _message = self._last
+            self._last = done, total, ""
+            self.report(None, None, "", None)
 
     def restore(self, count: tuple[int, int | None, str] | None, stored_data: str | None) -> None:
         """Report the progress of an earlier attempt again, unless this one has counted further."""
@@ -79,12 +112,15 @@ class AttemptProgress:
         return int(done), int(total)
 
 
-def _decode_report(encoded: str) -> tuple[int, int | None, str]:
+def _decode_report(encoded: str | None) -> _EarlierReport:
+    if not encoded:
+        return _EarlierReport()
     try:
-        done, total, message, *_rest = json.loads(encoded)
-        return int(done), None if total is None else int(total), str(message)
+        done, total, message, *rest = json.loads(encoded)
+        data = str(rest[0]) if rest else None
+        return _EarlierReport(int(done), None if total is None else int(total), str(message), data)
     except (ValueError, TypeError):  # the row was edited outside Backwave
-        return 0, None, ""
+        return _EarlierReport()
 
 
 def _has_fraction(number: float) -> bool:

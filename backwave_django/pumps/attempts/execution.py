@@ -26,7 +26,11 @@ from backwave_django.core.signals import (
 )
 from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.declare.registry import AnyJobType
-from backwave_django.jobs.runtime.context import JobContext, set_current_context
+from backwave_django.jobs.runtime.context import (
+    JobContext,
+    drop_failure_message,
+    set_current_context,
+)
 from backwave_django.jobs.runtime.function import TimeoutGuard
 from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tags import encode_tags
@@ -109,6 +113,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
             with set_current_context(self.context):
                 self.context.started_steps.raise_if_attempt_ended()
         self._return_value = value
+        if self.assignment.job.progress:
+            drop_failure_message(self.context)
 
     def _build_event_and_notify_success(self) -> e.ReportableAttemptEnd:
         ended = self._build_event_for_return()
@@ -184,6 +190,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
             return self._handle_failure(
                 signal, tags=tags
             )  # A snooze has no place to show the mistake.
+        if job.progress:  # A snooze resets the counts of crashes, so this cannot wait for success.
+            drop_failure_message(self.context)
         if isinstance(signal, Suspended):
             delay, waits = as_delay_or_zero(signal.delay, option="delay"), str(signal)
         else:

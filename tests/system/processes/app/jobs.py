@@ -256,6 +256,14 @@ def apart(ctx: backwave.JobContext = backwave.context()) -> int:
     return os.getpid()
 
 
+@backwave.job("field.declined_apart", own_process=True, retry=QUICK)
+def declined_apart(ctx: backwave.JobContext = backwave.context()) -> None:
+    """Report a problem and fail, and then succeed without a report."""
+    if ctx.attempt == 1:
+        ctx.progress(1, 3, "declined")
+        raise ConnectionError
+
+
 @backwave.job("field.setting_apart", own_process=True)
 def read_setting_apart(name: str) -> str:
     """Return a setting of PostgreSQL, in a process of its own."""

@@ -128,3 +128,10 @@ def test_log_and_page_say_why_a_type_runs_in_separate_processes(runner, admin_cl
     assert last.output != process.pid
     assert process.log.count(note) == 1
     assert note in admin_client.get(url).text
+
+
+def test_success_erases_the_progress_message_of_a_failed_attempt(runner):
+    handle = jobs.declined_apart.enqueue()
+    runner.runpumps()
+    runner.until(lambda: handle.refresh().state == "succeeded")
+    assert handle.progress == (1, 3, "")
