@@ -232,7 +232,7 @@ class WorkflowAdmin(RowActionsAdmin):
             "status": monitor.workflow_status_label(target.status),
             "live": target.status in UNFINISHED_STATUSES,
             "total": sum(record.counts.values()),
-            "percent": monitor.read_workflow_percent(record.id) or 0,
+            "percent": monitor.read_workflow_percent(record),
             "finished": sum(record.counts.get(state, 0) for state in TERMINAL_JOB_STATES),
             "failed": sum(record.counts.get(state, 0) for state in FAILED_STATES),
             "begun": cells.relative_time_html(record.created_at, now=clock),

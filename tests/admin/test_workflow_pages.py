@@ -1,5 +1,7 @@
 """Workflows: a list, a page for each, and a question before each action."""
 
+import cProfile
+import pstats
 import re
 
 import pytest
@@ -232,3 +234,40 @@ def test_two_half_done_steps_of_four_fill_a_quarter_of_the_bar(login_with, permi
     bars = re.findall(r'<progress max="(\d+)" value="(\d+)"', text)
     assert bars == [("100", "25"), ("8", "4"), ("10", "5")]
     assert ("&lt;b&gt;Tried" in text, "hunter2" in text) == (bool(permissions), False)
+
+
+@pytest.mark.database(each=True)
+def test_page_does_no_work_for_each_step_that_is_not_under_way(login_with, monkeypatch):
+    monkeypatch.setattr("backwave_django.monitor.workflows.MAX_NODES", 30)  # the diagram's limit
+    client = login_with(*LOOK)
+
+    def count_calls(steps):
+        flow = WorkflowFactory.create()
+        for state, run in (("succeeded", 1), ("scheduled", 0), ("dead_lettered", 1)):
+            Job.objects.bulk_create(
+                JobFactory.build_batch(steps, workflow=flow.pk, state=state, run=run)
+            )
+        assert "33% (" in client.get(url("change", flow.pk)).content.decode()
+        with cProfile.Profile() as profile:
+            client.get(url("change", flow.pk))
+        return pstats.Stats(profile).total_calls
+
+    assert count_calls(400) - count_calls(100) < 900
+
+
+@pytest.mark.database(each=True)
+def test_page_counts_the_parts_of_a_step_as_progress_of_does(login_with, harness):
+    @backwave.job("tests.workflow_pages.half")
+    def half(ctx=backwave.context()):
+        ctx.progress(1, 2)
+        ctx.snooze("rest", 60)
+
+    @backwave.job("tests.workflow_pages.gather")
+    def gather(ctx=backwave.context()):
+        ctx.gather("parts", [half.s(), work.s("part")])
+
+    with backwave.workflow("import") as flow:
+        flow.add(work.s("last"), after=[flow.add(gather.s()), flow.add(work.s("first"))])
+    harness.run_until_idle()
+    assert backwave.progress_of(backwave.WorkflowHandle(flow.id))["percent"] == 58
+    assert "58% (" in checked_html(login_with(*LOOK).get(url("change", flow.id)))

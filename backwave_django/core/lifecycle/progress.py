@@ -53,7 +53,33 @@ def overall_percent(
 
     A job without a fraction of its own counts as its ``parts`` do. Only a success gives 100.
     """
+    if overall_state(jobs) == "succeeded":
+        return 100
+    fraction = _mean_fraction(jobs, parts)
+    return None if fraction is None else _to_unfinished_percent(fraction)
 
+
+def percent_from_counts(
+    counts: Mapping[JobState, int],
+    under_way: Sequence[JobReport],
+    *,
+    parts: Mapping[UUID, Sequence[JobReport]],
+) -> int:
+    """Return ``overall_percent``, or 0, for jobs that are too many to be read one by one.
+
+    ``counts`` has all jobs. ``under_way`` has those that may be partly done, and no succeeded ones.
+    """
+    total = sum(counts.values())
+    succeeded = counts.get(JobState.SUCCEEDED, 0)
+    if succeeded == total:
+        return 100 if total else 0
+    partly_done = (_mean_fraction(under_way, parts) or 0) * len(under_way)
+    return _to_unfinished_percent((succeeded + partly_done) / total)
+
+
+def _mean_fraction(
+    jobs: Sequence[JobReport], parts: Mapping[UUID, Sequence[JobReport]]
+) -> float | None:
     def mean(group: Sequence[JobReport], depth: int) -> float | None:
         fractions = (
             mean_of_parts(job.id, depth + 1)
@@ -68,11 +94,12 @@ def overall_percent(
     def mean_of_parts(job_id: UUID, depth: int) -> float | None:
         return mean(parts[job_id], depth) if depth <= MAX_PART_DEPTH else None
 
-    if overall_state(jobs) == "succeeded":
-        return 100
-    fraction = mean(jobs, 0)
+    return mean(jobs, 0)
+
+
+def _to_unfinished_percent(fraction: float) -> int:
     # Without round(), 0.29 would be 28 %.
-    return None if fraction is None else min(int(round(100 * fraction, 6)), 99)
+    return min(int(round(100 * fraction, 6)), 99)
 
 
 def choose_job_with_message(jobs: Sequence[JobReport]) -> JobReport | None:

@@ -24,11 +24,12 @@ from backwave_django.core.lifecycle.progress import (
     choose_job_with_message,
     overall_percent,
     overall_state,
+    percent_from_counts,
 )
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.masking.quotes import JobSecrets
-from backwave_django.jobs.records import ProgressSummary
+from backwave_django.jobs.records import ProgressSummary, WorkflowRecord
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.logs import note_state
 from backwave_django.models import Job
@@ -82,6 +83,21 @@ _SELECT_STEPS: Final = Statement(
 _GATHER_PREFIX: Final = WaitKind.GATHER.key("")
 #: Unlike LIKE, this keeps planners away from the index of names, which has all jobs' gathers.
 _IS_GATHER_SQL: Final = f"SUBSTR(c.name, 1, {len(_GATHER_PREFIX)}) = %(prefix)s"
+# A step is partly done only by its own report or through its parts. IS TRUE keeps the planner off
+# the indexes of states.
+_SELECT_STEPS_UNDER_WAY: Final = Statement(
+    fill_sql(
+        _JOBS_SQL,
+        hint="{index:backwave_job_workflow}",
+        condition=fill_sql(
+            """j.workflow = %(workflow)s AND (j.run > 0 AND j.state <> 'succeeded') IS TRUE
+  AND (j.state = 'leased' OR j.progress IS NOT NULL
+    OR (SELECT 1 FROM {checkpoint} c WHERE c.job_id = j.id AND {is_gather} LIMIT 1) IS NOT NULL)""",
+            is_gather=_IS_GATHER_SQL,
+        ),
+    ),
+    _JobRow,
+)
 # The checkpoint of a gather lists its parts, and each part is looked up in turn. PostgreSQL follows
 # these lists, because it would scan the dependencies for each part if large gathers filled them.
 _SELECT_GATHERS: Final = Statement(
@@ -134,10 +150,11 @@ def summarize_workflow(workflow_id: UUID) -> ProgressSummary:
     return _summarize(_read_visible_jobs(_SELECT_STEPS, workflow=workflow_id))
 
 
-def read_workflow_percent(workflow_id: UUID) -> int | None:
-    """Return only the percentage of ``summarize_workflow``, for which no arguments are read."""
-    jobs = list(map(_to_report, _read_visible_jobs(_SELECT_STEPS, workflow=workflow_id)))
-    return overall_percent(jobs, parts=_read_parts(jobs))
+def read_workflow_percent(record: WorkflowRecord) -> int:
+    """Return the percentage of ``summarize_workflow``, or 0. Only steps under way are read."""
+    rows = _read_visible_jobs(_SELECT_STEPS_UNDER_WAY, workflow=record.id, prefix=_GATHER_PREFIX)
+    jobs = list(map(_to_report, rows))
+    return percent_from_counts(record.counts, jobs, parts=_read_parts(jobs))
 
 
 def read_job_reports(job_ids: Sequence[UUID]) -> list[JobReport]:
