@@ -429,6 +429,9 @@ class Store(Protocol):
         store also deletes old operator actions, long unseen pumps without leases, and token buckets
         that have been full for ``PURGE_INTERVAL``. It deletes holds and reservations
         ``HOLD_AND_RESERVATION_RETENTION`` after their end. The result counts only jobs.
+
+        The newest succeeded run of a schedule stays too, unless its retention is 0, or the schedule
+        is retired, deleted or has a ``shape``. That run does not keep its parts.
         """
 
     def cancel(

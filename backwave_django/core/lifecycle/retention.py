@@ -19,7 +19,12 @@ _validate_max_age: Final = allow_none(duration_validator())
 class JobRetention(SettingsSection):
     """Ages at which a purge may delete ended jobs. ``None`` keeps them forever."""
 
-    succeeded: timedelta | None = setting(_validate_max_age, WEEK, meaning="Jobs that succeeded.")
+    succeeded: timedelta | None = setting(
+        _validate_max_age,
+        WEEK,
+        meaning="Jobs that succeeded. A schedule's last successful run stays longer, with its "
+        "output, unless this is 0 or the schedule comes from `save_schedule`.",
+    )
     cancelled: timedelta | None = setting(_validate_max_age, WEEK, meaning="Cancelled jobs.")
     expired: timedelta | None = setting(
         _validate_max_age, WEEK, meaning="Jobs that had not started when their deadline passed."

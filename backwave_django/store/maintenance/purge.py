@@ -98,6 +98,7 @@ class _PurgeCandidateRow(NamedTuple):
     terminal_at: datetime
     id: UUID
     workflow: UUID | None
+    schedule: str | None
 
 
 #: All jobs that depend on the job ``j`` have ended. The subqueries force lookups by key.
@@ -106,7 +107,8 @@ CHILDREN_HAVE_ENDED: Final = """(SELECT 1 FROM {dependency} d WHERE d.parent_id 
 """
 _PURGE_CANDIDATES_SQL: Final = (
     """
-SELECT j.terminal_at, j.id, j.workflow FROM {job} j{index:backwave_job_retention} {in_index_order}
+SELECT j.terminal_at, j.id, j.workflow, j.schedule
+FROM {job} j{index:backwave_job_retention} {in_index_order}
 WHERE j.state = %(state)s AND j.state IN {terminal} AND j.queue = %(queue)s
   AND j.terminal_at < %(horizon)s AND (j.kept_until IS NULL OR j.kept_until <= %(now)s) AND """
     + CHILDREN_HAVE_ENDED
@@ -124,6 +126,17 @@ _SELECT_MORE_PURGE_CANDIDATES: Final = Statement(
 _SELECT_UNFINISHED_WORKFLOWS: Final = Statement(
     "SELECT DISTINCT w.workflow AS id FROM {job} w{index:backwave_job_workflow}"
     " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
+    IdRow,
+)
+# Schedules with a shape come from ``save_schedule``. There may be millions, whose jobs would stay
+# at the head of the index of retention. IS TRUE keeps the planner off the indexes of ended jobs.
+SELECT_LAST_SUCCESSES: Final = Statement(
+    """
+SELECT (SELECT j.id FROM {job} j{index:backwave_job_one_tick}
+  WHERE j.schedule = s.name AND j.scheduled_for IS NOT NULL AND (j.state = 'succeeded') IS TRUE
+  ORDER BY j.scheduled_for DESC LIMIT 1) AS id
+FROM {schedule} s WHERE s.name {any:names} AND (s.retired_at IS NULL AND s.shape = '') IS TRUE
+""",
     IdRow,
 )
 
@@ -556,11 +569,29 @@ def _find_purge_candidates(
         workflows = {job.workflow for job in page if job.workflow} - finished - unfinished
         unfinished |= find_unfinished_workflows(session, workflows)
         finished |= workflows - unfinished
-        candidates += [job for job in page if job.workflow not in unfinished]
+        last_successes = _find_last_successes(session, target, page, now=now)
+        candidates += [
+            job for job in page if job.workflow not in unfinished and job.id not in last_successes
+        ]
         if not page or len(page) < limit or len(candidates) >= limit:
             return candidates
         after = {"at": page[-1].terminal_at, "id": page[-1].id}
         page = session.executor.fetch(_SELECT_MORE_PURGE_CANDIDATES, parameters | after)
+
+
+def _find_last_successes(
+    session: Session, target: _PurgeTarget, jobs: Sequence[_PurgeCandidateRow], *, now: datetime
+) -> set[UUID]:
+    """Return the newest success of each live schedule that has a run among ``jobs``.
+
+    Failures are kept longer, so without that job, a schedule that has recovered would be shown as
+    failing. It is skipped rather than postponed, so that it goes as soon as a later run succeeds.
+    """
+    names = sorted({job.schedule for job in jobs if job.schedule is not None})
+    is_retention_zero = target.horizon >= now
+    if target.kind != "succeeded" or is_retention_zero or not names:
+        return set()
+    return {row.id for row in session.executor.fetch(SELECT_LAST_SUCCESSES, {"names": names})}
 
 
 def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:

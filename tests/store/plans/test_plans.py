@@ -41,7 +41,11 @@ from backwave_django.store.maintenance.heartbeat import (
     SELECT_OWNED_LEASES,
     UPDATE_PUMP_STATUS,
 )
-from backwave_django.store.maintenance.purge import SELECT_OLDEST_ROW_TIMES, SELECT_PURGE_CANDIDATES
+from backwave_django.store.maintenance.purge import (
+    SELECT_LAST_SUCCESSES,
+    SELECT_OLDEST_ROW_TIMES,
+    SELECT_PURGE_CANDIDATES,
+)
 from backwave_django.store.report.postgresql import build_report_query
 from backwave_django.store.report.unroutable import (
     MAKE_UNROUTABLE_JOBS_DUE,
@@ -269,6 +273,7 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
         (MAKE_UNROUTABLE_JOBS_DUE, "backwave_job_unroutable"),
         (TRY_LOCK_ORPHANED_JOBS, "backwave_job_leased"),
         (SELECT_PURGE_CANDIDATES, "backwave_job_retention"),
+        (SELECT_LAST_SUCCESSES, "backwave_job_one_tick"),
         (SELECT_OLDEST_ROW_TIMES, "backwave_job_retention"),
         (SELECT_EXPIRED_LEASES, "backwave_lease_expires"),
         (SELECT_HOURLY_FAILURE_COUNTS, "backwave_job_failing"),

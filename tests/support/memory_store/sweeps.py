@@ -175,6 +175,7 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
         and (job.new.workflow is None or job.new.workflow not in unfinished_workflows)
         and not has_unfinished_child(tables, job)
         and job.id not in needed
+        and not (horizon < now and _is_last_success_of_live_schedule(tables, job))
     )
     delete_jobs(tables, [job_id for _, job_id in old[:limit]])
     if retention.operator_actions is not None:
@@ -183,6 +184,18 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
     if retention.dead_pumps is not None:
         _delete_old_pumps(tables, before=now - retention.dead_pumps)
     return _build_sweep_result(tables, len(old[:limit]), limit=limit)
+
+
+def _is_last_success_of_live_schedule(tables: Tables, job: JobRow) -> bool:
+    schedule = tables.schedules.get(job.new.schedule or "")
+    if schedule is None or schedule.retired_at is not None or schedule.shape:
+        return False
+    successes = [
+        (run.new.scheduled_for, run.id)
+        for run in tables.by_state[JobState.SUCCEEDED].values()
+        if run.new.schedule == job.new.schedule and run.new.scheduled_for is not None
+    ]
+    return bool(successes) and max(successes)[1] == job.id
 
 
 def _find_jobs_still_needed(tables: Tables, *, now: datetime) -> set[UUID]:
