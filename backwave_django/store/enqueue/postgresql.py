@@ -10,13 +10,16 @@ from functools import cache
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from django.db import ProgrammingError
+
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.enqueue.unique_keys import Holder, warn_of_surprising_duplicate
 from backwave_django.store.insert import build_keyed_job_row, non_null_columns
 from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL, parameter_sql
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
-from backwave_django.store.sql.scripts import can_run_scripts, run_script
+from backwave_django.store.sql.faults import is_privilege_error
+from backwave_django.store.sql.scripts import can_run_scripts, run_script, stop_running_scripts
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
@@ -120,8 +123,16 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
         max_wait = job.debounce.max_wait
         values["quiet"] = job.debounce.quiet.total_seconds()
         values["max_wait"] = None if max_wait is None else max_wait.total_seconds()
-    # A row that has changed during the wait for its lock stays locked, even if it is not returned.
-    rows = run_script(session.executor, script, values, locks_rows=job.debounce is not None)
+    try:
+        # A row that has changed during the wait for its lock stays locked, even if not returned.
+        rows = run_script(session.executor, script, values, locks_rows=job.debounce is not None)
+    except ProgrammingError as error:
+        if not is_privilege_error(error):
+            raise
+        # The server demands the privilege for a script's DELETE, even if that finds no row. The
+        # general path sends only the statements that it needs.
+        stop_running_scripts(session.executor)
+        return None
     if not rows:
         return None
     job_id, state, wire_name, created_at = rows[-1]

@@ -14,12 +14,17 @@ from django.db import Error, connections
 from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.statements import Statement
 
+#: Guards such as django-read-only judge a query by its first word, and let SET and SAVEPOINT pass.
+_OPENING: Final = "/* writes */ "
 _READ_COMMITTED: Final = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 # Savepoints are numbered, so that a rollback never reaches one that an interrupted script has left.
 _SAVEPOINT: Final = "SAVEPOINT backwave_%(savepoint)s"
 _RELEASE: Final = f"RELEASE {_SAVEPOINT}"
 _ROLL_BACK: Final = f"ROLLBACK TO {_SAVEPOINT}; {_RELEASE}"
 _savepoint_numbers: Final = count()
+#: The aliases and users that have lacked a privilege for a script. They do not try again, because
+#: the server logs each refused query, with the job's arguments.
+_refused_logins: Final[set[tuple[str, str]]] = set()
 
 
 def can_run_scripts(executor: Executor) -> bool:
@@ -38,7 +43,14 @@ def can_run_scripts(executor: Executor) -> bool:
         and not connection.info.pipeline_status
         # In another encoding, one character could fail the query before its savepoint is set.
         and connection.info.parameter_status("server_encoding") == "UTF8"
+        and (executor.using, connection.info.user) not in _refused_logins
     )
+
+
+def stop_running_scripts(executor: Executor) -> None:
+    """Make ``can_run_scripts`` false for this connection's user, until the process ends."""
+    connection: Any = connections[executor.using].connection
+    _refused_logins.add((executor.using, connection.info.user))
 
 
 def run_script(
@@ -53,7 +65,7 @@ def run_script(
     with connections[executor.using].cursor() as cursor, _collect_rows(executor, script) as rows:
         if not executor.in_transaction:
             try:
-                cursor.execute(f"{_READ_COMMITTED};\n{sql}", parameters)
+                cursor.execute(f"{_OPENING}{_READ_COMMITTED};\n{sql}", parameters)
             finally:
                 if cursor.connection.closed:
                     executor.drop()  # As after ``atomic()``, the next query reconnects.
@@ -61,7 +73,7 @@ def run_script(
         savepoint = {"savepoint": next(_savepoint_numbers)}
         texts = (_SAVEPOINT, sql) if locks_rows else (_SAVEPOINT, sql, _RELEASE)
         try:
-            cursor.execute(";\n".join(texts), {**parameters, **savepoint})
+            cursor.execute(_OPENING + ";\n".join(texts), {**parameters, **savepoint})
         except BaseException:
             _recover_transaction(cursor, savepoint)
             raise
