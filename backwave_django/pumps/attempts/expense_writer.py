@@ -38,8 +38,9 @@ logger = SafeLogger("backwave.pump")
 _MAX_LOCK_WAIT: Final = timedelta(seconds=60)
 _MIN_LOCK_PAUSE_SECONDS: Final = 0.01
 _MAX_LOCK_PAUSE_SECONDS: Final = 0.25
-#: After this long without a call, the thread ends and closes its connection.
-_IDLE_SECONDS: Final = 60.0
+#: After this long without a call, the thread ends and closes its connection. Behind a session
+#: pooler, the next job may be waiting for that session.
+_IDLE_SECONDS: Final = 5.0
 #: If connecting takes longer, the callers themselves may be holding all of a pooler's sessions.
 #: With TLS and a password, it takes about ten round trips, so a second from another region.
 _MAX_CONNECT_SECONDS: Final = 3.0
@@ -63,7 +64,7 @@ class _Call(Struct, frozen=True):
     expense: Expense
     pauses: Iterator[float]
     result: SimpleQueue[Exception | None] = field(default_factory=SimpleQueue)
-    #: Acquired for good, either by the writer or by a caller that withdraws.
+    #: Acquired by the writer while it serves the call, or for good by a caller that withdraws.
     taken: threading.Lock = field(default_factory=threading.Lock)
 
 
@@ -112,13 +113,22 @@ class ExpenseWriter:
 
     def _serve_until_idle(self) -> None:
         calls: list[_Call] = []
+        has_written = False
         try:
             with closing(_open_store()) as store:
                 self._wait_for_session(store)
                 while calls := calls or self._take_calls(timeout=_IDLE_SECONDS):
                     calls = self._write(store, calls)
                     self._is_failing = False
+                    has_written = True
         except Exception as error:  # The callers raise it.
+            if has_written and isinstance(error, StoreUnavailable):
+                # The server may only have closed an idle session. ``_run`` opens another for these
+                # calls, and their callers can withdraw again if that takes too long.
+                for call in calls:
+                    call.taken.release()
+                    self._calls.put(call)
+                return
             if not self._is_failing:
                 logger.warning("ctx.spend() could not commit on its own connection: %s", error)
             self._is_failing = True

@@ -201,6 +201,43 @@ def test_calls_with_pauses_share_a_connection():
     assert len(opened) == 1
 
 
+@pytest.mark.database("postgresql", "mysql", each=True)
+@pytest.mark.parametrize("atomic", [False, True])
+def test_writer_quietly_replaces_a_session_that_the_server_has_closed(atomic, caplog):
+    sessions = []
+    callers = Callers(atomic=atomic)
+    callers.gate.set()
+    kill = "KILL %s" if connection.vendor == "mysql" else "SELECT pg_terminate_backend(%s, 9000)"
+    with on_writer_connection(lambda new: sessions.append(session_id(new))), RunningNode():
+        assert states(callers.job.enqueue("b", 1)) == ["succeeded"]
+        with connection.cursor() as cursor:
+            cursor.execute(kill, [sessions[0]])
+        assert states(callers.job.enqueue("a", 100)) == ["succeeded"]
+    assert used_tokens() == 101
+    assert "could not commit" not in caplog.text
+
+
+@pytest.mark.cost("long")
+@pytest.mark.database("postgresql")
+def test_idle_writer_gives_its_session_back_to_a_pooler(start_pooler, monkeypatch):  # noqa: F811 - a fixture
+    # The pump has one session, and the writer takes the other.
+    small_pooler = start_pooler(
+        mode="session", settings="default_pool_size = 2\nquery_wait_timeout = 20"
+    )
+    address = {"HOST": "127.0.0.1", "PORT": small_pooler.port}
+    monkeypatch.setitem(connections.settings, "default", connections.settings["default"] | address)
+    callers = Callers()
+    callers.gate.set()
+
+    @backwave.job("spending.count", retry=backwave.Retry(1))
+    def count():
+        return Group.objects.count()
+
+    with RunningNode(POOL_SIZE=1):
+        assert states(callers.job.enqueue("a", 100)) == ["succeeded"]
+        assert states(count.enqueue()) == ["succeeded"]
+
+
 @on_servers
 def test_job_uses_its_own_connection_if_no_other_can_be_opened():
     callers = Callers()
