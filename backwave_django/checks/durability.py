@@ -46,6 +46,11 @@ SELECT relname FROM pg_class
 WHERE relname LIKE 'backwave%' AND relkind = 'r' AND relpersistence = 'u'
   AND pg_table_is_visible(oid) ORDER BY 1
 """
+_SELECT_TABLES_UNDER_POLICIES: Final = """
+SELECT relname FROM pg_class
+WHERE relname LIKE 'backwave%' AND relrowsecurity
+  AND pg_table_is_visible(oid) AND row_security_active(oid) ORDER BY 1
+"""
 
 
 def warn_of_risky_settings(connection: Any) -> list[checks.CheckMessage]:
@@ -136,6 +141,7 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
             hint=f"For each table, run: ALTER TABLE {unlogged[0]} SET LOGGED",
             id="backwave.W093",
         )
+    yield from _check_row_security(connection)
     yield from _check_postgresql_isolation(connection, values)
     if has_asynchronous_standby():
         yield checks.Warning(
@@ -146,6 +152,21 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
         )
 
 
+def _check_row_security(connection: Any) -> Iterator[checks.Warning]:
+    with connection.cursor() as cursor:
+        cursor.execute(_SELECT_TABLES_UNDER_POLICIES)
+        tables = [table for (table,) in cursor.fetchall()]
+    if tables:
+        yield checks.Warning(
+            "Row-level security applies to this database role, so workers may see no jobs and run "
+            f"nothing, without an error. It is enabled on these tables: {', '.join(tables)}.",
+            hint=f"For each table, run: ALTER TABLE {tables[0]} DISABLE ROW LEVEL SECURITY. Or "
+            "give the workers' role BYPASSRLS. If your policies let that role read and write all "
+            "rows, silence this check.",
+            id="backwave.W098",
+        )
+
+
 def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks.Info]:
     is_unset = values.get("client_connection_check_interval") == "0"
     is_named_direct = get_config().direct_database == connection.alias
@@ -153,7 +174,7 @@ def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks
         get_config().cancel_sql
         and is_unset
         and not is_named_direct
-        and _is_behind_pooler(connection)
+        and is_behind_pooler(connection)
     ):
         yield checks.Info(
             "Behind this pooler, the running statement of a killed worker continues, and may "
@@ -165,7 +186,7 @@ def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks
         )
 
 
-def _is_behind_pooler(connection: Any) -> bool:
+def is_behind_pooler(connection: Any) -> bool:
     """Ask through Django's cursor, because callers expect Django's errors in an outage."""
     from backwave_django.store.backends.postgresql.endpoints import is_direct_sql  # noqa: PLC0415
 

@@ -3,12 +3,18 @@
 They have the level Info, so that they fail no pipeline that uses ``--fail-level WARNING``.
 """
 
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
 from django.core import checks
-from django.db import connections
+from django.db import Error, connections
 
 from backwave_django import conf
 from backwave_django.checks.settings import CHECK_TAG, CheckMessages
 from backwave_django.jobs.declare.registry import registry
+
+_PGBOUNCER_PORT: Final = "6432"
 
 
 @checks.register(CHECK_TAG, deploy=True)
@@ -21,6 +27,45 @@ def check_production_checklist(**_kwargs: object) -> list[checks.CheckMessage]:
 def check_connection_reuse(**_kwargs: object) -> list[checks.CheckMessage]:
     """Name the databases to which each attempt opens a connection, unless the project chose so."""
     return [] if conf.get_setting_problems() else list(_find_unreused(conf.get_config()))
+
+
+@checks.register(CHECK_TAG, deploy=True)
+def check_pooler_survives_cancellation(
+    *, databases: Sequence[str] | None = None, **_kwargs: object
+) -> list[checks.CheckMessage]:
+    """Name the databases behind a pooler, whose version only its administrator can read."""
+    if conf.get_setting_problems() or not (config := conf.get_config()).cancel_sql:
+        return []
+    return [
+        checks.Info(
+            f"Database {wrapper.alias!r} seems to be behind a pooler. A job's timeout cancels its "
+            "SQL, which can crash PgBouncer before version 1.21.",
+            hint='Use PgBouncer 1.21 or later, or set BACKWAVE["CANCEL_SQL"] to False. If your '
+            "pooler is up to date or is not PgBouncer, silence this check.",
+            id="backwave.I099",
+        )
+        for wrapper in connections.all()
+        if wrapper.vendor == "postgresql"
+        and _seems_pooled(wrapper, config, may_connect=wrapper.alias in (databases or ()))
+    ]
+
+
+def _seems_pooled(wrapper: Any, config: conf.Config, *, may_connect: bool) -> bool:
+    """Ask the server if ``check --database`` allows that, and otherwise go by the settings."""
+    from backwave_django.checks.durability import is_behind_pooler  # noqa: PLC0415
+
+    if may_connect:
+        with suppress(Error):  # A pipeline may run this check where no database is up.
+            return is_behind_pooler(wrapper)
+    if str(wrapper.settings_dict["PORT"]) == _PGBOUNCER_PORT:
+        return True
+    lacks_cursors = bool(wrapper.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"))
+    if wrapper.alias != config.database:
+        return lacks_cursors and wrapper.alias != config.direct_database
+    if wrapper.alias == config.direct_database:
+        # With cursors, this states session mode. Without them, it states that there is no pooler.
+        return not lacks_cursors
+    return lacks_cursors or bool(config.direct_database or config.direct_url)
 
 
 def _find_unreused(config: conf.Config) -> CheckMessages:

@@ -54,3 +54,31 @@ def test_session_pooler_is_mentioned_only_for_groups_that_have_not_chosen(settin
     settings.BACKWAVE = {"DIRECT_DATABASE": "default", "GROUPS": {**groups, "c": {}}}
     (message,) = reuse_messages()
     assert (message.level, message.msg.rpartition(": ")[2]) == (checks.INFO, "c.")
+
+
+@pytest.mark.django_db
+@pytest.mark.database("postgresql")
+@pytest.mark.parametrize(
+    ("database", "ours", "is_named"),
+    [
+        ({}, {}, False),
+        ({"DISABLE_SERVER_SIDE_CURSORS": True}, {}, True),
+        ({"DISABLE_SERVER_SIDE_CURSORS": True}, {"CANCEL_SQL": False}, False),
+        ({"DISABLE_SERVER_SIDE_CURSORS": True}, {"DIRECT_DATABASE": "default"}, False),
+        ({}, {"DIRECT_DATABASE": "default"}, True),
+        ({"PORT": 6432}, {}, True),
+    ],
+)
+def test_settings_of_a_pooler_bring_up_pgbouncers_version(
+    settings, monkeypatch, database, ours, is_named
+):
+    def levels(**options):
+        messages = checks.run_checks(tags=["backwave"], include_deployment_checks=True, **options)
+        return [each.level for each in messages if "PgBouncer 1.21" in (each.hint or "")]
+
+    settings.BACKWAVE = ours
+    connection.ensure_connection()
+    for name, value in database.items():
+        monkeypatch.setitem(connection.settings_dict, name, value)
+    assert levels(databases=[]) == [checks.INFO] * is_named
+    assert levels(databases=["default"]) == []  # The server knows better.

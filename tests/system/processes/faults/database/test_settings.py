@@ -1,5 +1,7 @@
 """Users and settings of a PostgreSQL that change under real pumps."""
 
+import json
+
 import pytest
 
 from backwave_django.models import Outcome, Pump
@@ -38,3 +40,16 @@ def test_a_worker_warns_of_a_risky_setting_and_leaves_it_alone(runner, own_serve
     assert process.wait() == 0
     assert "(backwave.W090) The database has synchronous_commit = off" in process.log
     assert handle.refresh().output == "off"
+
+
+def test_row_level_security_that_hides_jobs_is_named(runner, own_server):
+    role = f"{own_server.name}_worker"
+    execute_sql(f"CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}")
+    execute_sql("ALTER TABLE backwave_job ENABLE ROW LEVEL SECURITY")
+    as_worker = {"GROUND_DATABASE": json.dumps({"USER": role})}
+    for command in (["runpumps", "--drain"], ["check", "--database=default"], ["backwave_doctor"]):
+        process = runner.manage(*command, environ=as_worker)
+        process.wait()
+        assert "It is enabled on these tables: backwave_job." in process.log
+    as_owner = runner.manage("check", "--database=default")
+    assert (as_owner.wait(), "backwave.W098" in as_owner.log) == (0, False)
