@@ -11,7 +11,7 @@ import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
-from backwave_django.pumps.sessions.cancel_requests import send_cancel_request
+from backwave_django.pumps.sessions.cancel_requests import CancelRequests
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.poolers import Pooler
 from backwave_django.pumps.sessions.reuse import Reuse
@@ -66,6 +66,8 @@ class ReusePolicy(Reuse, frozen=True, kw_only=True):
     #: The statement that resets the session.
     reset: bytes | None = None
     pooler: Pooler | None = None
+    #: Whether the connection is known to reach the server without a pooler.
+    is_direct: bool = False
 
 
 def build_reset(raw: Any, *, restore: bytes = b"") -> bytes:
@@ -80,7 +82,7 @@ def build_reset(raw: Any, *, restore: bytes = b"") -> bytes:
 class PostgresSession(ServerSession):
     """A psycopg connection, which is reused as ``policy`` says."""
 
-    _was_cancelled = False
+    _cancel_requests: CancelRequests | None = None
 
     def __init__(
         self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters, policy: ReusePolicy
@@ -100,10 +102,10 @@ class PostgresSession(ServerSession):
 
     def cancel_statement(self) -> None:
         """Cancel the running statement. A pooler passes that on only to this client's session."""
-        if not self._was_cancelled:
-            self._was_cancelled = True
+        if self._cancel_requests is None:
+            self._cancel_requests = CancelRequests(self.raw, is_direct=self._policy.is_direct)
             self.raw.add_notice_handler(self._note_unreplicated_commit)
-        send_cancel_request(self.raw)
+        self._cancel_requests.send()
 
     def _note_unreplicated_commit(self, notice: psycopg.errors.Diagnostic) -> None:
         # The server reports success, with a warning whose SQLSTATE is the generic one.

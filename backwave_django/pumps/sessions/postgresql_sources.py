@@ -78,6 +78,7 @@ class _PolicyChooser:
             **asdict(reuse),
             reset=self._build_reset(raw, wrapper, endpoint) if reuse.resets else None,
             pooler=self.pooler if endpoint.is_pooler else None,
+            is_direct=is_direct,
         )
 
     def _build_reset(self, raw: Any, wrapper: BaseDatabaseWrapper, endpoint: Endpoint) -> bytes:
@@ -107,8 +108,9 @@ class PostgresSessionOpener:
     ) -> ServerSession:
         """Open a raw connection that will not be reused. Raises whatever ``connect`` raises."""
         raw = connect(parameters)
-        self._chooser.settings.apply(raw)
-        return PostgresSession(raw, wrapper, parameters, ReusePolicy(obstacle=Obstacle.NEW_SESSION))
+        is_direct = bool(self._chooser.settings.apply(raw))
+        policy = ReusePolicy(obstacle=Obstacle.NEW_SESSION, is_direct=is_direct)
+        return PostgresSession(raw, wrapper, parameters, policy)
 
     def open(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
@@ -131,7 +133,7 @@ class PostgresSessionOpener:
             options = [f"-c {name}={value}" for name, value in ours.items()]
             options.append(raw.info.options)  # the project's options come last, and win
             self._startup_options = identify_parameters(parameters), " ".join(options)
-            policy = ReusePolicy(obstacle=Obstacle.PARAMETERS)
+            policy = ReusePolicy(obstacle=Obstacle.PARAMETERS, is_direct=True)
         return PostgresSession(raw, wrapper, parameters, policy)
 
     def _connect_with_options(self, connect: Connect, parameters: Parameters) -> Any:

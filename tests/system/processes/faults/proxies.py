@@ -30,6 +30,9 @@ class DatabaseProxy:
         self._flowing.set()
         self.response_dropped = threading.Event()
         self.delay_seconds = 0.0
+        #: Whether new connections are left without a response, while the others go on working.
+        self.ignores_new_clients = False
+        self.has_ignored_client = threading.Event()
 
     @property
     def url(self) -> str:
@@ -65,6 +68,10 @@ class DatabaseProxy:
         while True:
             try:
                 client, _ = self._listener.accept()
+                if self.ignores_new_clients:
+                    self._sockets.add(client)
+                    self.has_ignored_client.set()
+                    continue
                 server = socket.create_connection((self._parts.hostname, self._parts.port or 5432))
             except OSError:
                 return

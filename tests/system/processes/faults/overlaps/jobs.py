@@ -146,3 +146,13 @@ def atomic_hang(path):
 def transaction_hang(path):
     with transaction.atomic():
         _lock_and_hang(path)
+
+
+@backwave.job("overlaps.lock_until_signal", retry=ONCE)
+def lock_until_signal(*, has_old_libpq):
+    """Hold a row's lock in a statement that ends once the test releases advisory lock 1."""
+    if has_old_libpq:
+        mock.patch("psycopg.capabilities.has_cancel_safe", return_value=False).start()
+    with transaction.atomic("direct"), connections["direct"].cursor() as cursor:
+        cursor.execute("UPDATE auth_group SET name = 'locked'")
+        cursor.execute("SELECT pg_advisory_xact_lock(1)")

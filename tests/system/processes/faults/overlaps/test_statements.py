@@ -89,6 +89,16 @@ def test_check_says_what_to_set_behind_a_pooler(runner, behind_pooler):
 
 
 @ON_POSTGRESQL
+@pytest.mark.parametrize("mode", [pytest.param("transaction", marks=LONG), "session"])
+def test_deploy_check_names_the_safe_version_of_pgbouncer(runner, behind_pooler, mode):
+    environ = behind_pooler(mode)
+    check = runner.manage("check", "--deploy", "--database=default", environ=environ)
+    assert check.wait() == 0
+    assert "(backwave.I099) Database 'default'" in check.log
+    assert "PgBouncer 1.21" in check.log
+
+
+@ON_POSTGRESQL
 @LONG
 def test_job_may_pause_while_it_reads_a_large_result(runner):
     handle = jobs.read_slowly.enqueue(40)
@@ -159,6 +169,30 @@ def test_worker_with_an_old_libpq_outlasts_a_database_that_hangs(runner, databas
         runner.until(lambda: other.refresh().state == "succeeded")
         proxy.resume()
         runner.until(lambda: not find_inserts())
+
+
+@ON_POSTGRESQL
+@pytest.mark.parametrize(
+    ("mode", "has_old_libpq"),
+    [
+        ("fresh", False),
+        pytest.param("fresh", True, marks=LONG),
+        pytest.param("new_session", False, marks=LONG),
+    ],
+)
+def test_unanswered_cancellation_does_not_keep_a_jobs_locks(
+    runner, database_url, mode, has_old_libpq
+):
+    Group.objects.create(name="before")
+    with DatabaseProxy(database_url) as proxy, psycopg.connect(database_url) as signal:
+        signal.execute("SELECT pg_advisory_xact_lock(1)")
+        jobs.lock_until_signal.options(timeout=4).enqueue(has_old_libpq=has_old_libpq)
+        runner.runpumps(environ={"GROUND_DIRECT": proxy.url}, CONNECTIONS=mode)
+        runner.until(lambda: fetch("SELECT 1 FROM pg_locks WHERE objid = %s AND NOT granted", "1"))
+        proxy.ignores_new_clients = True
+        runner.until(proxy.has_ignored_client.is_set)
+        signal.rollback()
+        runner.until(lambda: fetch("SELECT 1 FROM auth_group FOR UPDATE SKIP LOCKED"))
 
 
 @ON_POSTGRESQL
