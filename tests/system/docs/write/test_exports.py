@@ -1,15 +1,21 @@
 import csv
+import tempfile
+import threading
 from datetime import timedelta
 
 import pytest
 from django.apps import apps
 from django.contrib.auth.models import User
+from django.core.files.storage import FileSystemStorage
 from django.db import connection
 from django.utils import timezone
 
 import backwave_django as backwave
+from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from testproject.shop.models import Product
+from tests.support.pumps.running import RunningNode
+from tests.support.waiting import PATIENCE_SECONDS, until
 from tests.system.docs.pages import Guide
 
 GUIDE = Guide("write/exports.md")
@@ -49,7 +55,7 @@ def test_interrupted_export_has_each_row_once_and_one_file(
         assert admin_client.post("/exports/").url == page
         assert admin_client.get(f"{page}file/").status_code == 404
         export = jobs.Export.objects.get()
-        (tmp_path / f"{export.job_id}.csv").write_bytes(b"left by a crash")
+        (tmp_path / f"{export.job_id}-1.csv").write_bytes(b"left by a crash")
         job = backwave.JobHandle(export.job_id).wait(1)
         job.rerun(actor="ada")
         harness.run_until_idle()
@@ -77,3 +83,50 @@ def test_file_has_only_text_and_is_the_owners_until_the_clean_up(jobs, admin_cli
     jobs.Export.objects.update(created_at=timezone.now() - timedelta(days=31))
     jobs.delete_old_exports()
     assert (list(tmp_path.iterdir()), jobs.Export.objects.count()) == ([], 0)
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize(
+    ("owner", "name"), [(tempfile, "TemporaryFile"), (FileSystemStorage, "save")]
+)
+def test_worker_that_freezes_after_its_last_chunk_leaves_the_finished_file(
+    jobs, admin_client, tmp_path, monkeypatch, *, owner, name
+):
+    is_frozen = threading.Event()
+    may_resume = threading.Event()
+    original = getattr(owner, name)
+
+    def freeze_once(*args, **kwargs):
+        if not is_frozen.is_set():
+            is_frozen.set()
+            may_resume.wait(PATIENCE_SECONDS)
+        return original(*args, **kwargs)
+
+    monkeypatch.setattr(owner, name, freeze_once)
+    Product.objects.create(sku="A", name="Tea", unit_price=1)
+    page = admin_client.post("/exports/").url
+    with RunningNode(POOL_SIZE=2, LEASE_DURATION=600):
+        until(is_frozen.is_set)
+        default_store().expire_leases(limit=1, now=timezone.now() + timedelta(hours=1))
+        job = backwave.JobHandle(jobs.Export.objects.get().job_id)
+        job.run_now(actor="ada")
+        assert job.wait(PATIENCE_SECONDS).state == "succeeded"
+        finished = list(tmp_path.iterdir())
+        may_resume.set()
+    assert download(admin_client, page) == [["SKU", "Name"], ["A", "Tea"]]
+    assert list(tmp_path.iterdir()) == finished
+
+
+def test_requeue_from_the_beginning_repeats_no_row(jobs, admin_client):
+    Product.objects.bulk_create(Product(sku=f"A{n}", unit_price=1) for n in range(1100))
+    faulty = Product.objects.create(sku="", name="Tea", unit_price=1)
+    with Harness(raises=False):
+        page = admin_client.post("/exports/").url
+        job = backwave.JobHandle(jobs.Export.objects.get().job_id).wait(1)
+        assert admin_client.get(f"{page}status/").json()["message"] == "Tea has no SKU."
+        faulty.delete()
+        job.requeue(from_beginning=True, actor="ada")
+        job.wait(1)
+    assert [sku for sku, _name in download(admin_client, page)[1:]] == [
+        f"A{n}" for n in range(1100)
+    ]
