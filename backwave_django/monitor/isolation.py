@@ -19,7 +19,7 @@ from backwave_django.monitor.formats import format_instant
 def describe_isolation(name: str, *, clock: datetime) -> Iterator[str]:
     """Yield a note if a recent timeout or crash may be slowing down the job type ``name``."""
     job_type = registry.declared(name)
-    if job_type is not None and (job_type.is_async or job_type.option("own_process")):
+    if job_type is not None and (job_type.is_async or job_type.own_process):
         return
     failures = FailureGroup.objects.using(get_config().database).filter(
         wire_name=name,

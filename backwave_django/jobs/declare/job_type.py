@@ -97,11 +97,12 @@ class TimeoutMode(StrEnum):
     """What a timeout does to the job function, besides failing its attempt.
 
     With ``signal``, the function gets a stop request. With ``raise``, ``JobTimedOut`` is also
-    raised inside it.
+    raised inside it. With ``kill``, the job gets its own process, which is killed within a second.
     """
 
     SIGNAL = "signal"
     RAISE = "raise"
+    KILL = "kill"
 
 
 class Declaration(Struct, frozen=True, kw_only=True):
@@ -129,6 +130,11 @@ class Declaration(Struct, frozen=True, kw_only=True):
     about: str | AboutFunction | None = None
     secret: tuple[str, ...] = ()
     unique: UniquenessOptions | None = None
+
+    @property
+    def needs_own_process(self) -> bool:
+        """Whether each attempt gets a process. Only a process can be killed at a timeout."""
+        return self.own_process or self.timeout_mode is TimeoutMode.KILL
 
 
 @api_suggestions.suggest_on_attribute_error(api_suggestions.JOB_ATTRIBUTE_SUGGESTIONS)
@@ -204,7 +210,7 @@ class JobType(Generic[P, R]):
         self.limit = declaration.limit
         self.limits = limits_as_tuple(declaration.limit)
         self.at_most_once = declaration.at_most_once
-        self.own_process = declaration.own_process
+        self.own_process = declaration.needs_own_process
         self.memory_limit = declaration.memory_limit
 
     def option(self, name: str) -> object:

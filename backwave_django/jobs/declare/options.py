@@ -222,7 +222,8 @@ def has_option_needed_at_claim(job_type: JobType[Any, Any]) -> bool:
     """Return whether ``job_type`` sets an option that a pump needs at claim time."""
     defaults = Declaration()
     names = (name for name, option in OPTIONS.items() if option.is_needed_for_claim)
-    return any(job_type.option(name) != getattr(defaults, name) for name in names)
+    has_option = any(job_type.option(name) != getattr(defaults, name) for name in names)
+    return has_option or job_type.own_process  # The timeout mode can ask for a process too.
 
 
 def build_declaration(wire_name: str | None, /, **options: object) -> Declaration:
@@ -250,7 +251,11 @@ def _combine_dependent_options(values: dict[str, Any]) -> dict[str, Any]:
             hint = "has no effect with at_most_once: pass retry_on, or remove it"
             raise InvalidOption("retry", values["retry"], hint)
         values["retry_on"] = ()
-    if values.get("memory_limit") is not None and not values.get("own_process"):
+    kills = values.get("timeout_mode") is TimeoutMode.KILL
+    if kills and values.get("own_process") is False:
+        hint = 'contradicts timeout_mode="kill", which needs a process to kill: remove one of them'
+        raise InvalidOption("own_process", values["own_process"], hint)
+    if values.get("memory_limit") is not None and not (kills or values.get("own_process")):
         hint = "needs own_process=True: pass both"
         raise InvalidOption("memory_limit", values["memory_limit"], hint)
     unique_options = {

@@ -54,6 +54,12 @@ class JobOptionOverrides:
                 f"which has no effect: {job_type.wire_name} runs at most once.",
                 'Set "retry_on" too, or "at_most_once": False.',
             )
+        if overrides.get("own_process") is False and merged.needs_own_process:
+            raise ConfigurationError(
+                f'BACKWAVE["JOB_OPTIONS"]["{pattern_by_option["own_process"]}"] turns own_process '
+                f'off, but {job_type.wire_name} has timeout_mode="kill", which needs a process.',
+                'Set "timeout_mode": "signal" too, or remove "own_process".',
+            )
         job_type.apply_settings(merged, pattern_by_option)
 
 
@@ -81,4 +87,4 @@ def _merge_overrides(declared: Declaration, overrides: Mapping[str, Any]) -> Dec
         merged.at_most_once or merged.retry_on or "retry_on" in overrides
     ):
         merged = replace(merged, retry_on=None)
-    return merged if merged.own_process else replace(merged, memory_limit=None)
+    return merged if merged.needs_own_process else replace(merged, memory_limit=None)

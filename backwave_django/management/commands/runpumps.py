@@ -41,6 +41,7 @@ from backwave_django.monitor import exports as queries  # noqa: F401 - A deploy 
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.attempts.setup import import_urlconf
 from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.descendants import find_descendants
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.integrations.celery import keep_frames_of_celery_tasks
 from backwave_django.pumps.limitations import IS_LINUX, SERVER_CHECK_TAG
@@ -81,7 +82,6 @@ from backwave_django.pumps.pump.main_thread import MainThread
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 from backwave_django.pumps.sessions.memory_databases import copy_memory_databases_to_files
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
-from backwave_django.pumps.supervisor.descendants import find_descendants
 from backwave_django.pumps.supervisor.forking import ForkTemplate
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor

@@ -146,6 +146,10 @@ class Assignment(Struct, eq=False):
             self.has_lost_lease = True  # The error of its statement is no failure of the job.
             guard.halt()
 
+    def may_be_running_statement(self) -> bool:
+        """Return whether ``halt`` would have to cancel a statement."""
+        return any(guard.may_be_running_statement() for guard in self._list_guards())
+
     def find_own_transaction(self) -> str | None:
         """Return the alias of a database on which the job's own code has a transaction open."""
         for borrowed in tuple(self._list_connections()):

@@ -209,8 +209,17 @@ class _PumpMessageRelay:
             elif "cancel" in message:
                 self._signals.cancel(CancelReason(message["cancel"]))
             if "halt" in message:
-                self._assignment.halt()
-                self._channel.send(halted=True)
+                self._halt(is_at_hard_limit=message.get("hard_limit", False))
+
+    def _halt(self, *, is_at_hard_limit: bool) -> None:
+        """Stop the attempt's SQL, because the pump is about to kill this process."""
+        if is_at_hard_limit:
+            self._signals.timed_out = True  # A job that ends just now must not log a success.
+            self._channel.send(timeout_stack=read_stacks(self._assignment, owns_process=True))
+            if self._assignment.may_be_running_statement():
+                self._channel.send(cancelling_sql=True)
+        self._assignment.halt()
+        self._channel.send(halted=True)
 
     def ask_for_permit(self, answer: PermitAnswer) -> None:
         """Ask the pump for a permit, and wait for it here, because the relay would be too slow."""

@@ -34,15 +34,17 @@ from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.crashes import next_state_after_crash
 from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
 from backwave_django.core.lifecycle.retries import plan_retry
+from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.assignment import STILL_WAITING, Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
 from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET, RelayedEvidence
 from backwave_django.pumps.own_process.headroom import read_memory_headroom
 from backwave_django.pumps.own_process.protocol import Channel, decode_end_event
+from backwave_django.pumps.own_process.stopping import ProcessStopper
 from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
@@ -56,26 +58,9 @@ logger = SafeLogger("backwave.job")
 #: The hidden options that make a process the fork server of another one, or that of one attempt.
 FORKSERVER_OPTION: Final = "--forkserver-of"
 ATTEMPT_OPTION: Final = "--attempt-of"
-#: Requests to the fork server, sent through a child's control socket.
-ABORT_REQUEST, KILL_REQUEST = b"a", b"k"
 #: How long a process may take to load the project. The job's timeout begins only after that.
 START_TIMEOUT_SECONDS: Final = 120.0
 _POLL_INTERVAL_SECONDS: Final = 0.2
-#: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
-#: timeout frees the slot and the lease after 5 s at the latest.
-_GRACE_SECONDS_BY_REASON: Final = {
-    CancelReason.OPERATOR: 5.0,
-    CancelReason.TIMEOUT: 3.5,
-    CancelReason.DRAIN: 1.0,
-    CancelReason.HALT: 1.0,
-    CancelReason.LEASE_LOST: 1.0,
-}
-#: How long a child may take to cancel its SQL before it is killed. It usually answers at once.
-_HALT_SECONDS: Final = 0.4
-#: An exclusive job keeps its lease meanwhile, so it can wait for a distant database.
-_EXCLUSIVE_HALT_SECONDS: Final = 3.0
-#: How long an aborted child may take to write its traceback.
-_TRACEBACK_WAIT_SECONDS: Final = 0.5
 #: A finished job's outcome goes to the pump at least this long before its timeout.
 _TIMEOUT_MARGIN_SECONDS: Final = 0.75
 _MAX_LOGGED_TRACEBACK_CHARS: Final = 8_000
@@ -187,6 +172,7 @@ class OwnProcessRunner:
                     control=control,
                     progress=progress,
                     evidence=evidence,
+                    timeout=config.resolve_timeout(assignment.job),
                 )
                 if not child.wait_until_ready():
                     return None
@@ -210,7 +196,7 @@ class OwnProcessRunner:
             ):
                 logger.warning("could not send a job to its process")
                 return None
-            child.relay_until_exit(timeout=config.resolve_timeout(assignment.job))
+            child.relay_until_exit()
             return child.build_end_event(clock=clock)
 
     def close(self) -> None:
@@ -299,19 +285,25 @@ class _AttemptProcess:
         control: socket.socket,
         progress: ProgressBuffer,
         evidence: RelayedEvidence,
+        timeout: timedelta | None,
     ) -> None:
         self._evidence = evidence
         self._assignment = assignment
         self._job_channel = Channel(job_socket)
         self._control = Channel(control)
-        self._control_socket = control
+        self._timeout = timeout
+        job_type = registry.declared(assignment.job.wire_name)
+        self._kills_at_timeout = job_type is not None and job_type.timeout_mode is TimeoutMode.KILL
+        self._stopper = ProcessStopper(
+            assignment,
+            job_channel=self._job_channel,
+            control=control,
+            hard_limit=timeout if self._kills_at_timeout else None,
+        )
         self._progress = progress
         self._sent_reasons: set[CancelReason | None] = {None}
         self._sent_stop = False
         self._sent_lease: tuple[object, bool] = (assignment.job.expires_at, False)
-        self._stop_requested_at: float | None = None
-        self._abort_at: float | None = None
-        self._aborted_at: float | None = None
         self._event: e.AttemptEnded | None = None
         self._pid = 0
         self._began_at = 0.0
@@ -348,26 +340,46 @@ class _AttemptProcess:
         self._pid, self._began_at = ready["ready"], time.perf_counter()
         return True
 
-    def relay_until_exit(self, *, timeout: timedelta | None) -> None:
+    def relay_until_exit(self) -> None:
         """Wait until the job's process ends.
 
         Meanwhile, this relays its messages and the pump's stop requests.
         """
+        self._stopper.restart_hard_limit()
+        self._relay_messages()
+        self._stopper.kill_programs()
+        if self._event is None and self._stopper.has_reached_hard_limit:
+            self._wait_until_pump_knows_of_timeout()
+
+    def _relay_messages(self) -> None:
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
             selector.register(self._control, selectors.EVENT_READ)
             while True:
-                selector.select(_POLL_INTERVAL_SECONDS)
-                is_alive, was_open = self._is_alive(), not self._job_channel.closed
+                selector.select(self._seconds_until_next_check())
+                is_alive = self._is_alive()
+                was_open = not self._job_channel.closed
                 # All messages of a child arrive before its exit is reported.
                 self._handle_child_messages()
                 self._evidence.read_log()
-                if not is_alive or self._should_report_before_exit(timeout):
+                if not is_alive or self._should_report_before_exit():
                     return
                 if was_open and self._job_channel.closed:
                     selector.unregister(self._job_channel)  # it would be ready forever
                 self._forward_lease_and_stop_requests()
-                self._kill_if_unresponsive()
+                if self._event is None:
+                    self._stopper.take_due_steps(self._pid)
+
+    def _seconds_until_next_check(self) -> float:
+        if self._event is not None:
+            return _POLL_INTERVAL_SECONDS
+        return min(_POLL_INTERVAL_SECONDS, self._stopper.seconds_until_next_step())
+
+    def _wait_until_pump_knows_of_timeout(self) -> None:
+        """Wait for a pump that is late. Otherwise it would take the end for a cancellation."""
+        signals = self._assignment.signals
+        while signals.cancel_reason is None:
+            threading.Event().wait(_POLL_INTERVAL_SECONDS)
 
     def build_end_event(self, *, clock: Clock) -> e.AttemptEnded:
         job = self._assignment.job
@@ -380,8 +392,12 @@ class _AttemptProcess:
         if self._assignment.signals.timed_out:
             is_final = is_final_timeout(job, started_at=started_at, now=now)
             fields = failure_log_fields(job, pump=None, is_final=is_final)
-        if self._aborted_at is not None:
-            self._evidence.receive_dump(traceback_text)
+        if self._stopper.has_reached_hard_limit:
+            # This is an ordinary timeout, which the pump logs and records.
+            self._evidence.receive_dump(traceback_text, is_at_timeout=True)
+            return e.AttemptCancelled(lease_id=job.lease_id, started_at=started_at, finished_at=now)
+        if self._stopper.has_used_force:
+            self._evidence.receive_dump(traceback_text, is_at_timeout=False)
             logger.warning(
                 "job %s (%s) did not stop, and its process was killed; its stack follows\n%s",
                 job.job_id,
@@ -407,7 +423,7 @@ class _AttemptProcess:
             failure=failure_from_crash(exit_description, traceback_text),
         )
 
-    def _should_report_before_exit(self, timeout: timedelta | None) -> bool:
+    def _should_report_before_exit(self) -> bool:
         """Return whether the job has ended, and its outcome must not wait for the process.
 
         The process may still be sending telemetry. A slow collector must not make a job run again.
@@ -416,8 +432,10 @@ class _AttemptProcess:
             return False
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True
+        if self._timeout is None:
+            return False
         elapsed = time.perf_counter() - self._began_at
-        return timeout is not None and elapsed + _TIMEOUT_MARGIN_SECONDS >= timeout.total_seconds()
+        return elapsed + _TIMEOUT_MARGIN_SECONDS >= self._timeout.total_seconds()
 
     def _is_alive(self) -> bool:
         """Return whether the job's process still runs.
@@ -431,9 +449,10 @@ class _AttemptProcess:
             kill_group(self._pid)
         return not self._control.closed
 
-    def _handle_child_messages(self) -> None:  # noqa: C901 - one dispatch
+    def _handle_child_messages(self) -> None:
         for message in self._job_channel.receive():
             self._evidence.receive(message)
+            self._stopper.receive(message)
             if "event" in message:
                 self._event = decode_end_event(message["event"])
             elif "progress" in message:
@@ -443,14 +462,21 @@ class _AttemptProcess:
             elif "setbacks" in message:
                 self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
             elif "waited_until" in message:
-                self._assignment.waited_until = datetime.fromisoformat(message["waited_until"])
+                self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))
             elif "wants_permit" in message and self._assignment.permit:
                 self._job_channel.send(permit=self._assignment.permit.fetch())
                 self._began_at = time.perf_counter()  # The timeout has started again.
+                self._stopper.restart_hard_limit()
             elif "settle" in message:
                 hub.publish(Hint(None, jobs=0, settle=message["settle"]))
-            elif "halted" in message:
-                self._abort_at = time.perf_counter()
+
+    def _on_wait_for_transaction(self, waited_until: datetime) -> None:
+        """Note that an atomic job waits for its transaction, or has got it."""
+        self._assignment.waited_until = waited_until
+        if waited_until == STILL_WAITING:
+            self._stopper.suspend_hard_limit()
+        else:
+            self._stopper.restart_hard_limit()
 
     def _forward_lease_and_stop_requests(self) -> None:
         lease = (self._assignment.leased_until, self._assignment.has_lost_lease)
@@ -461,32 +487,13 @@ class _AttemptProcess:
         if signals.stopping and not self._sent_stop:
             self._sent_stop = True
             self._job_channel.send(stop=signals.shutdown_seconds_left)
-        timeout_reason = CancelReason.TIMEOUT if signals.timed_out else None
-        for reason in {signals.cancel_reason, timeout_reason} - self._sent_reasons:
+        reasons = {signals.cancel_reason, CancelReason.TIMEOUT if signals.timed_out else None}
+        if self._kills_at_timeout:
+            # A job that began to clean up would be killed at some random point of doing so.
+            reasons.discard(CancelReason.TIMEOUT)
+        for reason in reasons - self._sent_reasons:
             self._sent_reasons.add(reason)
             self._job_channel.send(cancel=reason)
-
-    def _kill_if_unresponsive(self) -> None:
-        signals, now = self._assignment.signals, time.perf_counter()
-        reason = signals.cancel_reason
-        if reason is None or self._event is not None:
-            return
-        self._stop_requested_at = self._stop_requested_at or now
-        if self._aborted_at is not None:
-            if now >= self._aborted_at + _TRACEBACK_WAIT_SECONDS:
-                self._send_to_fork_server(KILL_REQUEST)
-        elif self._abort_at is not None:
-            if now >= self._abort_at:
-                self._aborted_at = now
-                self._send_to_fork_server(ABORT_REQUEST)
-        elif now >= self._stop_requested_at + _GRACE_SECONDS_BY_REASON[reason]:
-            self._job_channel.try_send(halt=True)
-            is_exclusive = self._assignment.job.is_exclusive
-            self._abort_at = now + (_EXCLUSIVE_HALT_SECONDS if is_exclusive else _HALT_SECONDS)
-
-    def _send_to_fork_server(self, request: bytes) -> None:
-        with suppress(OSError):
-            self._control_socket.send(request)
 
 
 def _describe_exit(code: int) -> str:

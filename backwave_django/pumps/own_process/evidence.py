@@ -62,10 +62,10 @@ class RelayedEvidence:
         length = os.lseek(self._trace, 0, os.SEEK_CUR)
         return os.pread(self._trace, length, 0).decode("utf-8", "replace")
 
-    def receive_dump(self, dump: str) -> None:
+    def receive_dump(self, dump: str, *, is_at_timeout: bool) -> None:
         """Keep the stack of an aborted process. One that is stuck in C code has sent no other."""
         if frames := read_dump(self._assignment, dump):
-            self._assignment.sample = StackSample(frames, self._clock.now())
+            self._assignment.sample = StackSample(frames, self._clock.now(), is_at_timeout)
 
     def close(self) -> None:
         """Expect no more messages. The attempt may now run in this process instead."""

@@ -87,8 +87,13 @@ class StatementGuard:
         The job must not see the error, or it might clean up what its next run needs.
         """
         self._lock.acquire()
-        if self.session is not None and self.session.is_busy() is not False:
+        if self.session is not None and self.may_be_running_statement():
             self._cancel(self.session)
+
+    def may_be_running_statement(self) -> bool:
+        """Return false if the connection is certain to be idle."""
+        session = self.session
+        return session is not None and session.is_busy() is not False
 
     def forget_session(self) -> ServerSession | None:
         """Return the session, once no cancellation is on its way. None will follow."""

@@ -19,6 +19,7 @@ from django.utils.autoreload import (
 from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.jobs.validators import JOB_MODULES
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.descendants import terminate_unless_detached
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.node.shutdown import (
     EXIT_DRAINED,
@@ -30,7 +31,6 @@ from backwave_django.pumps.node.shutdown import (
 from backwave_django.pumps.node.terminal import restore_terminal_modes
 from backwave_django.pumps.pump.dead_pumps import recover_jobs_of_dead_process
 from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
-from backwave_django.pumps.supervisor.descendants import terminate_unless_detached
 
 logger = SafeLogger("backwave.pump")
 

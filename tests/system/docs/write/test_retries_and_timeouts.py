@@ -44,5 +44,5 @@ def test_other_errors_are_not_retried(jobs, error):
 def test_job_with_its_own_process_is_declared_and_runs(project, jobs):
     project.run(GUIDE.block("def parse_price_list"))
     jobs.supplier.parse.return_value = ["tea", "cup"]
-    assert jobs.parse_price_list.own_process
+    assert (jobs.parse_price_list.own_process, jobs.parse_price_list.timeout_mode) == (True, "kill")
     assert jobs.parse_price_list.enqueue("prices.xls").wait(1).output == 2

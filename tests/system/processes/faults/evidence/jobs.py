@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import socket
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -134,3 +135,35 @@ def book():
 def in_euros(seconds):
     logger.warning("charging 5 €")
     threading.Event().wait(seconds)  # waits for 5 €
+
+
+def run_programs():
+    programs = [
+        subprocess.Popen(["/bin/sleep", "600"], start_new_session=new) for new in (False, True)
+    ]
+    logger.warning("calling the bank from %d and %d", *(each.pid for each in programs))
+    programs[0].wait()  # hangs here
+
+
+def wait_politely():
+    logger.warning("calling the bank")
+    try:
+        backwave.current().wait(600)  # hangs here
+    finally:
+        logger.warning("cleaning up")
+
+
+@backwave.job("evidence.hard", retry=ONCE, timeout_mode="kill")
+def hard(way):
+    (CALLS | {"programs": run_programs, "polite": wait_politely})[way]()
+
+
+@backwave.job("evidence.hard_async", retry=ONCE, timeout_mode="kill")
+async def hard_async(way):
+    await AWAITS[way]()
+
+
+@backwave.job("evidence.hard_atomic", retry=ONCE, timeout_mode="kill", atomic=True)
+def hard_atomic():
+    Group.objects.create(name="booked")
+    spin_in_c()

@@ -156,3 +156,8 @@ def lock_until_signal(*, has_old_libpq):
     with transaction.atomic("direct"), connections["direct"].cursor() as cursor:
         cursor.execute("UPDATE auth_group SET name = 'locked'")
         cursor.execute("SELECT pg_advisory_xact_lock(1)")
+
+
+@backwave.job("overlaps.killed_sql", retry=ONCE, timeout_mode="kill")
+def killed_sql(name):
+    sql(name)

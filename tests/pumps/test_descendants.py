@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from backwave_django.pumps.supervisor import descendants
+from backwave_django.pumps import descendants
 
 
 @pytest.mark.parametrize(

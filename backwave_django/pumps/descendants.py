@@ -1,4 +1,4 @@
-"""The programs that jobs have started, which must not outlive a reload.
+"""The programs that jobs have started, which must not outlive a reload or a hard time limit.
 
 Under ``--reload``, the worker shares its process group with its parent, and perhaps with the rest
 of a shell's pipeline. So these programs cannot be signalled as a group.
@@ -15,14 +15,18 @@ from pathlib import Path
 from backwave_django.pumps.limitations import IS_LINUX
 
 
-def find_descendants() -> list[int]:
-    """Return the IDs of this process's children, of their children, and so on."""
+def find_descendants(ancestor: int | None = None) -> list[int]:
+    """Return the IDs of a process's children, of their children, and so on.
+
+    By default, that is this process.
+    """
     if os.name == "nt":
         return []  # The parent's ``WindowsProcess`` keeps track of them.
     children: defaultdict[int, list[int]] = defaultdict(list)
     for pid, parent in _iter_processes_from_proc() if IS_LINUX else _iter_processes_from_ps():
         children[parent].append(pid)
-    descendants, pending = [], [os.getpid()]
+    descendants = []
+    pending = [ancestor or os.getpid()]
     while pending:
         found = children.pop(pending.pop(), [])
         descendants += found

@@ -1,0 +1,165 @@
+"""Ends a job's own process that has not ended by itself.
+
+The pump escalates in three steps:
+
+1. It tells the process to *halt*: to cancel its SQL, which would otherwise keep running.
+2. It has the process aborted, which makes ``faulthandler`` write the stack, even in C code.
+3. It has the process killed.
+
+After a stop request, the first step follows a grace period. Under a hard time limit
+(``timeout_mode="kill"``) it follows at once, and all steps together take less than a second.
+"""
+
+import math
+import os
+import signal
+import socket
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, Final
+
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.descendants import find_descendants
+from backwave_django.pumps.own_process.protocol import Channel
+
+#: Requests to the fork server, sent through a child's control socket.
+ABORT_REQUEST: Final = b"a"
+KILL_REQUEST: Final = b"k"
+
+#: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
+#: timeout frees the slot and the lease after 5 s at the latest.
+_GRACE_SECONDS_BY_REASON: Final = {
+    CancelReason.OPERATOR: 5.0,
+    CancelReason.TIMEOUT: 3.5,
+    CancelReason.DRAIN: 1.0,
+    CancelReason.HALT: 1.0,
+    CancelReason.LEASE_LOST: 1.0,
+}
+#: How long a child may take to cancel its SQL before it is killed. It usually answers at once.
+_HALT_SECONDS: Final = 0.4
+#: An exclusive job keeps its lease meanwhile, so it can wait for a distant database.
+_EXCLUSIVE_HALT_SECONDS: Final = 3.0
+#: How long an aborted child may take to write its traceback.
+_TRACEBACK_WAIT_SECONDS: Final = 0.5
+_HARD_LIMIT_TRACEBACK_WAIT_SECONDS: Final = 0.2
+#: A pump that waits for its database announces a timeout late, so a hard limit waits only so long.
+_LATE_PUMP_SECONDS: Final = 0.1
+
+
+class ProcessStopper:
+    """Takes the steps for one process. ``hard_limit`` is its timeout, if that must kill it."""
+
+    def __init__(
+        self,
+        assignment: Assignment,
+        *,
+        job_channel: Channel,
+        control: socket.socket,
+        hard_limit: timedelta | None,
+    ) -> None:
+        self._assignment = assignment
+        self._job_channel = job_channel
+        self._control = control
+        self._limit_seconds = math.inf if hard_limit is None else hard_limit.total_seconds()
+        self._has_hard_limit = hard_limit is not None
+        # These are readings of ``perf_counter``, or infinite while no such step is planned.
+        self._hard_limit_at = math.inf
+        self._halt_at = math.inf
+        self._abort_at = math.inf
+        self._kill_at = math.inf
+        self._has_asked_to_halt = False
+        self._programs: list[int] = []
+        #: Whether the hard time limit has passed.
+        self.has_reached_hard_limit = False
+        #: Whether the process was aborted or killed.
+        self.has_used_force = False
+
+    def restart_hard_limit(self) -> None:
+        """Count the hard time limit from now, because the job's timeout has started again."""
+        self._hard_limit_at = time.perf_counter() + self._limit_seconds + _LATE_PUMP_SECONDS
+
+    def suspend_hard_limit(self) -> None:
+        """Stop counting the hard time limit while the job waits for its transaction."""
+        self._hard_limit_at = math.inf
+
+    def receive(self, message: Mapping[str, Any]) -> None:
+        """Move the abort if a message says how far the process has got with halting."""
+        if self.has_used_force:
+            return
+        if "halted" in message:
+            self._abort_at = time.perf_counter()
+        elif "cancelling_sql" in message and self._assignment.job.is_exclusive:
+            # Under a hard limit, only a running statement earns an exclusive job more time.
+            self._abort_at = time.perf_counter() + _EXCLUSIVE_HALT_SECONDS
+
+    def seconds_until_next_step(self) -> float:
+        """Return when to call ``take_due_steps`` at the latest, which may be infinity."""
+        next_at = min(self._hard_limit_at, self._halt_at, self._abort_at, self._kill_at)
+        return max(next_at - time.perf_counter(), 0.0)
+
+    def take_due_steps(self, pid: int) -> None:
+        """Take the steps whose time has come, and plan the next."""
+        now = time.perf_counter()
+        signals = self._assignment.signals
+        if self._has_hard_limit and (signals.timed_out or now >= self._hard_limit_at):
+            self._enforce_hard_limit(now)
+        if signals.cancel_reason is not None and not self._has_asked_to_halt:
+            grace_seconds = _GRACE_SECONDS_BY_REASON[signals.cancel_reason]
+            self._halt_at = min(self._halt_at, now + grace_seconds)
+        if now >= self._halt_at:
+            is_exclusive = self._assignment.job.is_exclusive
+            self._ask_to_halt(
+                until=now + (_EXCLUSIVE_HALT_SECONDS if is_exclusive else _HALT_SECONDS)
+            )
+        if now >= self._abort_at:
+            self._abort(pid, now)
+        if now >= self._kill_at:
+            self._kill_at = math.inf
+            self._send_to_fork_server(KILL_REQUEST)
+
+    def _enforce_hard_limit(self, now: float) -> None:
+        if self.has_reached_hard_limit:
+            return
+        self.has_reached_hard_limit = True
+        self._hard_limit_at = math.inf
+        if not self.has_used_force:
+            self._ask_to_halt(until=now + _HALT_SECONDS)
+
+    def _ask_to_halt(self, *, until: float) -> None:
+        self._job_channel.try_send(halt=True, hard_limit=self.has_reached_hard_limit)
+        self._has_asked_to_halt = True
+        self._halt_at = math.inf
+        self._abort_at = min(self._abort_at, until)
+
+    def _abort(self, pid: int, now: float) -> None:
+        self.has_used_force = True
+        self._abort_at = math.inf
+        if not self.has_reached_hard_limit:
+            self._send_to_fork_server(ABORT_REQUEST)
+            self._kill_at = now + _TRACEBACK_WAIT_SECONDS
+            return
+        # The fork server kills the process group, but a program may have a group of its own. Such
+        # a program can be found only while its parent is alive.
+        self._programs = find_descendants(pid)
+        if self._assignment.timeout_sample is None:
+            self._send_to_fork_server(ABORT_REQUEST)
+            self._kill_at = now + _HARD_LIMIT_TRACEBACK_WAIT_SECONDS
+        else:
+            # The process has sent its stack, and an abort might only leave a core dump.
+            self._send_to_fork_server(KILL_REQUEST)
+
+    def kill_programs(self) -> None:
+        """Kill the programs of a process that its hard limit has ended.
+
+        If they died first, the job might carry on with their partial results.
+        """
+        for program in self._programs:
+            with suppress(OSError):  # It has ended.
+                os.kill(program, signal.SIGKILL)
+
+    def _send_to_fork_server(self, request: bytes) -> None:
+        with suppress(OSError):
+            self._control.send(request)
