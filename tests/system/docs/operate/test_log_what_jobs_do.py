@@ -1,9 +1,11 @@
 import json
+import logging
 
 import pytest
 import structlog
 from django.core.management import call_command
 
+from backwave_django.models import Outcome
 from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS
 from tests.system.docs.pages import Guide, assert_shows
 
@@ -34,3 +36,16 @@ def test_structlog_writes_json_with_all_fields(project, lines):
     own, ours = map(json.loads, lines(project.run(GUIDE.block("structlog.configure"))))
     assert (own["event"], own["job_type"]) == ("charging order 42", "orders.charge")
     assert own.keys() & ours.keys() >= set(JOB_LOG_FIELDS)
+
+
+def test_threads_store_their_lines_without_addresses(
+    project, transactional_db, configure_logging, monkeypatch
+):
+    monkeypatch.setattr(logging.getLogger("backwave.stored_logs"), "filters", [])
+    project.run(GUIDE.block("JobFilter"))
+    settings = project.run(GUIDE.block("def hide_addresses"))
+    project.run(GUIDE.block("def charge"))
+    project.run(GUIDE.block("def print_labels")).print_labels.enqueue(["ada@example.com"])
+    with configure_logging(settings.LOGGING):
+        call_command("runpumps", "--drain")
+    assert Outcome.objects.get().log.endswith("printing the label of order <email>")
