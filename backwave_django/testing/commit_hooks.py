@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial, update_wrapper
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.runtime.calls import current_remembered_call
+from backwave_django.jobs.runtime.calls import current_remembered_call, is_in_atomic_step
 from backwave_django.jobs.runtime.context import JobContext, current, set_current_context
 
 if TYPE_CHECKING:
@@ -25,6 +25,7 @@ class _RunOnceCallback:
         self.function = function
         self.has_run = False
         self.is_from_step = current_remembered_call.get() is not None
+        self.is_from_atomic_step = is_in_atomic_step.get()
         self.job_context = _find_context_at_commit()
         self.open_context: Callable[[], AbstractContextManager[object]] = nullcontext
         update_wrapper(self, function, updated=())
@@ -39,6 +40,13 @@ class _RunOnceCallback:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.function, name)
+
+
+class CallbackError(NamedTuple):
+    """The exception of an ``on_commit`` callback. That of an atomic step does not fail its job."""
+
+    error: Exception
+    is_from_atomic_step: bool
 
 
 class OnCommitEmulator:
@@ -62,7 +70,7 @@ class OnCommitEmulator:
         for wrapper in self._connections:
             vars(wrapper).pop("on_commit", None)
 
-    def run(self) -> Iterator[Exception]:
+    def run(self) -> Iterator[CallbackError]:
         """Run the pending ``on_commit`` callbacks.
 
         Yield their exceptions, unless ``robust``.
@@ -77,7 +85,8 @@ class OnCommitEmulator:
                         callback()
                     except Exception as error:
                         if not is_robust:
-                            yield error
+                            assert isinstance(callback, _RunOnceCallback), "it was pending"
+                            yield CallbackError(error, callback.is_from_atomic_step)
 
     def wrap_pending_outside_steps(
         self, open_context: Callable[[], AbstractContextManager[object]]

@@ -377,7 +377,7 @@ class Harness:
     def _run_commit_callbacks(self) -> None:
         """Run the ``on_commit`` callbacks of the test, which may enqueue jobs."""
         self._check_open()
-        for error in () if self._is_running else self._hooks.run():
+        for error, _is_from_atomic_step in () if self._is_running else self._hooks.run():
             raise error
 
     def _run_due_jobs(self, run: AttemptFunction) -> int:

@@ -47,7 +47,11 @@ from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.retries import decide_retry
-from backwave_django.testing.commit_hooks import OnCommitEmulator, forbid_locks_outside_atomic
+from backwave_django.testing.commit_hooks import (
+    CallbackError,
+    OnCommitEmulator,
+    forbid_locks_outside_atomic,
+)
 from backwave_django.testing.deaths import DyingAtomicRunner, WorkerDeaths
 from backwave_django.testing.event_loop import InlineSyncCallRunner
 from backwave_django.testing.inline_pump import find_worker_timeout, get_harness_worker_group
@@ -240,9 +244,10 @@ class InlineAttemptRunner:
                     "earlier writes are lost here, but a pump would keep them; put "
                     "transaction.atomic() around the statement, or use TransactionTestCase"
                 )
-        for error in self._run_commit_callbacks(job):
+        for error, is_from_atomic_step in self._run_commit_callbacks(job):
             raised.append(error)
-            if isinstance(ended, e.AttemptSucceeded):  # Its function would have raised this.
+            # In a worker, the job function would have raised this, unless an atomic step logs it.
+            if isinstance(ended, e.AttemptSucceeded) and not is_from_atomic_step:
                 ended = self._build_failure_event(job, error)
         self._spender.flush()
         self.deaths.annotate_errors(job, raised[earlier_errors:])
@@ -250,7 +255,7 @@ class InlineAttemptRunner:
             raise raised.pop()
         return (*events, self.deaths.lose_first_success(job, ended))
 
-    def _run_commit_callbacks(self, job: LeasedJob) -> list[Exception]:
+    def _run_commit_callbacks(self, job: LeasedJob) -> list[CallbackError]:
         """Run an attempt's ``on_commit`` callbacks, and return the exceptions that they raised.
 
         The job's ``CARRY`` values, such as its tenant, apply while the callbacks run.

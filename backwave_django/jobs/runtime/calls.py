@@ -9,12 +9,12 @@ its calls has not handled them.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from inspect import iscoroutine
 from time import perf_counter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -52,10 +52,14 @@ from backwave_django.jobs.runtime.saved_codec import (
 from backwave_django.jobs.validators import check_key
 from backwave_django.logs import warn_in_job as warn
 
+T = TypeVar("T")
+
 #: The name of the remembered call that the running code belongs to.
 current_remembered_call: Final[ContextVar[str | None]] = ContextVar(
     "backwave_running_call", default=None
 )
+#: Whether that call is the one of an atomic step.
+is_in_atomic_step: Final = ContextVar("backwave_in_atomic_step", default=False)
 #: How many names a warning lists.
 _MAX_NAMES_IN_WARNING: Final = 5
 #: Where a call is made: the ID of its asyncio task or 0, and the lines of its stack from the top.
@@ -221,17 +225,9 @@ class RememberedCalls:
                 f"the call of {name!r} returned a coroutine, which nothing has awaited: "
                 "use `await ctx.aremember(...)`"
             )
-        try:
-            encoded = encode_checkpoint_value(
-                result,
-                wire_name=self._checkpoints.wire_name,
-                where=f"result of {name!r}",
-                limit=MAX_OUTPUT_BYTES,
-            )
-        except (PayloadTooLarge, UnserializableValue) as error:
-            # Each further attempt would pay for the call again, and end here too.
-            refusal = GiveUp(f"the call was made, but its result cannot be stored: {error}")
-            raise self._checkpoints.record_ending_error(refusal) from error
+        encoded = self._encode_result(
+            name, result, problem="the call was made, but its result cannot be stored"
+        )
         is_saved = False
         try:
             self._checkpoints.commit_step_result(Checkpoint(name, encoded))
@@ -243,6 +239,47 @@ class RememberedCalls:
             if not is_saved:
                 warn_about_unsaved_result(name)
         self._checkpoints.on_step_result(name, encoded)
+
+    def run_atomically(self, call: RememberedCall, make_call: Callable[[], T]) -> T:
+        """Make a call, and commit its writes together with its result.
+
+        Unlike ``save_result``, this never saves the result again after a reconnect or a lost lease.
+        That would mark the step as finished although its writes were rolled back.
+        """
+        checkpoints = self._checkpoints
+        token = is_in_atomic_step.set(True)
+        try:
+            with self.track_execution(call), checkpoints.save_transaction(atomic_step=call.name):
+                result = make_call()
+                if iscoroutine(result):
+                    result.close()
+                    raise checkpoints.make_fatal_replay_error(
+                        f"the call of {call.name!r} returned a coroutine, but a transaction cannot "
+                        "span an await: pass a synchronous function"
+                    )
+                problem = "the call was rolled back, because its result cannot be stored"
+                encoded = self._encode_result(call.name, result, problem=problem)
+                checkpoints.save(Checkpoint(call.name, encoded), differs=True)
+        except Released as error:
+            checkpoints.record_ending_error(error)
+            raise
+        finally:
+            is_in_atomic_step.reset(token)
+        checkpoints.on_step_result(call.name, encoded)
+        return result
+
+    def _encode_result(self, name: str, result: object, *, problem: str) -> str:
+        try:
+            return encode_checkpoint_value(
+                result,
+                wire_name=self._checkpoints.wire_name,
+                where=f"result of {name!r}",
+                limit=MAX_OUTPUT_BYTES,
+            )
+        except (PayloadTooLarge, UnserializableValue) as error:
+            # Each further attempt would pay for the call again, and end here too.
+            refusal = GiveUp(f"{problem}: {error}")
+            raise self._checkpoints.record_ending_error(refusal) from error
 
     def save_skipped_call_names(self, *, is_cancelled: bool) -> None:
         """Save the names of the remembered calls that were skipped.

@@ -67,6 +67,13 @@ class CheckpointStore(CheckpointReader, Protocol):
         Raises ``InsideTransaction`` if it would be nested.
         """
 
+    def step_transaction(self, name: str) -> AbstractContextManager[None]:
+        """Open the transaction in which an atomic step makes its call, and saves its result.
+
+        Unlike ``transaction``, this raises no error once the step is committed. It raises
+        ``Released`` if it cannot tell whether the step is committed.
+        """
+
     def save(self, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None) -> bool:
         """Save a value in the open transaction.
 
@@ -92,6 +99,10 @@ class NullCheckpointStore:
     def transaction(self) -> AbstractContextManager[None]:
         """Open a transaction, or a savepoint in the caller's."""
         return transaction.atomic(using=get_config().database)
+
+    def step_transaction(self, name: str) -> AbstractContextManager[None]:  # noqa: ARG002 - as on every store
+        """Open a transaction, or a savepoint in the caller's."""
+        return self.transaction()
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[StoredCheckpoint]:  # noqa: ARG002 - as on every store
         """Return no values, so that each direct call starts from the beginning."""
@@ -368,8 +379,10 @@ class AttemptCheckpoints:
             self.trailing_error_keys.update(trailing_error_keys)
 
     @contextmanager
-    def save_transaction(self, *, with_markers: bool = True) -> Iterator[None]:
-        """Open a transaction for calls of ``save``.
+    def save_transaction(
+        self, *, with_markers: bool = True, atomic_step: str | None = None
+    ) -> Iterator[None]:
+        """Open a transaction for calls of ``save``, or for the ``atomic_step`` of that name.
 
         The first of these calls also writes the queued marker rows.
         """
@@ -378,8 +391,10 @@ class AttemptCheckpoints:
             self._queued_markers[:] if with_markers else [],
         )
         followed_errors = set(self.trailing_error_keys) if with_markers else set()
+        store = self.store
+        block = store.transaction() if atomic_step is None else store.step_transaction(atomic_step)
         try:
-            with self.store.transaction():
+            with block:
                 # Saving locks the lease, so it must wait for the end of a job's own block.
                 self._markers_for_transaction = markers
                 check_carried_values()

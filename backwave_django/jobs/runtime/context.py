@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     import svcs
 
     from backwave_django.jobs.framework import Task, TaskResult
+    from backwave_django.jobs.runtime.calls import RememberedCall
     from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
     from backwave_django.jobs.runtime.durable.steps import DurableSteps
     from backwave_django.jobs.runtime.durable.waits import (
@@ -386,17 +387,37 @@ class JobContext:
         retry makes it again, but a job that continues after a wait gets the same exception.
         """
         calls = self._steps.calls
-        with (
-            self._steps.checkpoints.end_attempt_on_usage_error(),
-            _suggest_async_method("aremember"),
-        ):
-            remembered = calls.begin(name, _get_call_site())
+        remembered = self._begin_remembered_call(name, _get_call_site(), async_method="aremember")
         if remembered.saved is not None:
             return cast("T", calls.replay(remembered))
         with calls.track_execution(remembered):
             result = call(*args, **kwargs)
         calls.save_result(name, result)
         return result
+
+    def remember_atomic(
+        self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Like ``remember``, but commit the call's writes in one transaction with its result.
+
+        The rows, jobs and queued mail that the call writes to the jobs' database are stored exactly
+        once. If the call raises, or its result cannot be stored, nothing is written. Any other
+        effect, such as an HTTP request, can still happen twice. An error in an ``on_commit``
+        callback is only logged, because the step is finished by then.
+        """
+        calls = self._steps.calls
+        site = _get_call_site()
+        remembered = self._begin_remembered_call(name, site, async_method="aremember_atomic")
+        if remembered.saved is not None:
+            return cast("T", calls.replay(remembered))
+        return calls.run_atomically(remembered, lambda: call(*args, **kwargs))
+
+    def _begin_remembered_call(
+        self, name: str, site: tuple[int, ...], *, async_method: str
+    ) -> RememberedCall:
+        steps = self._steps
+        with steps.checkpoints.end_attempt_on_usage_error(), _suggest_async_method(async_method):
+            return steps.calls.begin(name, site)
 
     async def aposition(self) -> Any:
         """``position`` for async job functions."""
@@ -420,6 +441,18 @@ class JobContext:
         """``remember`` for async job functions and async calls."""
         scheduler, site = self._steps.step_scheduler, _get_call_site(id(asyncio.current_task()))
         return cast("T", await scheduler.remember(name, lambda: call(*args, **kwargs), site))
+
+    async def aremember_atomic(
+        self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """``remember_atomic`` for async job functions.
+
+        Pass a synchronous function, which runs on a thread. A transaction cannot span an ``await``.
+        """
+        scheduler = self._steps.step_scheduler
+        site = _get_call_site(id(asyncio.current_task()))
+        result = await scheduler.remember_atomic(name, lambda: call(*args, **kwargs), site)
+        return cast("T", result)
 
     def snooze(self, name: str, until: Duration | datetime) -> None:
         """Pause the job for a duration or until an aware ``datetime``, and free its worker.

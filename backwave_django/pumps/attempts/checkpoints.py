@@ -7,7 +7,7 @@ from typing import Final
 from uuid import UUID
 
 from django.db import Error as DatabaseError
-from django.db import connections
+from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.asyncio import async_unsafe
 
@@ -18,11 +18,13 @@ from backwave_django.core.lifecycle.checkpoints import (
     FailureCounts,
     StoredCheckpoint,
 )
+from backwave_django.core.signals import Released
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner, warn_on_other_database_writes
-from backwave_django.pumps.attempts.transaction_errors import name_likely_cause
+from backwave_django.pumps.attempts.transaction_errors import is_temporary, name_likely_cause
+from backwave_django.pumps.reporting.variables import log_error_without_secrets
 from backwave_django.store.opening import open_job_transaction
 from backwave_django.store.sql.faults import is_access_error, is_outage
 
@@ -66,6 +68,48 @@ class LeasedCheckpoints:
             raise
         finally:
             self._uncommitted = None
+
+    @contextmanager
+    def step_transaction(self, name: str) -> Iterator[None]:
+        """Run an atomic step in a transaction, and raise no error once that is committed.
+
+        Otherwise the job could catch the error, and undo a step that a replay finds finished.
+        """
+        job = self._assignment.job
+        is_committing = False
+        committed: list[bool] = []
+        try:
+            with self.transaction():
+                # This callback comes first, because those of the step may raise.
+                transaction.on_commit(lambda: committed.append(True), self._store.executor.using)
+                yield
+                is_committing = True
+        except Exception as error:
+            if committed:
+                message = "job %s: committed step %r, but an on_commit callback failed"
+                log_error_without_secrets(message, job.job_id, name, error=error, job=job)
+            elif is_committing and is_temporary(error):
+                self._confirm_commit(name, error)
+            else:
+                raise
+
+    def _confirm_commit(self, name: str, error: Exception) -> None:
+        """Raise ``Released`` unless a step whose commit got no response is stored.
+
+        A step that is not stored yet may still be committing. So only a new attempt may repeat it:
+        if the first commit has landed by then, the second result cannot be saved.
+        """
+        with suppress(StoreError, DatabaseError):
+            connections[self._store.executor.using].close()
+            if self.read([name]):
+                logger.warning(
+                    "job %s: committed step %r, but the database's response was lost; the step's "
+                    "on_commit callbacks have not run, and the job continues on a new session",
+                    self._assignment.job.job_id,
+                    name,
+                )
+                return
+        raise Released(f"the commit of step {name!r} could not be confirmed") from error
 
     def _is_committed(self, checkpoint: Checkpoint) -> bool:
         with suppress(StoreError, DatabaseError):

@@ -24,6 +24,7 @@ def compare(program):
         try:
             handle, answers = run_in_harness(program, harness, expected)
             ended = handle.refresh().state, handle.output
+            rows = jobs.list_rows(handle)
             errors = Outcome.objects.filter(job_id=handle.id).exclude(message=None)
             error = errors.values_list("error_class", "message").last()
         finally:
@@ -40,6 +41,7 @@ def compare(program):
     assert ordered(jobs.effects) == ordered(expected.effects), describe_failure(
         program, jobs.effects, expected.effects
     )
+    assert rows == sorted(expected.rows), describe_failure(program, rows, expected.rows)
     assert answers == expected.answers, describe_failure(program, answers, expected.answers)
     return "same"
 

@@ -8,6 +8,8 @@ from asgiref.sync import sync_to_async
 from django.utils import timezone
 
 import backwave_django as backwave
+from backwave_django.jobs.payload.codec import decode_call
+from backwave_django.models import Job
 from tests.system.durable_functions.namespace import load_program, rows_at
 
 ONCE = backwave.Retry(max_attempts=1)
@@ -27,6 +29,16 @@ def part(fails):
     return "made"
 
 
+@backwave.job("waits.row", queue="parts")
+def row(job_id, name):
+    """Stand for a row that an atomic step writes."""
+
+
+def list_rows(handle):
+    jobs = Job.objects.filter(wire_name="waits.row", payload__contains=str(handle.id))
+    return sorted(decode_call(job.payload)[1]["name"] for job in jobs)
+
+
 def load_program_function(source, began):
     job_id, now = backwave.current().job_id, clock[0] if clock else timezone.now
 
@@ -40,6 +52,7 @@ def load_program_function(source, began):
     return load_program(
         source,
         record=record,
+        store=lambda name: row.enqueue(str(job_id), name),
         began=began,
         now=now,
         calls=lambda parts: [part.options(delay=delay).s(fails) for delay, fails in parts],

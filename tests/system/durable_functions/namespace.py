@@ -10,8 +10,8 @@ class Declined(Exception):
     pass
 
 
-def load_program(source, *, record, began, now, calls, in_thread, rows):
-    """Return the function of a program. ``record`` takes each effect."""
+def load_program(source, *, record, store, began, now, calls, in_thread, rows):
+    """Return the function of a program. ``record`` takes each effect, and ``store`` each row."""
 
     def effect(name, value):
         record([name, value])
@@ -21,6 +21,10 @@ def load_program(source, *, record, began, now, calls, in_thread, rows):
 
     async def aeffect(name, value):
         await asyncio.sleep(0)
+        return effect(name, value)
+
+    def write(name, value):
+        store(name)
         return effect(name, value)
 
     def write_rows(ctx, name):
@@ -39,6 +43,7 @@ def load_program(source, *, record, began, now, calls, in_thread, rows):
         "rows": rows,
         "effect": effect,
         "aeffect": aeffect,
+        "write": write,
         "write_rows": write_rows,
     }
     exec(source, names)  # noqa: S102 - the test has written it

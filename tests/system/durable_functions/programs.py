@@ -1,7 +1,7 @@
 """Generated job functions, and what happens while they wait. All follows from a seed.
 
-A program is Python source. Its effects are the calls of ``effect``, and its result is ``seen``: the
-values that its steps have given it.
+A program is Python source. Its effects are the calls of ``effect`` and of ``write``, which also
+stores a row. Its result is ``seen``: the values that its steps have given it.
 """
 
 import re
@@ -99,11 +99,17 @@ class _ProgramWriter:
 
     def call(self):
         name = self.next_step_name()
-        self.emit_lines(f"seen.append(await ctx.aremember({name}, aeffect, {name}, seen[-1:]))")
+        self.emit_lines(f"seen.append(await {self.remember(name)}, {name}, seen[-1:]))")
+
+    def remember(self, name):
+        """Return the start of a remembered call, up to its function."""
+        if self.count % 3 == 0:
+            return f"ctx.aremember_atomic({name}, write"
+        return f"ctx.aremember({name}, aeffect"
 
     def failing_call(self):
         name = self.next_step_name()
-        self.emit_lines("try:", f"    await ctx.aremember({name}, aeffect, {name}, 'decline')")
+        self.emit_lines("try:", f"    await {self.remember(name)}, {name}, 'decline')")
         self.emit_nested(
             "except Declined as error:", lambda: self.emit_lines("seen.append(error.args[0])")
         )

@@ -72,6 +72,8 @@ def compare_finished_job(program, handle, folder):
     assert handle.refresh().output == expected.seen, describe_failure(
         program, error, handle.output, expected.seen
     )
+    rows = jobs.list_rows(handle)  # No kill may repeat these.
+    assert rows == sorted(expected.rows), describe_failure(program, rows, expected.rows)
     lines = Path(folder, str(handle.id)).read_text().splitlines()
     expected_effects = [json.dumps(effect) for _at, effect in expected.effects]
     # A kill may repeat the calls that were running. A chunk here is only such a call.

@@ -36,6 +36,8 @@ class ReferenceResult:
     ended_at: float
     #: The names of the gathers that had returned when parts were deleted.
     deletable: set
+    #: The rows that atomic steps have committed.
+    rows: list
 
 
 def run_reference(program, *, is_timeless=False):
@@ -51,6 +53,7 @@ class ReferenceContext:
         self.now = 0
         self.effects, self.answers, self.parts = [], [], []
         self.events, self.timeouts, self.waiting = {}, {}, {}
+        self.rows = []
         self.gathered, self.deletable = set(), set()
         self.script = sorted(
             [(at, "send", name, value) for at, name, value in program.events]
@@ -65,6 +68,7 @@ class ReferenceContext:
         function = load_program(
             self.program.source(is_async=True),
             record=lambda effect: self.effects.append((self.now, effect)),
+            store=self.rows.append,
             began=START_TIME,
             now=lambda: START_TIME + timedelta(seconds=self.now),
             calls=lambda parts: parts,
@@ -77,7 +81,7 @@ class ReferenceContext:
                 await asyncio.sleep(0)
             if task.done():
                 return ReferenceResult(
-                    self.effects, task.result(), self.answers, self.now, self.deletable
+                    self.effects, task.result(), self.answers, self.now, self.deletable, self.rows
                 )
             self.advance()
 
@@ -124,6 +128,14 @@ class ReferenceContext:
 
     async def aremember(self, _name, call, *args):
         return await call(*args)
+
+    async def aremember_atomic(self, name, call, *args):
+        await asyncio.sleep(0)
+        try:
+            return call(*args)
+        except Exception:
+            self.rows.remove(name)
+            raise
 
     async def asnooze(self, _name, length):
         seconds = length.total_seconds() if isinstance(length, timedelta) else length

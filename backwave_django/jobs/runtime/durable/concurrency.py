@@ -14,9 +14,10 @@ its parked waits.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from inspect import isawaitable
 from itertools import count
 from math import inf
@@ -62,6 +63,10 @@ _POLL_INTERVAL_SECONDS: Final = 1.0
 _FIRST_PAUSE_SECONDS: Final = 0.001
 #: The end of a task reaches those that wait for it within this many iterations of the loop.
 _SETTLE_LOOP_ITERATIONS: Final = 6
+
+
+class _RollBack(BaseException):
+    """Rolls back an atomic step that was cancelled. The job sees only its cancellation."""
 
 
 class _ParkedStep(Struct, eq=False):
@@ -119,7 +124,14 @@ class StepScheduler:
     ) -> Any:
         """Return the saved result of ``name``, or await ``make_call()`` and save its result."""
         with self._cancel_job_if_attempt_ends():
-            return await self._replay_or_run_call(name, make_call, site)
+            run = partial(self._run_call_and_save, make_call=make_call)
+            return await self._replay_or_run_call(name, run, site)
+
+    async def remember_atomic(self, name: str, make_call: Callable[[], T], site: CallSite) -> Any:
+        """Return the saved result of ``name``, or commit ``make_call()`` with it, on a thread."""
+        with self._cancel_job_if_attempt_ends():
+            run = partial(self._run_call_atomically, make_call=make_call)
+            return await self._replay_or_run_call(name, run, site)
 
     async def wait(self, begin: Callable[[], PendingWait]) -> Any:
         """Run a durable wait, such as ``ctx.asnooze``, and return its result.
@@ -169,7 +181,7 @@ class StepScheduler:
                 task.cancel()
 
     async def _replay_or_run_call(
-        self, name: str, make_call: Callable[[], Awaitable[T]], site: CallSite
+        self, name: str, run: Callable[[RememberedCall], Coroutine[Any, Any, T]], site: CallSite
     ) -> Any:
         call = await self._begin_step(self._calls.begin, name, site)
         can_run_now = call.saved is None and (
@@ -186,10 +198,8 @@ class StepScheduler:
                 except CallCancelled as cancelled:
                     # The job function will cancel it again, unless its code has changed.
                     await asyncio.sleep(cancelled.args[0] + BACKGROUND_TASK_AFTER_SECONDS)
-                return await self._replay_or_run_call(name, make_call, site)
-            return await self._signals.shield(
-                self._run_call_and_save(call, make_call), is_ending=self._is_attempt_ending
-            )
+                return await self._replay_or_run_call(name, run, site)
+            return await self._signals.shield(run(call), is_ending=self._is_attempt_ending)
         finally:
             self._tasks_in_remembered_call.discard(task)
             self._signal_state_change()
@@ -203,13 +213,39 @@ class StepScheduler:
                 # A plain function has had its effect by now, which a retry must not repeat.
                 result = cast("T", await returned if isawaitable(returned) else returned)
         except asyncio.CancelledError:
-            if not (self._signals.stopping or self._signals.cancel_reason):
-                self._calls.record_cancellation(call, began_at=self._began_at)
-            elif self._signals.cancel_reason is not CancelReason.OPERATOR:
-                warn_about_unsaved_result(call.name)
+            self._on_call_cancelled(call)
             raise
         await self._run_database_call(self._calls.save_result, call.name, result)
         return result
+
+    async def _run_call_atomically(self, call: RememberedCall, make_call: Callable[[], T]) -> T:
+        task = _get_current_task()
+        was_rolled_back = False
+
+        def call_or_roll_back() -> T:
+            # A thread cannot be cancelled. But a job that has cancelled a step takes it for undone.
+            nonlocal was_rolled_back
+            try:
+                return make_call()
+            finally:
+                if task.cancelling():
+                    was_rolled_back = True
+                    raise _RollBack
+
+        try:
+            return await self._run_database_call(
+                self._calls.run_atomically, call, call_or_roll_back
+            )
+        except asyncio.CancelledError:
+            if was_rolled_back:
+                self._on_call_cancelled(call)
+            raise
+
+    def _on_call_cancelled(self, call: RememberedCall) -> None:
+        if not (self._signals.stopping or self._signals.cancel_reason):
+            self._calls.record_cancellation(call, began_at=self._began_at)
+        elif self._signals.cancel_reason is not CancelReason.OPERATOR:
+            warn_about_unsaved_result(call.name)
 
     def uncancel_job_task(self) -> None:
         """Call ``uncancel()`` on the job function's task, if this object cancelled it."""

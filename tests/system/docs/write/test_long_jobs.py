@@ -85,3 +85,13 @@ def test_cleanup_runs_once_after_any_end(project, harness, state):
     job.cancel(actor="ada")
     harness.run_until_idle()
     assert (job.refresh().state, stock.release.call_count) == (state, 1)
+
+
+def test_retry_issues_no_second_invoice(project, harness, mailoutbox):
+    harness.raises = False
+    project.module("orders", bank=Mock(**{"collect.side_effect": [ConnectionError, "paid"]}))
+    invoices = Mock(create=lambda order_id: Product.objects.create(sku=order_id, unit_price=1))
+    project.module("orders.models", Invoice=Mock(objects=invoices))
+    project.run(GUIDE.block("def pay"))
+    job = project.run(GUIDE.block("def bill")).bill.enqueue(42, "ada@example.com").wait(60)
+    assert (job.state, Product.objects.count(), len(mailoutbox)) == ("succeeded", 1, 1)

@@ -1,0 +1,1 @@
+"""Atomic steps, whose workers are killed or lose their connections."""

@@ -1,0 +1,40 @@
+"""Jobs with an atomic step that writes a row, enqueues a job and queues a mail."""
+
+import os
+import signal
+
+from django.contrib.auth.models import Group
+from django.core.mail import EmailMessage
+from django.db import connection, transaction
+
+import backwave_django as backwave
+from backwave_django.mail import EmailBackend
+from tests.system.processes.app import jobs as field_jobs
+from tests.system.processes.app import ledger
+
+
+def die():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def book(dies, result):
+    ctx = backwave.current()
+    ledger.write(ctx, "book")
+    Group.objects.create(name=f"run {ctx.lease_token}")
+    field_jobs.noop.options(queue="unserved").enqueue()
+    EmailBackend(queue="unserved").send_messages([EmailMessage("Booked", to=["ada@example.com"])])
+    if ctx.lease_token == 1 and dies == "before the commit":
+        connection.commit = die  # The step's result is saved by then.
+    if ctx.lease_token == 1 and dies == "after the commit":
+        transaction.on_commit(die)
+    return result.upper()
+
+
+@backwave.job("steps.sync", retry=field_jobs.ONCE)
+def sync_booking(dies, result="booked"):
+    return backwave.current().remember_atomic("book", book, dies, result)
+
+
+@backwave.job("steps.async", retry=field_jobs.ONCE)
+async def async_booking(dies, result="booked"):
+    return await backwave.current().aremember_atomic("book", book, dies, result)

@@ -1,0 +1,42 @@
+"""What an atomic step writes is stored exactly once, with real workers."""
+
+import pytest
+from django.contrib.auth.models import Group
+
+from backwave_django.models import Job
+from tests.support.waiting import until
+from tests.system.processes.faults.steps import jobs
+
+pytestmark = pytest.mark.database(each=True)
+
+BOTH_KINDS = pytest.mark.parametrize(
+    "job", [jobs.sync_booking, jobs.async_booking], ids=["sync", "async"]
+)
+
+
+def assert_booked_once(*, run):
+    assert [group.name for group in Group.objects.all()] == [f"run {run}"]
+    queued = Job.objects.filter(queue="unserved").values_list("wire_name", flat=True)
+    assert sorted(queued) == ["backwave.send_mail", "field.noop"]
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize(("dies", "calls"), [("before the commit", 2), ("after the commit", 1)])
+def test_kill_around_the_commit(runner, ledger, job, dies, calls):
+    handle = job.enqueue(dies)
+    runner.start_pump(LEASE_DURATION=60).wait()
+    runner.start_pump(LEASE_DURATION=60)
+    until(lambda: handle.refresh().state == "succeeded")
+    assert (handle.output, len(ledger.of("book"))) == ("BOOKED", calls)
+    assert_booked_once(run=calls)
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_commit_without_a_response(runner, ledger, proxy):
+    runner.start_pump_and_wait(environ={"DATABASE_URL": proxy.url}, LEASE_DURATION=60)
+    proxy.drop_response_to("OF-A-STEP")
+    handle = jobs.sync_booking.enqueue(None, "of-a-step")
+    runner.until(lambda: handle.refresh().state == "succeeded")
+    assert proxy.response_dropped.is_set()
+    assert (handle.output, len(ledger.of("book"))) == ("OF-A-STEP", 1)
+    assert_booked_once(run=1)
