@@ -305,7 +305,8 @@ class Task(_CeleryStandIn):
         )
 
     def _bind_call_options(self, options: Mapping[str, Any]) -> backwave.BoundOptions[..., Any]:
-        delay, due_at = options.get("countdown"), options.get("eta")
+        delay = options.get("countdown")
+        due_at = options.get("eta")
         deadline = options.get("expires", self._options.get("expires"))
         if deadline is not None:
             now = ports.get_ports().now()
@@ -314,7 +315,9 @@ class Task(_CeleryStandIn):
             deadline = validate_instant("expires", deadline)
             due = due_at or now + as_delay(delay or 0, option="countdown")
             if deadline <= validate_instant("eta", due):  # Celery revokes such a task.
-                delay, due_at, deadline = None, None, now - timedelta(seconds=1)
+                delay = None
+                due_at = None
+                deadline = now - timedelta(seconds=1)
         return self.job.options(
             delay=delay,
             due_at=due_at,
@@ -325,7 +328,8 @@ class Task(_CeleryStandIn):
 
     def apply(self, args: Any = None, kwargs: Any = None) -> AsyncResult:
         """Run the task once in this thread. The result holds its return value or exception."""
-        call, task_id = (tuple(args or ()), dict(kwargs or {})), str(new_id())
+        call = (tuple(args or ()), dict(kwargs or {}))
+        task_id = str(new_id())
         if not self.job.parameters.is_signature_uncertain:
             self.job.parameters.bind(self.name, *call)
         try:

@@ -120,10 +120,8 @@ def patch_on_commit_to_track_tenant() -> None:
     Another tenant may be active when the transaction commits.
     """
     connection_class: Any = type(_get_tenant_connection())
-    original_on_commit, original_run_hooks = (
-        connection_class.on_commit,
-        connection_class.run_and_clear_commit_hooks,
-    )
+    original_on_commit = connection_class.on_commit
+    original_run_hooks = connection_class.run_and_clear_commit_hooks
 
     def on_commit(self: Any, *args: Any, **kwargs: Any) -> None:
         original_on_commit(self, *args, **kwargs)

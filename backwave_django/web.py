@@ -161,7 +161,8 @@ class _WebProcessPumps:
             if self._started_in_pid == os.getpid():
                 return
             self._started_in_pid = os.getpid()
-            self._node, self._stopping = None, threading.Event()
+            self._node = None
+            self._stopping = threading.Event()
             self._thread = threading.Thread(
                 target=self._run_pumps_until_stopped, name="backwave-web", daemon=True
             )

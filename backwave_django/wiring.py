@@ -151,10 +151,8 @@ def _toggle_optional_features(*, setting: str = "BACKWAVE", **_: object) -> None
         if tenants := carried.import_tenants_module():
             from backwave_django.store.enqueue.tenant_keys import insert_with_tenant_checks  # noqa: PLC0415
 
-            carry_hooks.read, carry_hooks.read_tenant = (
-                carried.read_carried_tags_with_tenants,
-                tenants.get_schema_for_new_job,
-            )
+            carry_hooks.read = carried.read_carried_tags_with_tenants
+            carry_hooks.read_tenant = tenants.get_schema_for_new_job
             carry_hooks.guard = insert_with_tenant_checks
             tenants.patch_on_commit_to_track_tenant()
     request_finished.disconnect(dispatch_uid="backwave.alerts")

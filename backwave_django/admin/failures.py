@@ -172,10 +172,8 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     ) -> FailureListRow:
         query = urlencode({"type": row.wire_name, "fingerprint": row.fingerprint})
         group = FailureGroup(pk=row.key, wire_name=row.wire_name, error_class=row.error)
-        url, shown_messages = (
-            f"{self.url('changelist', model='job')}?{query}",
-            messages[: monitor.MAX_MESSAGES],
-        )
+        url = f"{self.url('changelist', model='job')}?{query}"
+        shown_messages = messages[: monitor.MAX_MESSAGES]
         other_job_count = max(
             row.total.number - sum(message.number for message in shown_messages), 0
         )

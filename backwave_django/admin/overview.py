@@ -151,7 +151,8 @@ class _DashboardBuilder:
         self._visible_sections = visible_sections
 
     def context(self) -> dict[str, Any]:
-        overview, clock = self._overview, self._overview.clock
+        overview = self._overview
+        clock = self._overview.clock
         visible = shorten_alerts([*filter(self._may_see_alert, overview.alerts)])
         rows = [self._build_alert_row(alert) for alert in visible]
         if hidden := [alert for alert in overview.alerts if not self._may_see_alert(alert)]:
@@ -235,7 +236,8 @@ class _DashboardBuilder:
 
         These are the queues that have no alert, but whose jobs have been due for a long time.
         """
-        overview, text = self._overview, _("Jobs in queue %(queue)s have been due for %(span)s.")
+        overview = self._overview
+        text = _("Jobs in queue %(queue)s have been due for %(span)s.")
         alerted_subjects = {alert.about for alert in overview.alerts}
         for view in overview.queues if self._visible_sections["queue"] else ():
             waited = overview.clock - (view.counts.oldest_due or overview.clock)

@@ -178,7 +178,8 @@ class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
 
 
 def _describe_queue_restrictions(view: monitor.QueueView) -> list[str]:
-    clock, notes = view.clock, []
+    clock = view.clock
+    notes = []
     if view.global_pause is not None:
         notes.append(monitor.describe_pause(view.global_pause, clock=clock))
     if view.has_own_pause and view.queue_row is not None:

@@ -137,7 +137,8 @@ class RunJobForm(ActionForm):
     def clean(self) -> None:
         """Convert the value of each JSON field to the type of its job parameter."""
         for name, field in self.fields.items():
-            key, value = name.removeprefix(_ARGUMENT_FIELD_PREFIX), self.cleaned_data.get(name)
+            key = name.removeprefix(_ARGUMENT_FIELD_PREFIX)
+            value = self.cleaned_data.get(name)
             if isinstance(value, Enum) and key in self._plain:
                 self.notes.append(self._plain[key])
             elif isinstance(field, JsonField) and value is not None and value is not _JSON_NULL:
@@ -225,7 +226,8 @@ def coerce_json_arguments(
 
 
 def _convert_argument(value: Any, annotation: Any) -> object:
-    origin, type_args = get_origin(annotation) or annotation, get_args(annotation)
+    origin = get_origin(annotation) or annotation
+    type_args = get_args(annotation)
     if origin is bool:
         return validate_bool(str(value), "")
     if origin is list and isinstance(value, list):

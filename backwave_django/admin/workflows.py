@@ -221,7 +221,8 @@ class WorkflowAdmin(RowActionsAdmin):
         """Return the context of a workflow's page: its progress, its diagram and its jobs."""
         from backwave_django.admin.workflow_jobs import build_job_list_context  # noqa: PLC0415
 
-        record, sees_log = target.record, has_perm(request, "view_operatoraction")
+        record = target.record
+        sees_log = has_perm(request, "view_operatoraction")
         graph = monitor.read_workflow_graph(record.id, record.steps)
         return {
             **build_job_list_context(request, record, clock=clock),

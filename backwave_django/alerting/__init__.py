@@ -165,7 +165,8 @@ def _run_check_and_log_errors(run_check: Callable[[], None]) -> None:
 @contextmanager
 def checking_alerts_in_background() -> Iterator[None]:
     """Check for alerts once a minute on a background thread, while the block runs."""
-    stop_event, checker = threading.Event(), _OutageAwareAlertChecker()
+    stop_event = threading.Event()
+    checker = _OutageAwareAlertChecker()
 
     def run() -> None:
         while not stop_event.wait(ALERT_POLL_SECONDS):

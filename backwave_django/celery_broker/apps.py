@@ -75,10 +75,8 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
     @classmethod
     def from_transport_options(cls, transport_options: dict[str, Any]) -> BrokerOptions:
         """Return the checked options. Raises ``InvalidOption``."""
-        order, names = (
-            transport_options.get("priorities"),
-            maybe_list(transport_options.get("outside_transaction") or ()),
-        )
+        order = transport_options.get("priorities")
+        names = maybe_list(transport_options.get("outside_transaction") or ())
         if not all(isinstance(name, str) for name in names):
             raise InvalidOption("outside_transaction", names, "must be a list of task names")
         if order is not None:

@@ -68,7 +68,9 @@ class Backend(KeyValueStoreBackend):
             self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
         )
         seconds = self.expires if failure_expires is None else self.prepare_expires(failure_expires)
-        name, data, is_final = shorten_with_hash(key), ensure_bytes(value), state == states.SUCCESS
+        name = shorten_with_hash(key)
+        data = ensure_bytes(value)
+        is_final = state == states.SUCCESS
         keep_for = timedelta(seconds=float(seconds)) if seconds else None
         if not (is_final and try_defer_result_to_pump(name, data, keep_for=keep_for)):
             call_with_reconnect(
@@ -118,7 +120,9 @@ class Backend(KeyValueStoreBackend):
         Polls often at first, then every ``interval``.
         """
         last_values: dict[str, bytes | None] = dict.fromkeys(task_ids)
-        started_at, delay, never_set = time.perf_counter(), _FIRST_POLL_SECONDS, threading.Event()
+        started_at = time.perf_counter()
+        delay = _FIRST_POLL_SECONDS
+        never_set = threading.Event()
         while True:
             yield from self._poll_results_once(last_values, on_message)
             if not last_values:
@@ -141,7 +145,8 @@ class Backend(KeyValueStoreBackend):
         values = self.mget([self.get_key_for_task(task_id) for task_id in last_values])
         for task_id, value in zip(tuple(last_values), values, strict=True):
             if value is not None and value != last_values[task_id]:
-                last_values[task_id], meta = value, self.decode_result(value)
+                last_values[task_id] = value
+                meta = self.decode_result(value)
                 if on_message is not None:
                     on_message(meta)
                 if meta["status"] in states.READY_STATES:

@@ -30,7 +30,8 @@ from backwave_django.store import celery_results as tables
 logger: Final = SafeLogger("backwave")
 
 #: The names have no punctuation, so that each collation sorts them between these two.
-_COMMAND_KEYS_START, _COMMAND_KEYS_END = "command0", "command1"
+_COMMAND_KEYS_START = "command0"
+_COMMAND_KEYS_END = "command1"
 _COMMAND_TTL: Final = timedelta(hours=1)
 _POLL_INTERVAL_SECONDS: Final = 1.0
 
@@ -66,10 +67,8 @@ def listen_for_commands(app: Any) -> Iterator[None]:
     if not any(map(is_custom_control_command, tuple(control.Panel.data))):
         yield
         return
-    handled_keys, has_ended = (
-        set(tables.list_names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)),
-        threading.Event(),
-    )
+    handled_keys = set(tables.list_names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END))
+    has_ended = threading.Event()
 
     def listen() -> None:
         while not has_ended.wait(_POLL_INTERVAL_SECONDS):

@@ -110,7 +110,8 @@ def call_outside_transaction(call: Callable[[], T]) -> T:
     second = _get_second_connection()
     if second is None:
         return _call_on_new_thread(call)
-    first, connections[second.alias] = jobs_connection(), second
+    first = jobs_connection()
+    connections[second.alias] = second
     try:
         return call_outside_event_loop(call)
     finally:

@@ -64,7 +64,8 @@ def run_control_command(command: dict[str, Any]) -> list[dict[str, Any]]:
             f"backwave:// does not support the remote control command {method!r}: use the admin, "
             f"or one of {', '.join([*_CONTROL_HANDLERS, *_INSPECT_HANDLERS])}"
         )
-    inspect, arguments = _INSPECT_HANDLERS[method], command["arguments"]
+    inspect = _INSPECT_HANDLERS[method]
+    arguments = command["arguments"]
     if method == "active" and arguments.get("safe"):
         inspect = partial(_inspect_active, is_safe=True)
     elif method == "query_task":
@@ -129,7 +130,8 @@ def _pumps_by_worker_name(command: dict[str, Any]) -> dict[str, list[PumpView]]:
     They are grouped by worker name: ``celery@host``.
     """
     workers: dict[str, list[PumpView]] = {}
-    now, pool = ports.get_ports().now(), get_prefork_settings(primary_celery_app())
+    now = ports.get_ports().now()
+    pool = get_prefork_settings(primary_celery_app())
     views = read_pump_views(clock=now)
     for view in views:
         if view.liveness not in ENDED_PUMP_STATES:
@@ -147,11 +149,9 @@ def _revoke_task_ids(
 
     The IDs are also recorded, so that a job that arrives later is stopped too.
     """
-    backend, task_ids, signal = (
-        primary_celery_app().backend,
-        maybe_list(task_id) or [],
-        _parse_signal_number(signal),
-    )
+    backend = primary_celery_app().backend
+    task_ids = maybe_list(task_id) or []
+    signal = _parse_signal_number(signal)
     # All revocations share this row, so no transaction of the caller may keep it locked.
     write_marker = partial(tables.write_value, is_final=False, keep_for=tables.MARKER_RETENTION)
     call_outside_transaction(partial(write_marker, ANY_REVOCATION_KEY, b""))
@@ -180,7 +180,8 @@ def _revoke_by_stamped_headers(
 ) -> str:
     if isinstance(headers, list):
         headers = dict(pair.split("=", 1) for pair in headers)
-    marks, signal = set(stamp_revocation_keys(headers)), _parse_signal_number(signal)
+    marks = set(stamp_revocation_keys(headers))
+    signal = _parse_signal_number(signal)
     for mark in marks:
         tables.try_create_marker(mark)
     if not terminate:
@@ -203,11 +204,13 @@ def _iter_running_tasks() -> Iterator[tuple[UUID, Message, UUID, datetime]]:
 
 
 def _inspect_active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, Any]]:
-    by_id, tasks = {view.pump.pk: view.pump for view in pumps}, []
+    by_id = {view.pump.pk: view.pump for view in pumps}
+    tasks = []
     for _job_id, message, pump_id, began_at in _iter_running_tasks():
         if pump_id in by_id:
             headers = message.headers
-            args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
+            args = headers.get("argsrepr")
+            kwargs = headers.get("kwargsrepr")
             if message.content_type == "application/json" and not is_safe:
                 args, kwargs, _embed = message.to_kombu_message(["json"]).payload
             delivery = {"priority": message.properties.get("priority"), "redelivered": False}

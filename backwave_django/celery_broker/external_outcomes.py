@@ -100,7 +100,8 @@ def _report_and_enqueue_follow_ups(
 
     ctx = current()
     assert ctx is not None, "an observer has a context"
-    step, request.on_reject = TaskAttempt(ctx, request), on_reject
+    step = TaskAttempt(ctx, request)
+    request.on_reject = on_reject
     token = current_task_attempt.set(step)
     try:
         report(request, event)
@@ -165,7 +166,8 @@ def _report_failure(request: Any, event: OutcomeEvent) -> None:
     A lost task with ``acks_late`` is not sent again.
     """
     is_lost = event.cause in {Cause.INTERRUPTED, Cause.LAPSED, Cause.CRASHED}
-    task, backend = request.task, request.task.backend
+    task = request.task
+    backend = request.task.backend
     has_results = not isinstance(backend, DisabledBackend)
     state = backend.get_state(request.id) if has_results else states.PENDING
     if event.error_class == "celery.exceptions.Reject" and state == states.FAILURE:

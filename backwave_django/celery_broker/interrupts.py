@@ -29,7 +29,8 @@ T = TypeVar("T")
 
 def run_interruptible_by_revoke(call: Callable[[], T], ctx: JobContext) -> T:
     """Return the result of ``call``, but interrupt it if the job of ``ctx`` is cancelled."""
-    signals, terminator = ctx.signals, _TaskTerminator(ctx.job_id)
+    signals = ctx.signals
+    terminator = _TaskTerminator(ctx.job_id)
     previous_handler = signals.interrupt
 
     def interrupt(reason: CancelReason) -> None:
@@ -74,7 +75,9 @@ class _TaskTerminator:
 
         It keeps polling, because SIGKILL may follow SIGTERM.
         """
-        name, sent, never_set = termination_signal_key(self._job_id), None, threading.Event()
+        name = termination_signal_key(self._job_id)
+        sent = None
+        never_set = threading.Event()
         while not self.is_over:
             requested = sent or b"%d" % signal.SIGTERM
             with suppress(DatabaseError):

@@ -99,7 +99,8 @@ def _make_job_function(task: Any) -> Callable[..., Any]:
         return tracer.run(message, ctx)
 
     task_class = type(task)
-    run.__module__, run.__doc__ = task_class.__module__, task_class.__doc__
+    run.__module__ = task_class.__module__
+    run.__doc__ = task_class.__doc__
     run.__name__ = run.__qualname__ = task_class.__name__
     vars(run).update(
         __wrapped__=task.run, __signature__=inspect.Signature(get_function_parameters(task.run))
@@ -108,7 +109,8 @@ def _make_job_function(task: Any) -> Callable[..., Any]:
 
 
 def _build_task_declaration(task: Any) -> Declaration:
-    name, retries = task_wire_name(task.name), task.max_retries
+    name = task_wire_name(task.name)
+    retries = task.max_retries
     # Further retries get a new job.
     attempts = retries + 1 if type(retries) is int and retries >= 0 else 1000
     if task.acks_late:  # A crash uses an attempt, but none of the task's retries.

@@ -130,12 +130,11 @@ class Message(Struct, frozen=True, kw_only=True):
         """
         envelope = {name: getattr(self, name) for name in self.__struct_fields__ if name != "body"}
         parts = self._decode_json_body()
-        hides_args, hides_kwargs = (
-            self._has_custom_repr("argsrepr"),
-            self._has_custom_repr("kwargsrepr"),
-        )
+        hides_args = self._has_custom_repr("argsrepr")
+        hides_kwargs = self._has_custom_repr("kwargsrepr")
         # Pages and reports treat the mask as any secret. The values are in the message.
-        mask, is_hidden = Secret(""), hides_args or hides_kwargs
+        mask = Secret("")
+        is_hidden = hides_args or hides_kwargs
         if is_hidden:
             envelope["masks"] = list(filter(self._has_custom_repr, ("argsrepr", "kwargsrepr")))
         if parts is not None:
@@ -192,7 +191,8 @@ class Message(Struct, frozen=True, kw_only=True):
             return cls(headers={}, body=(args, kwargs, {}))
         try:
             envelope = kombu_json.loads(stored[CELERY_MESSAGE_KEY])
-            headers, masks = envelope["headers"], envelope.get("masks", ())
+            headers = envelope["headers"]
+            masks = envelope.get("masks", ())
             for key in ("argsrepr", "kwargsrepr"):
                 if headers.get(key) is not None:  # A requeue stores the message again.
                     headers[key] = (_CustomArgsRepr if key in masks else _DefaultArgsRepr)(

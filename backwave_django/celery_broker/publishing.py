@@ -140,10 +140,8 @@ def _build_job_from_message(
     job_type: JobType[..., Any], message: Message, queue: str, app: Any, options: BrokerOptions
 ) -> NewJob:
     # Options that only repeat the task's own are not set, so that JOB_OPTIONS can override them.
-    limit, declared = (
-        (message.headers.get("timelimit") or [None])[0],
-        job_type.code_declaration.timeout,
-    )
+    limit = (message.headers.get("timelimit") or [None])[0]
+    declared = job_type.code_declaration.timeout
     overrides_timeout = limit and (declared is None or limit != declared.total_seconds())
     target: Any = _PreEncodedJobType(job_type, message.to_payload(job_type.parameters.ordered))
     bound: BoundOptions[..., Any] = BoundOptions(target).options(
@@ -152,10 +150,12 @@ def _build_job_from_message(
         timeout=limit if overrides_timeout else None,
         about=shorten_with_hash(message.headers["id"]),
     )
-    args, kwargs = (), {}
+    args = ()
+    kwargs = {}
     if any(limit.by for limit in job_type.limits):
         args, kwargs, _embed = message.to_kombu_message([str(message.content_type)]).payload
-    job, ctx = bound.new_job(args, kwargs), current()
+    job = bound.new_job(args, kwargs)
+    ctx = current()
     if ctx is not None and ctx.leased.wire_name == CELERY_BEAT_JOB_TYPE:
         job = replace(job, schedule=ctx.leased.schedule)
     due_at, deadline = (

@@ -98,7 +98,8 @@ def _get_task_meta_or_detect_deadlock(
 
     Raises ``InsideTransaction`` if the transaction that sent the task keeps polling for it.
     """
-    meta, published = original(task_id, *args, **kwargs), _get_uncommitted_tasks()
+    meta = original(task_id, *args, **kwargs)
+    published = _get_uncommitted_tasks()
     polled_at = (
         None
         if published is None or is_test_harness_active()
@@ -118,7 +119,8 @@ def _mark_result_now_or_after_hooks(
 
     The call is postponed if a task hook has a transaction open.
     """
-    call, step = partial(original, task_id, *args, **kwargs), get_running_attempt(task_id)
+    call = partial(original, task_id, *args, **kwargs)
+    step = get_running_attempt(task_id)
     if (
         step is None
         or step.postponed_backend_calls is None
@@ -131,7 +133,8 @@ def _mark_result_now_or_after_hooks(
 def _mark_as_done_with_follow_ups(
     original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
 ) -> None:
-    call, step = partial(original, task_id, *args, **kwargs), get_running_attempt(task_id)
+    call = partial(original, task_id, *args, **kwargs)
+    step = get_running_attempt(task_id)
     if step is not None and step.has_returned and step.has_next_steps:
         step.commit_result_and_messages(call)
     elif step is not None and step.has_returned and not _has_success_hooks(step.request):
@@ -158,7 +161,8 @@ def _has_success_hooks(request: Any) -> bool:
 
 def try_defer_result_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> bool:
     """Queue a Celery result for the pump to store. Return false if the caller must store it."""
-    log, writes = current_log.get(None), current_deferred_writes.get()
+    log = current_log.get(None)
+    writes = current_deferred_writes.get()
     if (
         not _is_storing_final_result.get()
         or log is None
@@ -185,18 +189,14 @@ def _store_state_and_report_progress(
 
     A custom state is committed at once, and shown as job progress.
     """
-    call, step = (
-        partial(original, task_id, result, state, *args, **kwargs),
-        get_running_attempt(task_id),
-    )
+    call = partial(original, task_id, result, state, *args, **kwargs)
+    step = get_running_attempt(task_id)
     if step is None or state in states.READY_STATES | {states.RETRY}:
         return call()
     if step.has_begun:
         meta = result if isinstance(result, dict) else {}
-        done, total = (
-            _to_int_or_none(meta.get("current", meta.get("done"))),
-            _to_int_or_none(meta.get("total")),
-        )
+        done = _to_int_or_none(meta.get("current", meta.get("done")))
+        total = _to_int_or_none(meta.get("total"))
         step.ctx.progress(done or 0, total, meta.get("description") or state)
     # The task's own transaction may have locked the row of another backend, such as django-db.
     return call_outside_transaction(call) if getattr(backend, "is_backwave", False) else call()

@@ -184,7 +184,9 @@ class TaskAttempt:
                 if jobs_connection().needs_rollback:  # Django would roll back without a word.
                     raise TransactionManagementError("a query failed while the task was ending")
 
-        self.held_messages, self.replacements, self.has_returned = [], [], False
+        self.held_messages = []
+        self.replacements = []
+        self.has_returned = False
         self.is_ending = True
         try:
             call_with_reconnect(commit)

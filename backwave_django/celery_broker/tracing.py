@@ -107,7 +107,8 @@ class CeleryTaskRunner:
 
         Most jobs of a backlog need no query, because a revocation cancels the jobs that it finds.
         """
-        job, stamps = ctx.leased, message.revocation_keys_for_stamps()
+        job = ctx.leased
+        stamps = message.revocation_keys_for_stamps()
         is_older = self._no_revocations_at is not None and job.created_at < self._no_revocations_at
         if is_older and job.run == 1 and not stamps:
             return set()
@@ -169,7 +170,8 @@ class CeleryTaskRunner:
 
 
 def _build_retry_headers(message: Message, ctx: JobContext) -> dict[str, object]:
-    headers, extra_retries = message.headers, ctx.attempt - ctx.leased.crashed - 1
+    headers = message.headers
+    extra_retries = ctx.attempt - ctx.leased.crashed - 1
     if extra_retries <= 0:
         return {}
     return {
@@ -257,7 +259,8 @@ def _detect_changed_retry_headers(
     """Call ``signature_from_request`` for a retry, and note whether it is given new headers."""
     step = current_task_attempt.get()
     if step is not None:
-        new_headers, received = options.get("headers") or {}, step.request.request_dict
+        new_headers = options.get("headers") or {}
+        received = step.request.request_dict
         step.changes_headers |= any(received.get(name) != new_headers[name] for name in new_headers)
     return make_signature(*args, **options)
 
@@ -267,7 +270,8 @@ def _finish_attempt(step: TaskAttempt, info: Any) -> str | None:
 
     This sends its delayed messages, and then raises its error or returns a note.
     """
-    ctx, state = step.ctx, states.SUCCESS if info is None else info.state
+    ctx = step.ctx
+    state = states.SUCCESS if info is None else info.state
     if state == states.REJECTED and info.retval.requeue:
         raise Snooze(0) from info.retval
     has_failed = state in {states.FAILURE, states.REJECTED}
@@ -298,10 +302,12 @@ def _retry_in_same_job(step: TaskAttempt, message: Message, info: Any) -> None:
     retry = step.held_messages[0][1]
     if step.changes_headers or not message.is_same_call_as_retry(retry):
         return
-    eta, cause = retry.get_datetime_header("eta", step.request.app), info.retval.exc
+    eta = retry.get_datetime_header("eta", step.request.app)
+    cause = info.retval.exc
     delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))
     if (headers := retry.custom_headers()) != message.custom_headers():
-        key, value = retry_headers_key(ctx.job_id), kombu_json.dumps(headers).encode()
+        key = retry_headers_key(ctx.job_id)
+        value = kombu_json.dumps(headers).encode()
         keep_for = delay + tables.MARKER_RETENTION
         call_with_reconnect(
             partial(tables.write_value, key, value, is_final=False, keep_for=keep_for)

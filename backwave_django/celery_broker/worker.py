@@ -88,8 +88,10 @@ def _set_up_logging(app: Any) -> None:
     As in Celery, a receiver finds a handler on the logger that it is given.
     """
     root, celery_logger, task_logger = map(logging.getLogger, (None, "celery", "celery.task"))
-    level, conf = celery_logger.getEffectiveLevel(), app.conf
-    log_format, task_format = conf.worker_log_format, conf.worker_task_log_format
+    level = celery_logger.getEffectiveLevel()
+    conf = app.conf
+    log_format = conf.worker_log_format
+    task_format = conf.worker_task_log_format
     if signals.after_setup_logger.receivers and not _has_handler(root):
         _add_handler(root, log_format)
         backwave_logger = logging.getLogger(

@@ -170,7 +170,8 @@ def check_rare_schedules_that_skip_runs(**_kwargs: object) -> list[checks.CheckM
 
 def _runs_at_most_daily(rule: ScheduleRule) -> bool:
     """Count the runs of a whole year, because those of a cron expression can be uneven."""
-    since, days = datetime(2025, 1, 1, tzinfo=UTC), 365
+    since = datetime(2025, 1, 1, tzinfo=UTC)
+    days = 365
     timetable = replace(rule, start_at=None, end_at=None).timetable(anchor=since)
     return timetable.count(since=since, before=since + timedelta(days), maximum=days + 1) <= days
 

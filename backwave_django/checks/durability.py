@@ -198,11 +198,13 @@ def is_behind_pooler(connection: Any) -> bool:
 def _check_postgresql_isolation(
     connection: Any, values: Mapping[str, str]
 ) -> Iterator[checks.Warning]:
-    setting, level = "default_transaction_isolation", values.get("default_transaction_isolation")
+    setting = "default_transaction_isolation"
+    level = values.get("default_transaction_isolation")
     if number := connection.settings_dict["OPTIONS"].get("isolation_level"):
         from django.db.backends.postgresql.psycopg_any import IsolationLevel  # noqa: PLC0415
 
-        setting, level = "isolation_level", IsolationLevel(number).name.lower().replace("_", " ")
+        setting = "isolation_level"
+        level = IsolationLevel(number).name.lower().replace("_", " ")
     if level in {"repeatable read", "serializable"}:
         yield _warn_of_isolation(
             f"{setting} = {level}",

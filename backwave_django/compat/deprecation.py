@@ -22,9 +22,11 @@ def deprecation_message(old: str, advice: str) -> str:
 
 def warn(old: str, advice: str) -> None:
     """Issue a ``DeprecationWarning`` that points to the first caller outside this package."""
-    frame, level = sys._getframe(), 1  # noqa: SLF001 - documented
+    frame = sys._getframe()  # noqa: SLF001 - documented
+    level = 1
     while frame.f_back and frame.f_globals.get("__name__", "").startswith("backwave_django."):
-        frame, level = frame.f_back, level + 1
+        frame = frame.f_back
+        level = level + 1
     warnings.warn(deprecation_message(old, advice), DeprecationWarning, stacklevel=level)
 
 

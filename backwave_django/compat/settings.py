@@ -104,7 +104,8 @@ def _translate_schedules(raw_value: object, translation: TranslatedSettings) -> 
 def _translate_group(name: object, raw_group: object, translation: TranslatedSettings) -> object:
     if not isinstance(raw_group, Mapping):
         return raw_group
-    group, setting_name = dict(raw_group), f'BACKWAVE["GROUPS"]["{name}"]'
+    group = dict(raw_group)
+    setting_name = f'BACKWAVE["GROUPS"]["{name}"]'
     if "PURGE" in group:
         if not validate_bool(group.pop("PURGE"), f'{setting_name}["PURGE"]'):
             translation.fields["without_purge"] = (

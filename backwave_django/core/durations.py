@@ -140,7 +140,8 @@ def _coerce_to_timedelta(value: object) -> timedelta | None:
 
 def _parse_duration_string(text: str) -> timedelta | None:
     """Parse a string such as ``1h 30m`` or ``90``. Return ``None`` if it is invalid."""
-    total, start = ZERO, 0
+    total = ZERO
+    start = 0
     while match := _NUMBER_AND_UNIT_PATTERN.match(text, start):
         unit = parse_time_unit(match[2] or ("s" if match[0] == text else ""))
         if unit is None:

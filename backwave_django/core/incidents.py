@@ -243,7 +243,8 @@ def _is_report_due(
 
 
 def _has_happened_again(problem: Problem[AlertT], reported: ReportedFact) -> bool:
-    before, latest = reported.happened_at, problem.happened_at
+    before = reported.happened_at
+    latest = problem.happened_at
     return before is not None and latest is not None and latest > before
 
 

@@ -26,7 +26,8 @@ def match_ignoring_case(text: str, words: Iterable[str]) -> str | None:
 
     Return ``None`` if there is no match, or more than one.
     """
-    candidates, word = set(words), strip_invisible(text)
+    candidates = set(words)
+    word = strip_invisible(text)
     if word in candidates:
         return word
     matches = [candidate for candidate in candidates if candidate.lower() == word.lower()]

@@ -323,7 +323,8 @@ class JobHandle(Generic[R_co]):
         ``done``, ``refused`` if there is no such wait, ``conflict`` if the wait is over, or
         ``gone``. ``actor`` is as for ``cancel``.
         """
-        audit_actor, app_ports = build_actor(actor, reason), ports.get_ports()
+        audit_actor = build_actor(actor, reason)
+        app_ports = ports.get_ports()
         answer = app_ports.operations.end_wait(
             self.id, name, actor=audit_actor, now=app_ports.now()
         )
@@ -454,7 +455,8 @@ class JobHandle(Generic[R_co]):
         raise_unless_succeeded(self.record)
 
     def _set_record(self, record: JobRecord) -> Self:
-        self._record, self._state = record, record.state
+        self._record = record
+        self._state = record.state
         return self
 
     def _set_enqueued(self, enqueued: EnqueueResult) -> Self:
@@ -559,7 +561,8 @@ class WorkflowHandle:
         return self
 
     def _raise_unless_succeeded(self) -> None:
-        app_ports, first = ports.get_ports(), ports.PageRequest(1, newest_first=False, after=None)
+        app_ports = ports.get_ports()
+        first = ports.PageRequest(1, newest_first=False, after=None)
         for state in filter(self.counts.get, _UNSUCCESSFUL_STATES):
             conditions = {"workflow": str(self.id), "state": state.value}
             for job_id in app_ports.monitor.find_jobs(conditions, now=app_ports.now(), page=first):
@@ -579,7 +582,8 @@ class WorkflowHandle:
 
         ``with_parts`` includes the jobs that they gather. ``actor`` is your name for the audit log.
         """
-        app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
+        app_ports = ports.get_ports()
+        audit_actor = build_actor(actor, reason)
         note_failures([self.id])
         return app_ports.operations.cancel_workflow(
             self.id, with_parts=with_parts, actor=audit_actor, now=app_ports.now()
@@ -603,7 +607,8 @@ class WorkflowHandle:
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
-        app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
+        app_ports = ports.get_ports()
+        audit_actor = build_actor(actor, reason)
         options: dict[str, Any] = {"scope": RetryScope(scope), "repeat_succeeded": repeat_succeeded}
         options |= {"drop_events": drop_events, "with_parts": with_parts}
         return app_ports.operations.retry_workflow(
@@ -618,7 +623,8 @@ class WorkflowHandle:
         The response's ``restarted_as`` is the ID of the copy. The result is ``conflict`` if the
         unique key of a failed job has succeeded since, unless you pass ``repeat_succeeded=True``.
         """
-        app_ports, audit_actor = ports.get_ports(), build_actor(actor, reason)
+        app_ports = ports.get_ports()
+        audit_actor = build_actor(actor, reason)
         return app_ports.operations.restart_workflow(
             self.id, repeat_succeeded=repeat_succeeded, actor=audit_actor, now=app_ports.now()
         )

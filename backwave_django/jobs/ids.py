@@ -63,7 +63,8 @@ class UUID7Generator:
 
 
 def _build_uuid7(milliseconds: int, counter: int) -> UUID:
-    high, low = counter >> 62, counter & 0x3FFF_FFFF_FFFF_FFFF
+    high = counter >> 62
+    low = counter & 0x3FFF_FFFF_FFFF_FFFF
     return UUID(int=milliseconds << 80 | 0x7 << 76 | high << 64 | 0x2 << 62 | low)
 
 

@@ -213,7 +213,8 @@ class QueueHandle:
             change["strict"] = validate_bool(strict, "strict")
         if not change:
             raise InvalidOption("number", number, "pass a number, a rate=, or both")
-        key, audit_actor = queue_key(self._resolve_queue_name()), build_actor(actor, reason)
+        key = queue_key(self._resolve_queue_name())
+        audit_actor = build_actor(actor, reason)
         app_ports = ports.get_ports()
         app_ports.operations.set_limit(key, actor=audit_actor, now=app_ports.now(), **change)
 

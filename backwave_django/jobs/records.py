@@ -70,7 +70,8 @@ def build_progress(
 ) -> JobProgress:
     """Return a job's progress. The encoded ``data`` is only decoded when it is read."""
     progress = JobProgress(done, total, message)
-    progress._stored_data, progress._wire_name = data, wire_name  # noqa: SLF001 - not for users
+    progress._stored_data = data  # noqa: SLF001 - not for users
+    progress._wire_name = wire_name  # noqa: SLF001 - not for users
     return progress
 
 

@@ -366,7 +366,9 @@ def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
 
 
 def _recompute_limit_key_and_share(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
-    share, limits, parameters = job_type.share, job_type.limits, job_type.parameters
+    share = job_type.share
+    limits = job_type.limits
+    parameters = job_type.parameters
     if share is None and not any(limit.by for limit in limits):
         return replace(spec, share="")
     with apply_carried_values(spec.tags) if CARRY_TAG_PREFIX in spec.tags else nullcontext():
@@ -567,7 +569,8 @@ def _validate_name_and_catch_up(
 
 def _is_reloaded_schedule(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:
     """Return whether ``new`` is ``old`` declared again by a reloaded module."""
-    new_job_type, old_job_type = new.call.caller.job_type, old.call.caller.job_type
+    new_job_type = new.call.caller.job_type
+    old_job_type = old.call.caller.job_type
     return (
         new.name == old.name
         and isinstance(new_job_type, JobType)

@@ -73,7 +73,9 @@ class _SyncThreadContextSnapshot:
     def __init__(
         self, loop_values: Mapping[str, TagValue], read: Callable[[], Mapping[str, TagValue]]
     ) -> None:
-        self._loop_values, self._values, self._tenant = loop_values, read(), carry_hooks.tenant()
+        self._loop_values = loop_values
+        self._values = read()
+        self._tenant = carry_hooks.tenant()
 
     def apply_to_jobs(self, jobs: Iterable[NewJob]) -> list[NewJob]:
         """Return ``jobs`` with the sync thread's ``CARRY`` tags added.
@@ -301,7 +303,8 @@ class Graph:
         Returns the handles that the next step must wait for.
         """
         # Each ``then`` nests one level deeper, so recursion would end after a few hundred.
-        walkers, last_jobs = [self._walk_parts_with_parents(after)], None
+        walkers = [self._walk_parts_with_parents(after)]
+        last_jobs = None
         while walkers:
             try:
                 part, parents = walkers[-1].send(last_jobs)  # type: ignore[arg-type]  # None starts it

@@ -162,7 +162,8 @@ def resolve_job_type_name(text: str) -> str:
 
     Raises ``CommandError`` if there is no such job type.
     """
-    clock, name = monitor.database_clock(), registry.stored_name(strip_invisible(text))
+    clock = monitor.database_clock()
+    name = registry.stored_name(strip_invisible(text))
     known_names = monitor.known_wire_names(monitor.read_pump_views(clock=clock, gone=False))
     known_names.update(monitor.paused_types(clock=clock))
     if name.endswith("*"):

@@ -69,7 +69,8 @@ class InterruptibleProgress:
     def _handle_interrupt_signal(self, signum: int, _frame: object) -> None:
         now = time.perf_counter()
         if not self._received_signal:
-            self._received_signal, self._received_at = signum, now
+            self._received_signal = signum
+            self._received_at = now
         elif not is_same_request(signum, seconds_later=now - self._received_at):
             self._restore_signal_handlers()
             signal.raise_signal(signum)

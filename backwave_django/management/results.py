@@ -77,26 +77,27 @@ def run_action_and_print_results(
     counts: Counter[ActionResult] = Counter()
     details: Counter[str] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}
-    lines, repeats = [], set[UUID]()
-    parts, advice = PartsSummary(), dict[str, None]()
+    is_listed = "chosen" not in options
+    lines = []
+    repeats = set[UUID]()
+    parts = PartsSummary()
+    advice = dict[str, None]()
     with InterruptibleProgress(command) as work:
         try:
             for answer in operations.on_jobs(action, work.until_interrupted(ids), **options):
                 counts[answer.result] += 1
                 parts.add(answer)
-                advice |= dict.fromkeys(
-                    _iter_advice(action, answer, is_listed="chosen" not in options)
-                )
+                advice |= dict.fromkeys(_iter_advice(action, answer, is_listed=is_listed))
                 repeats |= operations.left_out([answer])
                 dependents.pop(answer.job_id, None)
                 dependents |= {item.job_id: item for item in answer.dependents}
-                if "chosen" not in options:
+                if is_listed:
                     lines.append(
                         _format_result_message(
                             action, answer.result, f"job {answer.job_id}", answer
                         )
                     )
-                details.update(_iter_unlisted_warnings(answer, is_listed="chosen" not in options))
+                details.update(_iter_unlisted_warnings(answer, is_listed=is_listed))
                 if not counts.total() % bounds.MAX_BATCH:
                     work.show_progress(f"{format_job_count(counts.total())} so far")
         finally:
@@ -106,20 +107,25 @@ def run_action_and_print_results(
                 for item, count in counts.items()
             ]
             lines += _iter_dependent_lines(action, dependents.values())
-            lines += (
-                [KEY_SUCCEEDED_MESSAGE.format(format_job_count(len(repeats)))] if repeats else []
-            )
-            lines += [
-                message.format(format_job_count(details[detail]))
-                for detail, message in REQUEUE_MESSAGE_BY_DETAIL.items()
-                if details[detail]
-            ]
+            lines += _iter_warning_lines(details, repeats=len(repeats))
             lines += _iter_part_lines(action, parts) if reports_parts else ()
-            for line in lines:
-                command.stdout.write(line)
-            for line in advice:
-                command.stderr.write(line)
+            _print_lines(command, results=lines, advice=advice)
     return counts + parts.counts
+
+
+def _iter_warning_lines(details: Counter[str], *, repeats: int) -> Iterator[str]:
+    if repeats:
+        yield KEY_SUCCEEDED_MESSAGE.format(format_job_count(repeats))
+    for detail, message in REQUEUE_MESSAGE_BY_DETAIL.items():
+        if details[detail]:
+            yield message.format(format_job_count(details[detail]))
+
+
+def _print_lines(command: BaseCommand, *, results: Iterable[str], advice: Iterable[str]) -> None:
+    for line in results:
+        command.stdout.write(line)
+    for line in advice:
+        command.stderr.write(line)
 
 
 def _iter_unlisted_warnings(answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:

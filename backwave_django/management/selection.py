@@ -161,7 +161,8 @@ def _confirmation_error(count: int) -> CommandError:
 def _plan_and_describe_rerun(
     command: BaseCommand, ids: Iterable[UUID], options: dict[str, Any]
 ) -> list[UUID]:
-    plan, step = plan_rerun(ids), options["from_step"]
+    plan = plan_rerun(ids)
+    step = options["from_step"]
     repeated = "all of a job's work" if step is None else f"step {step!r} and all later ones"
     for line in (f"A rerun repeats {repeated}.", *plan.warnings):
         command.stderr.write(line)

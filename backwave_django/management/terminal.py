@@ -53,7 +53,9 @@ class EscapedOutputCommand(BaseCommand):
         """Run the system checks, and keep the line breaks in Django's report."""
         style: Any = self.style
         plain = BaseCommand()
-        plain.stdout, plain.stderr, plain.style = self.stdout, self.stderr, style.wrapped
+        plain.stdout = self.stdout
+        plain.stderr = self.stderr
+        plain.style = style.wrapped
         plain.check(*args, **kwargs)
 
     def run_from_argv(self, argv: list[str]) -> None:

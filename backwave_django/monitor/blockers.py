@@ -153,7 +153,8 @@ class BlockerFinder:
         return Blocker(BlockerKind.PAUSED, pause.name, pause.paused_until, describe)
 
     def _find_for_key(self, view: LimitView) -> Iterator[Blocker]:
-        subject, number = parse_queue_key(view.key) or view.key, view.cap.number
+        subject = parse_queue_key(view.key) or view.key
+        number = view.cap.number
         if number is not None and view.running >= number:
             describe = partial(self._describe_full_limit, view)
             yield Blocker(BlockerKind.LIMIT, subject, None, describe, is_busy=number > 0)
@@ -219,7 +220,8 @@ def _describe_rate(view: LimitView) -> str:
 
 def _read_jobs_holding_limit(key: str) -> list[UUID]:
     """Return up to ``MAX_HOLDERS + 1`` jobs that are running under the limit of ``key``."""
-    queue, leases = parse_queue_key(key), Lease.objects.using(get_config().database)
+    queue = parse_queue_key(key)
+    leases = Lease.objects.using(get_config().database)
     holding_leases = (
         leases.filter(has_limit_key_condition(key)) if queue is None else leases.filter(queue=queue)
     )

@@ -74,7 +74,8 @@ def mask_error_texts(
         return masked
     missing = unread.keys() - {job_id for job_id, *_ in payloads}
     for job_id, wire_name, payload in chain(payloads, iter_payloads(list(missing))):
-        job_type, secrets = registry.declared(wire_name), JobSecrets(wire_name, payload)
+        job_type = registry.declared(wire_name)
+        secrets = JobSecrets(wire_name, payload)
         if len(_cache) >= _MAX_CACHED_TEXTS:
             _cache.clear()
         for error in unread[job_id]:

@@ -80,7 +80,8 @@ class FailureGroupSummary(NamedTuple):
     @property
     def has_unacknowledged_dead_jobs(self) -> bool:
         """Whether a job has ended without success since the last acknowledgement, if any."""
-        dead_at, acknowledged_at = self.last_dead_at, self.acknowledged_at
+        dead_at = self.last_dead_at
+        acknowledged_at = self.acknowledged_at
         return dead_at is not None and (acknowledged_at is None or dead_at > acknowledged_at)
 
     @property
@@ -91,7 +92,8 @@ class FailureGroupSummary(NamedTuple):
     @property
     def is_acknowledged(self) -> bool:
         """Whether an operator has acknowledged the failure, and it has not come back since."""
-        acknowledged_at, back_at = self.acknowledged_at, self.back_at
+        acknowledged_at = self.acknowledged_at
+        back_at = self.back_at
         return acknowledged_at is not None and (back_at is None or back_at <= acknowledged_at)
 
 
@@ -402,7 +404,8 @@ def read_failure_samples(
     columns = ["pk", "job_id", "message", "traceback"]
     if not are_tracebacks_cached(groups[0].attempts[0] for groups in messages.values() if groups):
         columns += ["job__wire_name", "job__payload"]
-    last_texts, payloads = {}, {}
+    last_texts = {}
+    payloads = {}
     causes: defaultdict[str, set[str]] = defaultdict(set)
     for pk, job_id, message, traceback, *name_and_payload in attempts.values_list(*columns):
         key = keys[pk]

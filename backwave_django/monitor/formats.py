@@ -148,10 +148,8 @@ def format_duration(duration: timedelta) -> str:
         }
     for unit_seconds, unit_template, subunit_seconds, subunit_template in _DURATION_UNITS:
         if seconds >= unit_seconds:
-            count, remainder = (
-                int(seconds // unit_seconds),
-                int(seconds % unit_seconds // subunit_seconds),
-            )
+            count = int(seconds // unit_seconds)
+            remainder = int(seconds % unit_seconds // subunit_seconds)
             text = unit_template(count) % {"count": count}
             return f"{text} {subunit_template % {'count': remainder}}" if remainder else text
     raise AssertionError("a minute is the smallest unit of the table")

@@ -110,12 +110,14 @@ def read_limit_views(
         {limit_key: name for limit_key, name in type_by_key.items() if name in declared.by_job_type}
     )
     usage = LimitUsage(default_store(), keys)
-    reserved, holds = usage.list_reserved_keys(now=clock), usage.get_last_holds()
+    reserved = usage.list_reserved_keys(now=clock)
+    holds = usage.get_last_holds()
     views = {}
     effective = usage.resolve_limits(declared_for_keys)
     for key, capacity in usage.build_capacities(effective, now=clock).items():
         capacity.evaluate(clock=clock)
-        next_start, hold = capacity.next_start_under_rate(), holds.get(key)
+        next_start = capacity.next_start_under_rate()
+        hold = holds.get(key)
         rate = capacity.cap.rate
         views[key] = LimitView(
             key=key,
@@ -146,7 +148,9 @@ def _find_legacy_limit_job_types(keys: Sequence[str]) -> dict[str, str]:
 
     Only job types with a limit of the deprecated form are included.
     """
-    config, legacy_types, type_by_key = get_config(), declared_limits().by_job_type, {}
+    config = get_config()
+    legacy_types = declared_limits().by_job_type
+    type_by_key = {}
     waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
     for key in keys if legacy_types else ():
         first = waiting.filter(limit_key=key).values_list("wire_name", flat=True)[:1]
@@ -292,7 +296,8 @@ def _describe_debt(debt: int) -> str:
 
 def unknown_key_warnings(view: LimitView) -> list[str]:
     """Return a warning if an operator limits a key that no job type has, as after a typo."""
-    declared, key = declared_limits(), view.key
+    declared = declared_limits()
+    key = view.key
     if (
         parse_queue_key(key)
         or view.cap == UNLIMITED
@@ -318,7 +323,8 @@ def _describe_origin(key: str, origin: LimitOrigin, declared_value: object) -> s
     text = describe_limit_source(key, origin)
     if not origin.by_operator or declared_value is None:
         return text
-    code_template, settings_template = _("The code has %(value)s."), _("BACKWAVE has %(value)s.")
+    code_template = _("The code has %(value)s.")
+    settings_template = _("BACKWAVE has %(value)s.")
     template = code_template if parse_queue_key(key) is None else settings_template
     return f"{text} {template % {'value': declared_value}}"
 
@@ -336,7 +342,8 @@ def describe_reached_concurrency_limit(view: LimitView) -> str:
 
 def describe_reached_rate_limit(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say why the rate lets no job start, and until when."""
-    queue, rate = parse_queue_key(view.key), view.cap.rate
+    queue = parse_queue_key(view.key)
+    rate = view.cap.rate
     params = {"name": queue or view.key, "rate": rate, "at": format_instant(next_start, now=clock)}
     if isinstance(rate, UnreadableRate):
         return describe_invalid_rate(view.key, rate)

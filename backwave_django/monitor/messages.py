@@ -101,7 +101,8 @@ def _replace_codes_and_values(text: str, replace: Callable[[str, re.Match[str]],
 
     Each one is replaced by the result of ``replace(text, match)``.
     """
-    pieces, end = [], 0
+    pieces = []
+    end = 0
     for match in _find_error_codes_and_values(text):
         pieces += [text[end : match.start()], replace(text, match)]
         end = match.end()
@@ -258,7 +259,8 @@ def _group_unmasked_errors(
     """Return the groups, and a few jobs of each whose messages merge into the same line as all."""
     groups: defaultdict[tuple[str, str], list[UUID]] = defaultdict(list)
     values_by_position: defaultdict[tuple[str, str, int], set[str]] = defaultdict(set)
-    representatives, split = set(), cache(_split_message)
+    representatives = set()
+    split = cache(_split_message)
     for job_id, (failure, message) in messages.items():
         normalized, values = split(message.text)
         groups[failure, normalized].append(job_id)

@@ -209,11 +209,9 @@ _UNHEALTHY_STATES: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
 #: How long a vanished pump counts against its group. Its row is deleted at this age.
 LOST_PUMP_COUNTS_FOR: Final = timedelta(days=1)
 #: Pumps keep dying if three die within an hour. That is over after 15 minutes without a death.
-_CRASH_LOOP_MIN_DEATHS, _CRASH_LOOP_WINDOW, _CRASH_LOOP_ENDS_AFTER = (
-    3,
-    timedelta(hours=1),
-    timedelta(minutes=15),
-)
+_CRASH_LOOP_MIN_DEATHS = 3
+_CRASH_LOOP_WINDOW = timedelta(hours=1)
+_CRASH_LOOP_ENDS_AFTER = timedelta(minutes=15)
 
 
 class GroupHealth(StrEnum):
@@ -284,7 +282,8 @@ def _count_dead_processes(dead: Sequence[PumpView]) -> int:
             view.pump.node not in ended_at_by_node
             or view.pump.started_at >= ended_at_by_node[view.pump.node]
         ):
-            count, ended_at_by_node[view.pump.node] = count + 1, _ended_at(view)
+            count = count + 1
+            ended_at_by_node[view.pump.node] = _ended_at(view)
     return count
 
 

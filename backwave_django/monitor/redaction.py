@@ -225,7 +225,8 @@ def _extract_call_arguments(value: object) -> object:
     If ``args`` is empty, this returns just ``kwargs``.
     """
     if isinstance(value, dict) and value.keys() - EXTRA_PAYLOAD_KEYS == {"args", "kwargs"}:
-        args, kwargs = value["args"], value["kwargs"]
+        args = value["args"]
+        kwargs = value["kwargs"]
         return {"args": args, "kwargs": kwargs} if args else kwargs
     return value
 

@@ -255,7 +255,8 @@ def iter_one_schedule_per_call_kind(*, using: str) -> Iterator[Schedule]:
     """
     # Preflight may run before the migrations of further columns.
     columns = ("shape", "wire_name", "queue", "payload", "payload_version")
-    rows, shape = Schedule.objects.using(using).only(*columns).order_by("shape"), ""
+    rows = Schedule.objects.using(using).only(*columns).order_by("shape")
+    shape = ""
     while (row := rows.filter(shape__gt=shape).first()) is not None:
         yield row
         shape = row.shape
@@ -375,7 +376,9 @@ def _build_schedule_view(
     if row.shape and row.cursor is not None:  # Pumps read a saved schedule only when it is due.
         problem = problem or describe_backward_clock_jump(row.cursor, now=clock)
         spec = apply_current_job_type_options(to_schedule_row(row)).spec
-        row.queue, row.priority, row.limit_key = spec.queue, spec.priority, spec.limit_key
+        row.queue = spec.queue
+        row.priority = spec.priority
+        row.limit_key = spec.limit_key
     status = _determine_status(row, problem=problem, clock=clock)
     if all_paused and status in _ENQUEUING_STATUSES:
         status = ScheduleStatus.PAUSED

@@ -103,7 +103,8 @@ def build_workflow_status_condition(status: WorkflowStatus) -> Q:
         return Q(IsNull(Subquery(first), rhs=False))
 
     is_unfinished = has_job(set(JobState) - TERMINAL_JOB_STATES)
-    has_failed, has_cancelled = has_job(FAILED_STATES), has_job({JobState.CANCELLED})
+    has_failed = has_job(FAILED_STATES)
+    has_cancelled = has_job({JobState.CANCELLED})
     has_problem = has_job({*FAILED_STATES, JobState.CANCELLED})
     return {
         WorkflowStatus.RUNNING: is_unfinished & ~has_problem,

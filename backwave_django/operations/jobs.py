@@ -107,7 +107,8 @@ def cancel(
     >>> answer.state
     <JobState.CANCELLED: 'cancelled'>
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return _act_on_listed_jobs("cancel", job_ids, with_parts=with_parts, actor=actor, now=now)
 
 
@@ -142,7 +143,8 @@ def requeue(
     >>> backwave.operations.requeue([failed.id], actor="maria")[0].state
     <JobState.SCHEDULED: 'scheduled'>
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     requeue_options: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
     requeue_options["repeat_succeeded"] = repeat_succeeded
     requeue_options |= {"drop_events": drop_events, "with_parts": with_parts}
@@ -162,7 +164,8 @@ def end_wait(
 
     Without ``name``, this ends the job's only wait.
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     store = default_store()
     name = None if name is None else check_wait_name(name)
     if store.other_tenants_job_ids(pk=job_id):
@@ -304,7 +307,8 @@ def run_now(
     >>> harness.run_until_idle()
     1
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return _act_on_listed_jobs("run_now", job_ids, with_parts=with_parts, actor=actor, now=now)
 
 
@@ -385,7 +389,8 @@ def on_jobs(
     from backwave_django.operations.batches import SideEffects  # noqa: PLC0415
     from backwave_django.operations.parts import ActionWithParts  # noqa: PLC0415
 
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     if action == "move":
         options = _validate_move_options(**options)
     _validate_restart_point(options)
@@ -529,7 +534,8 @@ def keep_or_drop_events(
     job_ids: Sequence[UUID], *, drop: bool, actor: Actor, now: datetime
 ) -> dict[UUID, tuple[str, ...]]:
     """Drop the events for the waits that lie ahead of requeued jobs, or else return their names."""
-    store, kept = default_store(), {}
+    store = default_store()
+    kept = {}
     for job_id in job_ids if monitor.has_any_events(job_ids) else ():
         names = store.find_events_ahead(job_id)
         if names and drop:
@@ -547,7 +553,8 @@ def _requeue_and_warn(
     **options: Any,
 ) -> tuple[ActionAnswer, ...]:
     """Requeue a batch of jobs, and put a warning in the ``detail`` of those that need one."""
-    outdated, started = find_outdated(batch), find_started_at_most_once(batch)
+    outdated = find_outdated(batch)
+    started = find_started_at_most_once(batch)
     answers = apply_action(batch, outdated=() if allows_outdated else outdated, **options)
     requeued_ids = {answer.job_id for answer in answers if answer.result.changed}
     ids_by_warning = {
@@ -619,7 +626,8 @@ def run_job_type(
     The audit log names the job, but not its arguments. Raises ``UnknownJobType`` if the job type
     does not exist or is not ``schedulable``, and what ``enqueue`` raises.
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     call = registry.get_schedulable(wire_name).s(*args, **kwargs)
     return enqueue_as_operator(call, actor=actor, now=now)
 

@@ -51,7 +51,8 @@ def find_plain_parameters(job_type: JobType[..., Any]) -> dict[str, str]:
     The newest job that has either plain data or an instance for a parameter decides.
     """
     typed = get_typed_arguments(job_type)
-    undecided, notes = typed.list_converted() & set(job_type.parameters.names), {}
+    undecided = typed.list_converted() & set(job_type.parameters.names)
+    notes = {}
     calls = _iter_calls_from_code(job_type)
     while undecided and (call := next(calls, None)):
         arguments = typed.by_name(*call)
@@ -86,7 +87,8 @@ def convert_json_arguments(
     edited, whose objects stay objects.
     """
     typed = get_typed_arguments(job_type)
-    before, after = typed.by_name(*stored), typed.by_name(*given)
+    before = typed.by_name(*stored)
+    after = typed.by_name(*given)
     noted = [name for name in after if name in plain and not has_stored_object(before.get(name))]
     kept = [name for name in noted if not typed.names_only_enums(name)]
     arguments, notes = typed.load_edited(stored, given, plain_names=kept)
@@ -106,7 +108,8 @@ def convert_json_scalars(
 
     Returns the arguments, with a note for each that does not fit. Raises ``ValueDoesNotFit``.
     """
-    typed, notes = get_typed_arguments(job_type), []
+    typed = get_typed_arguments(job_type)
+    notes = []
 
     def convert(value: object, name: str, where: str) -> object:
         annotation = typed.get_annotation(name)

@@ -48,7 +48,8 @@ def set_limit(
 
     >>> backwave.operations.set_limit("tenant:42", number=2, rate="10/minute", actor="maria")
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     _validate_limit_change(change)
     key = _validate_limit_key(key, is_removal=all(value is None for value in change.values()))
     _check_override_of_strict_rate(key, change)
@@ -67,7 +68,8 @@ def lift_hold(
     >>> backwave.operations.lift_hold("tenant:42", actor="maria")
     False
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return default_store().lift_hold(
         _validate_limit_key(key, is_removal=True), actor=actor, now=now
     )
@@ -94,7 +96,8 @@ def open_queue(
 
     >>> backwave.operations.open_queue("default", "always", actor="maria")
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     rows_with_window = Queue.objects.filter(pk=queue, window__isnull=False)
     queue = validate_queue_name(queue, existing_rows=rows_with_window if window is None else None)
     default_store().set_window(queue, window, actor=actor, now=now)
@@ -129,7 +132,8 @@ def _check_override_of_strict_rate(key: str, change: LimitChange) -> None:
 
     Raises ``InvalidOption`` if they conflict.
     """
-    rate, strict = change.get("rate"), change.get("strict")
+    rate = change.get("rate")
+    strict = change.get("strict")
     if (rate is None and strict is not False) or (
         reason := _explain_inherited_strict_rate(key)
     ) is None:

@@ -54,7 +54,8 @@ def group_parts(action: str, job_ids: Iterable[UUID]) -> dict[UUID, list[Part]]:
 def _select_current_parts(parts: Sequence[Part]) -> list[Part]:
     """Leave out the parts of discarded gathers, and those of parts that have succeeded."""
     current = monitor.read_current_part_ids({part.gatherer for part in parts})
-    gatherers, selected = {part.root for part in parts}, []
+    gatherers = {part.root for part in parts}
+    selected = []
     for part in parts:
         if (
             part.gatherer in gatherers
@@ -166,7 +167,8 @@ class ActionWithParts(Struct):
         if _are_all_gone(answer.parts):
             self.changed |= {result.job_id: result for result in answer.parts}
             return answer
-        actor, refused = options["actor"], ActionResult.REFUSED
+        actor = options["actor"]
+        refused = ActionResult.REFUSED
         entry = {"target": str(job_id), "result": refused.value, "part_of_id": actor.part_of}
         create_audit_log_entry("delete", "job", actor, at=options["now"], **entry)
         record = monitor.read_record(job_id)

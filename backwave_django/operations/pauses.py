@@ -39,7 +39,8 @@ def pause(
 
     >>> backwave.operations.pause("default", until="2 hours", actor="maria")
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     queue = validate_queue_name(queue)
     _pause_queue(queue, until=until, actor=actor, now=now)
     default_store().warn_of_unknown_queue(queue, actor)
@@ -57,7 +58,8 @@ def pause_all(
 
     >>> backwave.operations.pause_all(actor="maria", reason="database upgrade")
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     _pause_queue(bounds.ALL_QUEUES, until=until, actor=actor, now=now)
 
 
@@ -69,7 +71,8 @@ def resume_all(*, actor: Actor | str, reason: str = "", now: datetime | None = N
 
     >>> backwave.operations.resume_all(actor="maria")
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     default_store().resume(bounds.ALL_QUEUES, actor=actor, now=now)
 
 
@@ -98,7 +101,8 @@ def resume(
 
     >>> backwave.operations.resume("default", actor="maria")
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     queue = validate_queue_name(queue, existing_rows=Queue.objects.filter(pk=queue, paused=True))
     default_store().resume(queue, actor=actor, now=now)
     default_store().warn_of_unknown_queue(queue, actor)
@@ -125,8 +129,10 @@ def pause_job_type(
     >>> backwave.operations.pause_job_type(add, actor="maria", reason="bad deploy")
     True
     """
-    actor, now = to_actor(actor, reason), to_time(now)
-    store, paused_until = default_store(), _validate_pause_end(until, now=now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
+    store = default_store()
+    paused_until = _validate_pause_end(until, now=now)
     names = _resolve_job_name_and_aliases(name)
     if not _is_known_job_type(names[0]):
         message = f"pausing the job type {names[0]!r}, which no code or stored job has"
@@ -158,7 +164,8 @@ def resume_job_type(
     >>> backwave.operations.resume_job_type("add", actor="maria")
     False
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     store = default_store()
     with atomic(get_config().database):
         changed = [

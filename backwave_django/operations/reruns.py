@@ -29,7 +29,8 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
     The parts of these jobs are left out, because they would run twice. A line keeps its order. Of
     other jobs that share a unique key, only the first can be enqueued, so the newest comes first.
     """
-    selected, alias = set(job_ids), get_config().database
+    selected = set(job_ids)
+    alias = get_config().database
     succeeded = Job.objects.using(alias).filter(cause=JobState.SUCCEEDED.value)
     gathered = Dependency.objects.filter(child_id=OuterRef("pk"), kind="gather")
     schedules = Schedule.objects.filter(name=OuterRef("schedule"), no_overlap=True)

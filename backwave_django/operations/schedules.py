@@ -37,7 +37,8 @@ def pause_schedule(
     >>> backwave.operations.pause_schedule("sum", actor="maria").result
     <ActionResult.DONE: 'done'>
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return _act_on_schedule(default_store().pause_schedule, name, actor=actor, now=now)
 
 
@@ -55,7 +56,8 @@ def resume_schedule(
     >>> backwave.operations.resume_schedule("sum", actor="maria").result
     <ActionResult.REFUSED: 'refused'>
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return _act_on_schedule(default_store().resume_schedule, name, actor=actor, now=now)
 
 
@@ -75,7 +77,8 @@ def trigger_schedule(
     >>> backwave.operations.trigger_schedule("sum", actor="maria").result
     <ActionResult.DONE: 'done'>
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return _act_on_schedule(default_store().trigger_schedule, name, actor=actor, now=now)
 
 
@@ -94,7 +97,8 @@ def acknowledge_schedule(
     name: str, *, actor: Actor | str, reason: str = "", now: datetime | None = None
 ) -> ScheduleActionResult:
     """End the alert about a run that a schedule has skipped."""
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return default_store().acknowledge_schedule(name, actor=actor, now=now)
 
 
@@ -104,7 +108,8 @@ def save_schedule(
 ) -> ScheduleActionResult:
     """Create or change a schedule that code does not declare."""
     check_key("name", spec.name, cap=bounds.MAX_SCHEDULE_CHARS)
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return default_store().save_schedule(spec, actor=actor, now=now)
 
 
@@ -113,5 +118,6 @@ def delete_schedule(
     name: str, *, actor: Actor | str, reason: str = "", now: datetime | None = None
 ) -> ScheduleActionResult:
     """Delete a schedule that code does not declare, or that is retired. Its jobs remain."""
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return default_store().delete_schedule(name, actor=actor, now=now)

@@ -43,7 +43,8 @@ def _requeue_remaining_jobs(
     remaining_ids = monitor.filter_jobs_ended_by(
         [UUID(job_id) for job_id in ids], datetime.fromisoformat(as_of)
     )
-    now, ctx = monitor.database_clock(), current()
+    now = monitor.database_clock()
+    ctx = current()
     options |= {"repeat_succeeded": ctx is not None and _REPEAT_SUCCEEDED_TAG in ctx.tags}
     answers = on_jobs(
         "requeue", put_lines_in_order(remaining_ids), actor=Actor(**actor), now=now, **options
@@ -78,10 +79,8 @@ def start_trial_requeue(
         [job_id for job_id in job_ids if job_id not in left_out]
     )
     candidates = list(put_lines_in_order(candidates))
-    trial_ids, remaining_ids = (
-        [*candidates[: monitor.TRIAL_REQUEUE_SIZE], *left_out],
-        candidates[monitor.TRIAL_REQUEUE_SIZE :],
-    )
+    trial_ids = [*candidates[: monitor.TRIAL_REQUEUE_SIZE], *left_out]
+    remaining_ids = candidates[monitor.TRIAL_REQUEUE_SIZE :]
     options: dict[str, Any] = {
         "chosen": redact_conditions(chosen, action="requeue"),
         "from_beginning": from_beginning,

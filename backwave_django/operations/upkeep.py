@@ -27,7 +27,8 @@ def adopt(
     Returns the environment that it belonged to. If that was this one or none, the result is
     ``None`` and nothing changes. Raises ``ConfigurationError`` if its pumps may still be running.
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return default_store().adopt_from_other_environment(
         get_config().environment, is_copy=is_copy, actor=actor, now=now
     )
@@ -54,7 +55,8 @@ def drain(
     pump_id: UUID, *, actor: Actor | str, reason: str = "", now: datetime | None = None
 ) -> bool:
     """Request a pump to shut down gracefully; return false when it is not running."""
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     return default_store().request_drain(pump_id, actor=actor, now=now)
 
 
@@ -67,7 +69,8 @@ def acknowledge_failure(
     ``key`` is ``monitor.FailureGroupSummary.key``. The actor's reason becomes a note for other
     operators. The acknowledgement lasts until the failure comes back.
     """
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     alias = get_config().database
     with atomic(alias):
         acknowledgement = {

@@ -41,7 +41,8 @@ def cancel_workflow(
     now: datetime | None = None,
 ) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     answer = _apply_to_current_tenant_workflow(
         default_store().cancel_workflow, workflow_id, actor=actor, now=now
     )
@@ -65,7 +66,8 @@ def retry_workflow(
     now: datetime | None = None,
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     repeats_steps = scope == RetryScope.FAILED_AND_BELOW
     if drop_events and not repeats_steps:
         raise InvalidOption("drop_events", drop_events, "needs the scope 'failed_and_below'")
@@ -109,7 +111,8 @@ def restart_workflow(
     now: datetime | None = None,
 ) -> WorkflowAnswer:
     """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs."""
-    actor, now = to_actor(actor, reason), to_time(now)
+    actor = to_actor(actor, reason)
+    now = to_time(now)
     restart = partial(default_store().restart_workflow, new_id=new_id)
     answer = _apply_to_current_tenant_workflow(
         restart, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now

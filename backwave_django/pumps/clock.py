@@ -80,7 +80,8 @@ class SystemClock:
             self.set_to_database_time(database_clock, sent_at=sent_at, received_at=received_at)
             return True
         timestamp = database_clock.timestamp()
-        minimum, maximum = timestamp - received_at, timestamp - sent_at
+        minimum = timestamp - received_at
+        maximum = timestamp - sent_at
         if (
             not minimum - MAX_CLOCK_DRIFT_SECONDS
             <= self._offset_seconds

@@ -211,10 +211,8 @@ class JobLog:
             or _has_configured_level(logger)
         ):
             return False
-        package, job_type = (
-            get_top_level_package(logger.name),
-            registry.declared(self._job.wire_name),
-        )
+        package = get_top_level_package(logger.name)
+        job_type = registry.declared(self._job.wire_name)
         is_job_package = job_type is not None and get_top_level_package(job_type.module) == package
         return is_job_package or not _is_library_package(package)
 

@@ -56,7 +56,8 @@ def collect_requested_limit_pauses(
     """
     signals = [leaf for leaf in iter_leaf_exceptions(error) if issubclass(type(leaf), DelaySignal)]
     keys = map_limits_to_keys(job) if signals else {}
-    holds, invalid_hold = [], None
+    holds = []
+    invalid_hold = None
     for signal in cast("list[DelaySignal]", signals):
         if isinstance(signal.hold, str) and signal.hold in keys:
             key = keys[signal.hold]

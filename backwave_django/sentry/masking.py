@@ -116,7 +116,8 @@ class AttemptMasker(Struct):
         return event
 
     def _should_add_arguments(self) -> bool:
-        options, name = sentry_sdk.get_client().options, self.job.wire_name
+        options = sentry_sdk.get_client().options
+        name = self.job.wire_name
         collection = options.get("data_collection") or {}
         return (
             bool(collection.get("queues", options.get("send_default_pii")))

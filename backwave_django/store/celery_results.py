@@ -124,7 +124,8 @@ def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
     Call this in a transaction. A member that failed and then succeeds completes the chord again,
     unless others have failed too.
     """
-    chord, parts = _lock_chord(name), _query_chord_parts(name)
+    chord = _lock_chord(name)
+    parts = _query_chord_parts(name)
     if chord.is_done:
         return None
     hex_value = _to_hex_on_mysql(part.value)

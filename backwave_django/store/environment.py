@@ -90,7 +90,8 @@ def check_environment(session: Session, name: str | None, *, remember: bool = Fa
         session.executor.execute(_INSERT_ENVIRONMENT, {"name": name})
         logger.warning("this database now belongs to the environment %r", name)
         # Another environment may have been faster.
-        owner, is_pending = read_stored_environment(session, name), False
+        owner = read_stored_environment(session, name)
+        is_pending = False
     if owner is not None and owner != name:
         raise build_mismatch_error(owner, name)
     return is_pending
@@ -159,7 +160,8 @@ def read_stored_environment(session: Session, name: str | None) -> str | None:
 
 def count_unnamed_pumps(session: Session) -> int:
     """Return how many pumps are running without an ``ENVIRONMENT``."""
-    pumps, now = session.executor.fetch(_SELECT_UNSTOPPED_PUMPS, {}), session.clock()
+    pumps = session.executor.fetch(_SELECT_UNSTOPPED_PUMPS, {})
+    now = session.clock()
     return sum(pump.environment is None and pump.is_running(at=now) for pump in pumps)
 
 

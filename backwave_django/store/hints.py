@@ -93,7 +93,9 @@ def decode_hint(payload: str) -> Hint:
         return ANY_QUEUE_HINT
     if fields.get("cancel") is True:
         return Hint(None, cancel=True)
-    queue, priority, jobs = fields.get("q"), fields.get("p"), fields.get("n", 1)
+    queue = fields.get("q")
+    priority = fields.get("p")
+    jobs = fields.get("n", 1)
     if isinstance(queue, str) and isinstance(priority, int) and priority in _VALID_PRIORITIES:
         jobs = jobs if isinstance(jobs, int) else MAX_CONCURRENCY_LIMIT
         return Hint(queue, priority, jobs=jobs, settle="soon" if "settle" in fields else None)

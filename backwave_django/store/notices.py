@@ -49,7 +49,8 @@ def try_acquire_alert_check(*, late: timedelta, now: datetime) -> Iterator[bool]
 
     Only one of several concurrent callers gets true, and only if the check is overdue by ``late``.
     """
-    stored_time, shifted_now = _get_or_create_state_row(now).next_check_at, now + _HEAD_START
+    stored_time = _get_or_create_state_row(now).next_check_at
+    shifted_now = now + _HEAD_START
     is_due = stored_time is None or stored_time + late <= shifted_now
     unchanged = _query_state_row().filter(next_check_at=stored_time)
     expires_at = shifted_now + MAX_ALERT_CHECK_DURATION

@@ -220,7 +220,8 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)
-    settings, clock = with_observers(config.store_settings), _clock_overrides.get(executor.using)
+    settings = with_observers(config.store_settings)
+    clock = _clock_overrides.get(executor.using)
     return _create_store(
         executor, settings, hints=config.hints and clock is None, fixed_clock=clock
     )

@@ -61,7 +61,8 @@ def find_parts(session: Session, job_ids: Collection[UUID]) -> list[Part]:
     pending = list(roots)
     parts: dict[UUID, Part] = {}
     while pending:
-        batch, pending = pending[:MAX_BATCH], pending[MAX_BATCH:]
+        batch = pending[:MAX_BATCH]
+        pending = pending[MAX_BATCH:]
         for row in session.executor.fetch(_SELECT_GATHERED_JOBS, {"jobs": batch}):
             is_own = (row.workflow or "").startswith(f"{row.gatherer_type} ") and not row.others
             if row.id in parts or not (row.unique_key is None or is_own):

@@ -153,7 +153,9 @@ def insert_in_producer_span(
     Outside any span, the jobs store nothing. They would otherwise all join the one trace that the
     SDK gives a whole process, and share its sampling decision.
     """
-    names, span, results = {job.wire_name for job in jobs}, None, None
+    names = {job.wire_name for job in jobs}
+    span = None
+    results = None
     with log_and_suppress_errors():
         if not all(map(is_celery_task, names)):
             name = jobs[0].wire_name if len(names) == 1 else "several job types"

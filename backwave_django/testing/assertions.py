@@ -89,7 +89,8 @@ def calls_of_expected_job_type(
     jobs: Iterable[LeasedJob], expected: NamedCall
 ) -> dict[JobHandle, NamedCall]:
     """Return the calls of those ``jobs`` that have the job type of ``expected``."""
-    job_type, calls = registry.get(expected.wire_name), {}
+    job_type = registry.get(expected.wire_name)
+    calls = {}
     for job in jobs:
         if registry.find(job.wire_name) is job_type:
             with suppress(UndecodablePayload, WrongArguments):  # Its function was never called.
@@ -110,10 +111,8 @@ def _decode_call(job_type: Any, job_id: UUID, payload: str, version: int) -> Nam
 def _bind_argument_names(
     job_type: AnyJobType, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> NamedCall:
-    names, parameters = (
-        job_type.parameters.ordered,
-        job_type.parameters.signature.parameters.values(),
-    )
+    names = job_type.parameters.ordered
+    parameters = job_type.parameters.signature.parameters.values()
     variadic = {UNNAMED_ARGS_KEY: rest} if (rest := args[len(names) :]) else {}
     arguments = {**dict(zip(names, args, strict=False)), **variadic, **kwargs}
     defaults = {

@@ -219,10 +219,8 @@ class Harness:
         if not (attempt_count or self._has_run) and self._hooks.count_pre_harness_callbacks():
             logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS_HINT)
         self._has_run = True
-        errors, lost_writes = (
-            self._attempts.take_errors(),
-            self._attempts.pop_rolled_back_writes_error(),
-        )
+        errors = self._attempts.take_errors()
+        lost_writes = self._attempts.pop_rolled_back_writes_error()
         if errors and self.raises:
             errors[0].add_note("A job raised this. To let jobs fail, use Harness(raises=False).")
             raise errors[0]
@@ -392,10 +390,8 @@ class Harness:
         try:
             attempt_count = 0
             while True:
-                previous_count, groups = (
-                    attempt_count,
-                    groups_by_retry_policy(find_queues_to_serve(using=self._using)),
-                )
+                previous_count = attempt_count
+                groups = groups_by_retry_policy(find_queues_to_serve(using=self._using))
                 for group in groups:
                     attempt_count = InlinePump(
                         store=self._store,

@@ -47,7 +47,8 @@ class MistakeCollector:
 
     def raise_if_any(self) -> None:
         """Raise ``AssertionError`` if there were warnings since the last call."""
-        messages, self._messages = list(dict.fromkeys(self._messages)), []
+        messages = list(dict.fromkeys(self._messages))
+        self._messages = []
         if messages:
             listing = "".join(f"\n  {message}" for message in messages[:_MAX_MISTAKES_SHOWN])
             raise AssertionError(f"The strict harness found likely mistakes:{listing}")

@@ -106,7 +106,8 @@ class ActionForm(forms.Form):
         """Return what each value of a field adds to the equivalent command, by field and value."""
         flags = {}
         for name in filter(self.fields.__contains__, self.command_fields):
-            field, flag = self.fields[name], f" --{name.replace('_', '-')}"
+            field = self.fields[name]
+            flag = f" --{name.replace('_', '-')}"
             if isinstance(field, forms.BooleanField):
                 flags[name] = {"true": flag}
             else:
@@ -254,10 +255,8 @@ class RowActionsAdmin(ReadOnlyAdmin):
         if not self.has_action_permission(request, action):
             raise PermissionDenied
         key = unquote(object_id)
-        newest_log_id, clock = (
-            newest_audit_log_id(target_kind=self.audit_target_kind, target=key),
-            monitor.database_clock(),
-        )
+        newest_log_id = newest_audit_log_id(target_kind=self.audit_target_kind, target=key)
+        clock = monitor.database_clock()
         target = self.get_target(request, key, clock=clock)
         if target is None:
             return self.redirect_for_missing_row(request, key)

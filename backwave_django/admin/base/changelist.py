@@ -211,7 +211,8 @@ class WorkflowChangeList(KeysetChangeList):
 
     def read_current_page(self, **cursors: Cursor | None) -> Page:
         """Return a page of the workflows that have the status, and all words in their names."""
-        rows, term = self.queryset.defer("steps"), strip_invisible(self.query)
+        rows = self.queryset.defer("steps")
+        term = strip_invisible(self.query)
         words = [] if parse_id_or_none(term) else _fold_case(term).replace('"', " ").split()
         matching = rows
         if wanted := self.params.get(STATUS_PARAM, "").strip():

@@ -53,7 +53,8 @@ def demote_outage_to_warning(record: logging.LogRecord) -> bool:
     headers = getattr(getattr(record, "request", None), "headers", {})
     is_outage = isinstance(error, OperationalError | InterfaceError | StoreUnavailable)
     if is_outage and "Backwave-Live-Update" in headers:
-        record.levelno, record.levelname = logging.WARNING, logging.getLevelName(logging.WARNING)
+        record.levelno = logging.WARNING
+        record.levelname = logging.getLevelName(logging.WARNING)
     return True
 
 

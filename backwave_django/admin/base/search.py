@@ -108,10 +108,8 @@ def search_term_condition(term: str) -> Q:
 
 def _job_ids_by_unique_key_or_wait(term: str) -> QuerySet[Job, UUID]:
     """Return the IDs of the jobs that have this unique key, or a wait of this name."""
-    names, using = (
-        {term, strip_invisible(term)} if is_storable(term) else set(),
-        get_config().database,
-    )
+    names = {term, strip_invisible(term)} if is_storable(term) else set()
+    using = get_config().database
     keys = [kind.key(name) for kind in WaitKind for name in names]
     waiting = Checkpoint.objects.using(using).filter(name__in=keys).values_list("job_id", flat=True)
     keyed = Job.objects.using(using).filter(unique_key__in=names).values_list("pk", flat=True)

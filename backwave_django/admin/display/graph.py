@@ -109,14 +109,17 @@ def draw_workflow_diagram(
         parents[child].append(parent)
     grouped = _sort_by_parents([_group_nodes(column) for column in visible_columns], parents)
     rows = max((len(column) for column in grouped), default=0)
-    boxes, positions, x = [], {}, 1.0
+    boxes = []
+    positions = {}
+    x = 1.0
     for column in grouped:
         width = max(len(group.label) for group in column) * CHAR_WIDTH + BOX_PADDING_WIDTH
         top = (rows - len(column)) * ROW_HEIGHT / 2 + (ROW_HEIGHT - BOX_HEIGHT) / 2
         for number, node_group in enumerate(column):
             y = top + number * ROW_HEIGHT
             names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
-            title, kind = f"{names}: {state(node_group.state)}", node_group.state.replace("_", "-")
+            title = f"{names}: {state(node_group.state)}"
+            kind = node_group.state.replace("_", "-")
             labels = (STATE_ICONS[node_group.state], node_group.label, title)
             boxes.append(make_box((x, y, width), kind, labels, url=url(node_group)))
             for node in node_group.nodes:

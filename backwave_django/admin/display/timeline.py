@@ -49,9 +49,13 @@ def draw_attempts_timeline(detail: monitor.JobDetail, *, clock: datetime) -> Dia
     segments = list(_iter_attempt_segments(detail, clock))
     if not segments or any(step.is_wait for step in detail.saved.steps):
         return None
-    boxes, lines, texts, x = [], [], [], 1.0
+    boxes = []
+    lines = []
+    texts = []
+    x = 1.0
     for segment in segments[-MAX_ATTEMPTS_SHOWN:]:
-        waited, ran = monitor.format_duration(segment.waited), monitor.format_duration(segment.ran)
+        waited = monitor.format_duration(segment.waited)
+        ran = monitor.format_duration(segment.ran)
         length = (
             max(
                 len(waited) * CHAR_WIDTH,
@@ -80,7 +84,8 @@ def draw_attempts_timeline(detail: monitor.JobDetail, *, clock: datetime) -> Dia
 def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterator[TimelineAttempt]:
     waiting_since = detail.job.created_at
     for attempt in reversed(detail.attempts):
-        outcome, ran = attempt.outcome, attempt.ran_for
+        outcome = attempt.outcome
+        ran = attempt.ran_for
         if ran is None or outcome.started_at is None:
             continue  # the job ended without running
         yield TimelineAttempt(

@@ -124,10 +124,8 @@ class JobAdmin(RowActionsAdmin):
         """Send a job's whole ``payload`` or ``output`` as a file, masked as on the job's page."""
         if not (self.has_view_permission(request) and can_view_sensitive_data(request)):
             raise PermissionDenied
-        job_id, rows = (
-            parse_id_or_none(object_id),
-            self.get_queryset(request).defer(None),
-        )
+        job_id = parse_id_or_none(object_id)
+        rows = self.get_queryset(request).defer(None)
         job = None if job_id is None else rows.filter(pk=job_id).first()
         if job is None:
             return self.redirect_for_missing_row(request, object_id)
@@ -224,7 +222,8 @@ class JobAdmin(RowActionsAdmin):
             raise PermissionDenied
         problem = _("choose an action")
         if action is not None:
-            newest_log_id, now = newest_audit_log_id(), monitor.database_clock()
+            newest_log_id = newest_audit_log_id()
+            now = monitor.database_clock()
             try:
                 selects_all = SELECT_ALL_FIELD in request.POST
                 target = (
@@ -277,7 +276,8 @@ class JobAdmin(RowActionsAdmin):
         filters = dict(conditions.texts)
         rows = self.get_queryset(request)
         if conditions.named is None and (term := get_search_term(request).strip()):
-            rows, filters[SEARCH_FILTER_KEY] = rows.filter(search_term_condition(term)), term
+            rows = rows.filter(search_term_condition(term))
+            filters[SEARCH_FILTER_KEY] = term
         states = operations.target_states(name, conditions.state)
         matching = monitor.MatchingJobs(conditions, states=states, jobs=rows)
         reads_messages = (

@@ -163,7 +163,8 @@ class JobChangeList(KeysetChangeList):
     @property
     def headers(self) -> list[Any]:
         """Return the column headers. One of them has a link that sorts by it."""
-        headers, column = super().headers, self._sortable_column
+        headers = super().headers
+        column = self._sortable_column
         order = self.order or ("" if column == "due" else f"-{column}")
         link = self.get_query_string({ORDER_VAR: f"-{column}" if order == column else column})
         direction = {column: "ascending", f"-{column}": "descending"}.get(order)
@@ -181,7 +182,8 @@ class JobChangeList(KeysetChangeList):
                 column for column in self.list_display if column not in empty_columns
             ]
         super().get_results(request)
-        errors, now = monitor.read_error_classes(self.page.rows), self.wanted.now
+        errors = monitor.read_error_classes(self.page.rows)
+        now = self.wanted.now
         waiting = monitor.read_wait_labels(self.page.rows, clock=now)
         causes = read_cause_labels(self.page.rows)
         durations = read_last_attempt_durations(self.page.rows)
@@ -240,10 +242,8 @@ class JobChangeList(KeysetChangeList):
         self.skipped_note = describe_skipped_masked_arguments(search_filter.skipped)
         # Indexes find the jobs of a unique key or a type however old they are.
         if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
-            rows, free_rows = (
-                self.queryset.filter(search_term_condition(self.term)),
-                self.page_size - len(page.rows),
-            )
+            rows = self.queryset.filter(search_term_condition(self.term))
+            free_rows = self.page_size - len(page.rows)
             page.rows.extend(
                 read_page(rows, self.get_sort_segments(), after=page.stopped, size=free_rows).rows
             )
@@ -376,7 +376,8 @@ def parse_job_conditions(request: HttpRequest, *, now: datetime) -> monitor.JobC
         for text in filter(None, request.GET.getlist(name)):
             if conditions.setdefault(name, text) != text:
                 raise InvalidOption(name, text, _("use each condition once"))
-    term, name_condition = strip_invisible(get_search_term(request)), None
+    term = strip_invisible(get_search_term(request))
+    name_condition = None
     if not can_view_sensitive_data(request):
         for name in conditions.keys() & {SEARCH, MESSAGE}:
             raise InvalidOption(

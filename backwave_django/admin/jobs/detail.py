@@ -112,7 +112,8 @@ class JobPageBuilder:
 
     def context(self, *, clock: datetime) -> dict[str, Any]:
         """Return the variables of the template."""
-        detail, job = self._detail, self._detail.job
+        detail = self._detail
+        job = self._detail.job
         waiting = monitor.read_wait_labels([job], clock=clock)
         line_reason = next(
             (each.text for each in detail.reasons if each.code == "first_in_line"), ""
@@ -278,14 +279,17 @@ class JobPageBuilder:
             yield StepRow(step, cells.relative_time_html(step.at, now=clock), status, result)
 
     def _lease_summary_fields(self, clock: datetime) -> Iterator[LabelledValue]:
-        lease, pump = self._detail.lease, self._detail.pump
+        lease = self._detail.lease
+        pump = self._detail.pump
         if lease is None:
             return
         yield _("Pump"), lease.pump_id if pump is None else f"{pump.pump} ({pump.label})"
         yield _("Running since"), cells.relative_time_html(lease.acquired_at, now=clock)
 
     def _build_attempt_row(self, attempt: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
-        job, outcome, ran = self._detail.job, attempt.outcome, attempt.ran_for
+        job = self._detail.job
+        outcome = attempt.outcome
+        ran = attempt.ran_for
         is_newest = attempt is self._detail.attempts[0]
         is_next_ahead = is_newest and job.state == "scheduled" and job.due_at > clock
         return AttemptRow(

@@ -110,7 +110,8 @@ class JobSelection(Struct, frozen=True, dict=True):
     @cached_property
     def step_names(self) -> list[str]:
         """The names of the steps that one of the jobs of each type has saved."""
-        clock, samples = monitor.database_clock(), {job.wire_name: job for job in self.jobs}
+        clock = monitor.database_clock()
+        samples = {job.wire_name: job for job in self.jobs}
         saved = (monitor.read_saved_steps(job, clock=clock) for job in samples.values())
         return list(dict.fromkeys(step.name for each in saved for step in each.steps))
 

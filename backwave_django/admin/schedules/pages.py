@@ -75,7 +75,8 @@ def schedule_page_context(
     view: ScheduleView, *, clock: datetime, sees_arguments: bool
 ) -> dict[str, Any]:
     """Return the template context of a schedule's page."""
-    row, list_row = view.schedule, build_schedule_row(view, clock=clock)
+    row = view.schedule
+    list_row = build_schedule_row(view, clock=clock)
     return {
         "row": list_row,
         "view": view,

@@ -108,7 +108,8 @@ class LevelBacklog:
 
     def _is_behind_forgotten(self, head: SubqueueHead) -> bool:
         """Return whether a subqueue would only join the end of a line that was too long already."""
-        forgotten, key = self.forgotten, head.blocked_by
+        forgotten = self.forgotten
+        key = head.blocked_by
         if not (forgotten and key and key in forgotten.keys and head.first > forgotten.first):
             return False
         share = self.blocked[key].shares.get(head.subqueue.share)
@@ -227,7 +228,8 @@ class BlockingKeyTimers:
 
     def record_capacity(self, key: str, capacity: Capacity) -> None:
         """Record what has just been measured about a key."""
-        opens_at, previous_opens_at = capacity.opens_at(), self._opens_at_by_key.get(key)
+        opens_at = capacity.opens_at()
+        previous_opens_at = self._opens_at_by_key.get(key)
         self.forget(key)
         if opens_at > capacity.now:
             self._opens_at_by_key[key] = opens_at

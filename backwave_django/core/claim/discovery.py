@@ -70,7 +70,8 @@ class SubqueueDiscovery:
         assert self.backlog.forgotten is not None
         after = self.backlog.forgotten.first.just_before
         self.scan = self.scan or Scan(after, with_shelved=True)
-        self.scan.after, self.scan.with_shelved = min(after, self.scan.after), True
+        self.scan.after = min(after, self.scan.after)
+        self.scan.with_shelved = True
         self.backlog.forgotten = None
 
     def add(
@@ -136,7 +137,8 @@ class LevelReader:
 
     def read(self) -> None:
         """Do a claim's share of reading, whether or not it knows enough jobs already."""
-        discovery, now = self._discovery, self._claim.now
+        discovery = self._discovery
+        now = self._claim.now
         if discovery.is_large and self._level.keyed_until:
             self._read_arrivals(self._level.keyed_until)
         else:
@@ -175,7 +177,8 @@ class LevelReader:
 
     def _is_scan_paused(self) -> bool:
         """Tell whether the pump has enough to choose from, including jobs older than the rest."""
-        scan, ready = self._discovery.scan, self._backlog.ready
+        scan = self._discovery.scan
+        ready = self._backlog.ready
         assert scan is not None
         return 2 * len(ready) >= self._claim.tuning.max_subqueues and any(
             head.subqueue.key is not None and head.first <= scan.after
@@ -185,13 +188,16 @@ class LevelReader:
 
     def _read_newest(self) -> None:
         """Read the newest unshelved jobs, which in a small level are all of them."""
-        claim, discovery = self._claim, self._discovery
-        self._has_read_newest, size = True, claim.tuning.small_page
+        claim = self._claim
+        discovery = self._discovery
+        self._has_read_newest = True
+        size = claim.tuning.small_page
         firsts: Mapping[Subqueue, JobPosition] = {}
         count = 0
         if self._level.keyed_until:
             page = claim.tables.read_newest(self._level, since=FIRST_POSITION.due_at, size=size)
-            firsts, count = page.firsts, page.size
+            firsts = page.firsts
+            count = page.size
         self._note(firsts, unshelved_count=count)
         was_large, discovery.is_large = discovery.is_large, count == size
         if not discovery.is_large:
@@ -201,7 +207,8 @@ class LevelReader:
             discovery.arrivals_since = claim.now - claim.tuning.commit_margin
 
     def _record_complete_read(self, firsts: Mapping[Subqueue, JobPosition]) -> None:
-        discovery, backlog = self._discovery, self._backlog
+        discovery = self._discovery
+        backlog = self._backlog
         if not self._has_shelves:
             self._remove(backlog.heads.keys() - firsts.keys() - {self._level.plain_subqueue})
             discovery.scan = backlog.forgotten = None
@@ -212,7 +219,8 @@ class LevelReader:
                 backlog.openings.recheck(key)
 
     def _read_arrivals(self, keyed_until: datetime) -> None:
-        claim, discovery = self._claim, self._discovery
+        claim = self._claim
+        discovery = self._discovery
         if keyed_until >= discovery.arrivals_since:
             size = claim.scan_page_size
             page = claim.tables.read_newest(self._level, since=discovery.arrivals_since, size=size)
@@ -222,7 +230,8 @@ class LevelReader:
         discovery.arrivals_since = claim.now - claim.tuning.commit_margin
 
     def _continue_scan(self, scan: Scan) -> None:
-        self._has_scanned, is_beginning = True, not scan.jobs
+        self._has_scanned = True
+        is_beginning = not scan.jobs
         if (is_beginning and self._try_list_all(scan)) or self._try_finish_with_page(scan):
             self._end_scan(scan)
         elif is_beginning:  # No share waits for its turn until the scan has reached it.
@@ -230,7 +239,8 @@ class LevelReader:
 
     def _try_finish_with_page(self, scan: Scan) -> bool:
         """Read a scan's next page, and return whether it was the last."""
-        claim, size = self._claim, self._claim.scan_page_size
+        claim = self._claim
+        size = self._claim.scan_page_size
         page = claim.tables.read_page(
             self._level, after=scan.after, size=size, with_shelved=scan.with_shelved
         )
@@ -264,7 +274,8 @@ class LevelReader:
     def _end_scan(self, scan: Scan) -> None:
         discovery = self._discovery
         self._remove(scan.unseen.difference(self._found))
-        discovery.scan, discovery.has_finished_a_scan = None, True
+        discovery.scan = None
+        discovery.has_finished_a_scan = True
         # A scan that has only listed subqueues does not know how many jobs they have.
         discovery.is_large &= scan.with_shelved or not 0 < scan.jobs < self._claim.tuning.small_page
         self._schedule_next_scan(jobs=scan.jobs, subqueues=scan.subqueues)
@@ -274,7 +285,8 @@ class LevelReader:
         self._discovery.next_scan_at = self._claim.now + max(pause, self._claim.tuning.rescan_every)
 
     def _note_listed(self, listed: Mapping[Subqueue, JobPosition]) -> None:
-        priority, now = self._level.priority, self._claim.now
+        priority = self._level.priority
+        now = self._claim.now
         self._note(
             {
                 subqueue: first

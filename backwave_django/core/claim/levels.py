@@ -104,7 +104,8 @@ class LevelSearch:
     def _pass_over_jobs_to_rekey(self) -> None:
         """Treat the jobs that can be rekeyed later as locked, if there are any others."""
         if waiting := self.claim.request.awaiting_rekeying:
-            heads, level = self._backlog.heads, self.level[:2]
+            heads = self._backlog.heads
+            level = self.level[:2]
             passed_over = [heads[each] for each in heads if (*level, each.key) in waiting]
             if len(passed_over) < len(heads):
                 self.memory.locked_heads.update(passed_over)
@@ -124,7 +125,9 @@ class LevelSearch:
 
         A pump claims when its own jobs end, but nothing tells it when another pump frees a slot.
         """
-        memory, queue, now = self.memory, self.level.queue, self.claim.now
+        memory = self.memory
+        queue = self.level.queue
+        now = self.claim.now
         blocking_capacities = (self.ledger.capacities[key] for key in self.blockers)
         if not any(
             capacity.is_used_by_other_queue(queue) and capacity.opens_at() <= now
@@ -174,7 +177,8 @@ class LevelSearch:
 
     def _recheck_blocking_keys(self) -> None:
         """Measure the keys that may have opened, and let their subqueues compete again."""
-        backlog, blocked = self._backlog, self._backlog.blocked
+        backlog = self._backlog
+        blocked = self._backlog.blocked
         keys = backlog.keys_to_measure(self.claim.now, measures_all=self.measures_all)
         self.ledger.load_capacities(keys)
         self.blockers = dict.fromkeys(keys)
@@ -218,7 +222,8 @@ class LevelSearch:
 
     def _next_round_robin_subqueues(self, job_count: int, extra: int = 0) -> list[SubqueueHead]:
         """Return the first of the ready subqueues, and of those behind each key that is open."""
-        backlog, skip = self._backlog, self.memory.locked_heads
+        backlog = self._backlog
+        skip = self.memory.locked_heads
         heads = backlog.ready.next_candidates(
             job_count + extra, skip=skip, owes_turn=backlog.owes_turn
         )
@@ -232,7 +237,8 @@ class LevelSearch:
         return heads
 
     def _blocking_keys_with_capacity(self) -> list[str]:
-        blocked, capacities = self._backlog.blocked, self.ledger.capacities
+        blocked = self._backlog.blocked
+        capacities = self.ledger.capacities
         return [key for key in self.blockers if key in blocked and capacities[key].free]
 
     def _read_first_jobs(self, heads: Iterable[SubqueueHead], *, load_capacities: bool) -> None:
@@ -266,7 +272,8 @@ class LevelSearch:
 
     def _lock_keys_and_lease_jobs(self, heads: list[SubqueueHead], job_count: int) -> None:
         """Plan starts, lock their keys, and lease the jobs for which capacity is still there."""
-        ledger, queue_keys = self.ledger, self.queue_keys
+        ledger = self.ledger
+        queue_keys = self.queue_keys
         plan = list(islice(plan_starts(self._backlog, heads, self._first_jobs, ledger), job_count))
         ledger.lock([(start.subqueue, (*queue_keys, *start.keys)) for start in plan])
         budget = CapacityBudget(ledger)
@@ -351,7 +358,8 @@ class LevelSearch:
         Return whether a reservation has changed.
         """
         self._has_reserved = True
-        backlog, capacities = self._backlog, self.ledger.capacities
+        backlog = self._backlog
+        capacities = self.ledger.capacities
         heads = self._subqueues_with_reservations()
         heads += [
             backlog.heads[subqueue]
@@ -359,7 +367,8 @@ class LevelSearch:
         ]
         for key in self.blockers:
             if key in backlog.blocked and key not in self.ledger.busy:
-                head, capacity = backlog.blocked[key].next, capacities[key]
+                head = backlog.blocked[key].next
+                capacity = capacities[key]
                 is_used_by_other_queue = capacity.reservation or capacity.is_used_by_other_queue(
                     self.level.queue
                 )

@@ -53,7 +53,8 @@ def plan_starts(
 
     This plays the turns through on copies, so the backlog does not change.
     """
-    order, budget = _build_merged_turn_order(backlog, list(heads), ledger), CapacityBudget(ledger)
+    order = _build_merged_turn_order(backlog, list(heads), ledger)
+    budget = CapacityBudget(ledger)
     started: Counter[Subqueue] = Counter()
     while order:
         head = order.next
@@ -80,7 +81,8 @@ def _build_merged_turn_order(
         head: backlog.turn_order_containing(head).shares[head.subqueue.share] for head in heads
     }
     for head, share in shares.items():
-        share_name, key = head.subqueue.share, head.round_robin_key
+        share_name = head.subqueue.share
+        key = head.round_robin_key
         share_turns[share_name] = max(share_turns[share_name], share.turn)
         key_turns[share_name, key] = max(key_turns[share_name, key], share.by_turn[key].turn)
 

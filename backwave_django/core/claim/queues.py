@@ -48,7 +48,8 @@ class QueueSearch:
 
     def prepare(self, due_levels: Sequence[Level]) -> list[Level]:
         """Learn of shelved jobs and changed limits. Return all levels that may have due jobs."""
-        memory, levels = self._memory, {level.priority: level for level in due_levels}
+        memory = self._memory
+        levels = {level.priority: level for level in due_levels}
         if self._last_shelf is None:
             for priority in list(memory.levels):
                 if not (priority in levels and levels[priority].keyed_until):
@@ -66,7 +67,8 @@ class QueueSearch:
 
     def begin_search(self, level: Level, queue_keys: tuple[str, ...]) -> LevelSearch | None:
         """Read a level, and return its search, or ``None`` if none of its keyed jobs can start."""
-        claim, memory = self._claim, self._level_cache(level.priority)
+        claim = self._claim
+        memory = self._level_cache(level.priority)
         is_unchanged = level.keyed_until is None and not claim.request.awaiting_rekeying
         if is_unchanged and self._is_still_blocked(memory):
             return None
@@ -86,7 +88,9 @@ class QueueSearch:
 
     def _is_still_blocked(self, memory: LevelCache) -> bool:
         """Tell cheaply that a level's shelved jobs can neither start nor reserve a slot."""
-        backlog, discovery, ledger = memory.backlog, memory.discovery, self._claim.ledger
+        backlog = memory.backlog
+        discovery = memory.discovery
+        ledger = self._claim.ledger
         is_reading = discovery.scan or discovery.is_large or backlog.are_forgotten_due(self._claim)
         has_candidates = backlog.has_ready_keyed or backlog.has_run_out_of_remembered()
         is_contending = backlog.starving or backlog.reserving or memory.retry_at
@@ -104,7 +108,8 @@ class QueueSearch:
 
     def end_search(self, search: LevelSearch) -> None:
         """Note what a level's search has left to read, and what is worth shelving."""
-        reader, heads = search.reader, search.memory.backlog.heads
+        reader = search.reader
+        heads = search.memory.backlog.heads
         self._memory.shelved_jobs_read += reader.shelved_count
         self.has_more_to_read |= search.has_run_out and reader.has_more_to_read
         unserved = map(heads.get, reader.unshelved - search.served)
@@ -119,7 +124,8 @@ class QueueSearch:
         Return whether a later claim should shelve more. Jobs that this one ``has_leased`` are
         waiting for it to end, so it then takes a small batch.
         """
-        tuning, counts = self._claim.tuning, self._blocked_counts
+        tuning = self._claim.tuning
+        counts = self._blocked_counts
         has_shelves = self._last_shelf not in {None, PARKED_SHELF}
         are_many = sum(counts.values()) >= tuning.small_page
         if not (counts and (has_shelves or are_many or self._is_floor_held_down())):
@@ -162,12 +168,15 @@ class QueueSearch:
     # Shelves
 
     def _refresh_if_needed(self) -> None:
-        claim, memory, skipped = self._claim, self._memory, self._survey.skipped_types
+        claim = self._claim
+        memory = self._memory
+        skipped = self._survey.skipped_types
         # The jobs of skipped types were left out when their shelves were read.
         is_outdated = claim.request.declared != memory.declared or not (
             memory.skipped_types <= skipped
         )
-        memory.declared, memory.skipped_types = claim.request.declared, skipped
+        memory.declared = claim.request.declared
+        memory.skipped_types = skipped
         is_scanning = any(
             level.discovery.scan and level.discovery.scan.with_shelved
             for level in memory.levels.values()
@@ -176,7 +185,8 @@ class QueueSearch:
         is_due = claim.now >= memory.refreshed_at + max(pause, claim.tuning.refresh_every)
         if not (is_outdated or (not is_scanning and (is_due or self._has_older_pump_ended()))):
             return
-        memory.refreshed_at, memory.shelved_jobs_read = claim.now, 0
+        memory.refreshed_at = claim.now
+        memory.shelved_jobs_read = 0
         memory.shelves_read_until = ShelfPosition((self._last_shelf or PARKED_SHELF) + 1)
         self._recheck_keys(["*"])
         if self._last_shelf is not None:
@@ -187,7 +197,8 @@ class QueueSearch:
                 )
 
     def _has_older_pump_ended(self) -> bool:
-        claim, memory = self._claim, self._memory
+        claim = self._claim
+        memory = self._memory
         last_look = max(memory.older_pumps_checked_at, memory.refreshed_at)
         if self._last_shelf is None or claim.now < last_look + claim.tuning.survey_every:
             return False
@@ -195,8 +206,10 @@ class QueueSearch:
         return claim.tables.has_older_pump_ended(since=memory.refreshed_at)
 
     def _read_new_shelves(self) -> None:
-        claim, memory = self._claim, self._memory
-        after, size = memory.shelves_read_until, claim.tuning.page
+        claim = self._claim
+        memory = self._memory
+        after = memory.shelves_read_until
+        size = claim.tuning.page
         if self._last_shelf is None or self._last_shelf < after.shelf:
             return
         page = claim.tables.read_shelves(self._queue, after=after, size=size)
@@ -207,7 +220,8 @@ class QueueSearch:
             claim.tables.unshelve_early_jobs(self._queue, from_shelf=after.shelf)
         end = page.end or after
         if page.size == size:
-            memory.shelves_read_until, self.has_more_to_read = end, True
+            memory.shelves_read_until = end
+            self.has_more_to_read = True
         else:
             memory.shelves_read_until = ShelfPosition(max(end.shelf, self._last_shelf) + 1)
 
@@ -215,7 +229,8 @@ class QueueSearch:
 
     def _notice_changed_limits(self) -> None:
         """Measure all blocking keys if they are few, and otherwise those that were changed."""
-        claim, memory = self._claim, self._memory
+        claim = self._claim
+        memory = self._memory
         backlogs = [level.backlog for level in memory.levels.values()]
         forgotten = [each.forgotten for each in backlogs if each.forgotten]
         lost = [each for each in forgotten if each.has_lost_keys]

@@ -78,7 +78,8 @@ class ClaimSearch:
 
     def build_partial_result(self, jobs: Sequence[LeasedJob], *, clock: datetime) -> ClaimResult:
         """Return a result that has this claim's ``jobs``, and asks for another claim."""
-        charges, blocking_keys = self._find_charges(jobs), self._blocking_keys
+        charges = self._find_charges(jobs)
+        blocking_keys = self._blocking_keys
         strict_rates = select_strict_rates(charges)
         blocking = (
             job.lease_id
@@ -97,7 +98,8 @@ class ClaimSearch:
         )
 
     def _mark_if_exclusive(self, job: LeasedJob) -> LeasedJob:
-        measured, keys = self._ledger.capacities, queue_and_limit_keys(job.queue, job.limit_key)
+        measured = self._ledger.capacities
+        keys = queue_and_limit_keys(job.queue, job.limit_key)
         limits = [measured[key].cap for key in keys if key in measured]
         return job._replace(is_exclusive=is_exclusive(runs_alone=job.is_exclusive, limits=limits))
 
@@ -256,7 +258,8 @@ class ClaimSearch:
             yield earliest
         if memory is None:
             return
-        backlog, discovery = memory.backlog, memory.discovery
+        backlog = memory.backlog
+        discovery = memory.discovery
         is_withheld = backlog.has_ready_keyed or backlog.openings.may_open_any_moment
         is_unread = discovery.is_large or discovery.scan or backlog.has_run_out_of_remembered()
         yield earliest if is_withheld or is_unread else None

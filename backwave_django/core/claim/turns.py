@@ -89,7 +89,8 @@ class ShareRotation:
     @property
     def next(self) -> SubqueueHead:
         """The subqueue that starts this share's next job."""
-        oldest, key = self.by_age[0], next(iter(self.by_turn))
+        oldest = self.by_age[0]
+        key = next(iter(self.by_turn))
         if self.owed.other_key and key != oldest.round_robin_key:
             return self.by_turn[key].next
         return self.by_turn[oldest.round_robin_key].next if self.owed.same_key else oldest

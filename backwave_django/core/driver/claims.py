@@ -124,7 +124,8 @@ class ClaimBuilder:
         """Stop claiming now, or once the pump is idle. Options like ``max_jobs`` still apply."""
         self._stops_when_idle = True
         if not when_idle:
-            self._is_finished, self.open = True, False
+            self._is_finished = True
+            self.open = False
 
     def claimable_count(self, free: int) -> int:
         """Return how many of ``free`` slots the next claims may fill."""
@@ -138,8 +139,10 @@ class ClaimBuilder:
         may_be_last = self._config.stop.once or (self._stops_when_idle and is_idle)
         must_see_all = may_be_last or not self._config.runs_in_real_time
         overlook_for = timedelta(0) if must_see_all else self._config.poll_interval
-        announced, self._announced = tuple(self._announced), {}
-        hinted, self._hinted = tuple(self._hinted), {}
+        announced = tuple(self._announced)
+        self._announced = {}
+        hinted = tuple(self._hinted)
+        self._hinted = {}
         if self._config.stop.once:
             self._max_jobs = self._jobs_claimed + size
         # Otherwise each short-lived pump could pass over the same jobs, and end without them.

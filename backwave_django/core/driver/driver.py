@@ -344,7 +344,8 @@ class Driver:
     def _on_report_returned(self, result: ReportResult) -> None:
         self._in_flight.pop_completed(c.Report, c.Release)
         self._contact.record_result(now=self._now)
-        buffered, busy = self._held.buffered, self._held.busy
+        buffered = self._held.buffered
+        busy = self._held.busy
         locked_leases = [row.lease_id for row in result.rows if row.verdict is ReportStatus.BUSY]
         if locked_leases:
             self._busy_retry.record_locked_rows(
@@ -512,7 +513,8 @@ class Driver:
             commands += self._slots.request_cancel_all(c.CancelReason.DRAIN)
         is_due = release_at and self._now >= release_at and not self._rounds.may_have_missed_ends
         if is_due and self._may_begin_round():
-            self._has_released, timeouts = True, self._held.pending_timeouts()
+            self._has_released = True
+            timeouts = self._held.pending_timeouts()
             self._slots.release_running_attempts(now=self._now)
             refunds = self._permits.build_last_request(now=self._now)
             commands += self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))

@@ -9,7 +9,8 @@ new dependencies, costs a pump one sweep per second. An urgent hint or a quiet s
 
 from datetime import datetime, timedelta
 
-_MIN_PAUSE, _MAX_PAUSE = timedelta(milliseconds=25), timedelta(seconds=1)
+_MIN_PAUSE = timedelta(milliseconds=25)
+_MAX_PAUSE = timedelta(seconds=1)
 _SWEEPS_PER_HINT = 2
 
 
@@ -36,7 +37,8 @@ class EarlySweeps:
         if self.due_at is None or now < self.due_at:
             return False
         self._sweeps_left -= 1
-        self._swept_at, self._pause = now, min(2 * self._pause, _MAX_PAUSE)
+        self._swept_at = now
+        self._pause = min(2 * self._pause, _MAX_PAUSE)
         self.due_at = now + self._pause if self._sweeps_left else None
         return True
 

@@ -169,7 +169,8 @@ class HeartbeatScheduler:
 
     def record_result(self, *, now: datetime) -> None:
         """Record that a database call succeeded, which ends the pauses between retries."""
-        has_failed, self.retry_at = self.retry_at is not None, None
+        has_failed = self.retry_at is not None
+        self.retry_at = None
         self._backoff = self._first_backoff
         last_response_at = self._last_response_at
         if (

@@ -114,7 +114,8 @@ class PollScheduler:
         self.contention_backoff.record_poll(
             was_prompted=self._is_polling_for_hint or self._is_polling_for_due_time
         )
-        self._delay_at_last_poll, self._issued_at = self._delay, now
+        self._delay_at_last_poll = self._delay
+        self._issued_at = now
         self._has_found_jobs = self._is_poll_requested = self._has_hint = (
             self._has_deferred_hint
         ) = False
@@ -153,7 +154,8 @@ class PollScheduler:
         A claim may return fewer jobs than it could, so that these start sooner. The next poll then
         waits for ``CLAIM_COOLDOWN``.
         """
-        has_jobs, next_due = bool(result.jobs), result.next_due
+        has_jobs = bool(result.jobs)
+        next_due = result.next_due
         self._has_found_jobs = self._has_found_jobs or has_jobs
         self.is_searching = not (has_jobs or result.exhausted)
         if has_jobs:
@@ -191,7 +193,8 @@ class PollScheduler:
         elif not result.strict_rates:
             self.poll_at = now + CLAIM_COOLDOWN
         else:  # These jobs are about to need the connection for their permits.
-            self.poll_at, follow_up_at = now + HINT_THROTTLE_WINDOW, self.follow_up_poll_at
+            self.poll_at = now + HINT_THROTTLE_WINDOW
+            follow_up_at = self.follow_up_poll_at
             self.follow_up_poll_at = follow_up_at and max(follow_up_at, self.poll_at)
 
     def _throttle_hints(self, *, now: datetime) -> None:
@@ -202,7 +205,8 @@ class PollScheduler:
         if not self._is_polling_for_hint:
             return
         if self._has_found_jobs:
-            self._empty_claims, self._hints_throttled_until = 0, now
+            self._empty_claims = 0
+            self._hints_throttled_until = now
         elif self._empty_claims > 1:
             delay = EMPTY_HINT_BACKOFF_FACTOR * (now - self._issued_at)
             self._hints_throttled_until = now + min(delay, self._interval)

@@ -91,7 +91,8 @@ class PermitDesk:
         """Give back all that was counted for an attempt whose function will never be called."""
         self.refunds += self._charges.pop(lease_id, ())
         if (wait := self._attempts.get(lease_id)) and wait.last:
-            at, wait.last = wait.last.counted_at, None
+            at = wait.last.counted_at
+            wait.last = None
             self.refunds += tuple(Charge(key, rate, at, is_call=True) for key, rate in wait.rates)
         self._refund_at = now if self.refunds else None
 
@@ -162,7 +163,8 @@ class PermitDesk:
         request = PermitRequest(
             applications=tuple(applications), delivery_time=delivery_time, refunds=self.refunds
         )
-        self.refunds, self._refund_at = (), None
+        self.refunds = ()
+        self._refund_at = None
         return (RequestPermits(request=request),)
 
     def record_result(
@@ -181,7 +183,9 @@ class PermitDesk:
             if wait is None or wait.ask_at is None:
                 continue
             if permit := result.permits.get(lease_id):
-                wait.ask_at, wait.last, wait.admitted_at = None, permit, permit.admitted_at
+                wait.ask_at = None
+                wait.last = permit
+                wait.admitted_at = permit.admitted_at
                 granted.append(AnswerPermit(lease_id=lease_id, window=permit.window))
             elif retry_at := result.retry_at.get(lease_id):
                 wait.ask_at = retry_at
@@ -189,7 +193,8 @@ class PermitDesk:
                     # After a refund, the job would be claimed and refused over and over.
                     self._charges.pop(lease_id, None)
             else:
-                wait.ask_at, wait.last = now + LOCKED_ROW_RETRY_DELAY, application.missed
+                wait.ask_at = now + LOCKED_ROW_RETRY_DELAY
+                wait.last = application.missed
         return tuple(granted)
 
     def shift_deadlines(self, delta: timedelta) -> None:

@@ -35,7 +35,8 @@ class RoundTimer:
             self.time_away = now - self._inbox_read_at
             self.must_read_inbox = self.is_store_slow = self.time_away > MAX_TIME_AWAY_FROM_INBOX
         elif not (self.must_read_inbox and isinstance(event, _NOTES)):
-            self._inbox_read_at, self.must_read_inbox = now, False
+            self._inbox_read_at = now
+            self.must_read_inbox = False
         self.may_have_missed_ends = self.must_read_inbox or (
             self.may_have_missed_ends and not isinstance(event, e.InboxEmpty)
         )

@@ -265,7 +265,8 @@ class Slots:
             attempt is not None
             and (timeout := self._config.resolve_timeout(attempt.job)) is not None
         ):
-            attempt.unstarted_timeout, attempt.timeout_at = None, at + timeout
+            attempt.unstarted_timeout = None
+            attempt.timeout_at = at + timeout
             self._schedule_timeout_check(attempt.timeout_at)
 
     def suspend_timeout(self, lease_id: UUID) -> None:

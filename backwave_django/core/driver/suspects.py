@@ -158,7 +158,8 @@ class TrialScheduler:
         """Return the suspects for which there is room. The least suspicious go first."""
         trials = self._count_trials(now=now)
         room = Fraction(1) - sum(Fraction(count, at_once) for at_once, count in trials.items())
-        waiting, chosen = self._held.waiting.values(), []
+        waiting = self._held.waiting.values()
+        chosen = []
         # A first trial has been lost, perhaps because a whole round of them takes too much memory.
         is_wary = any(suspect.limits == SECOND_TRIAL for suspect in waiting)
         for suspect in sorted(waiting, key=lambda each: (each.job.lost, not each.job.deadline)):
@@ -185,7 +186,8 @@ class TrialScheduler:
         self, suspects: Iterable[WaitingSuspect], *, now: datetime
     ) -> list[WaitingSuspect]:
         """Keep suspects from starting in one burst, after a normal rate has spaced their claims."""
-        full_at, selected = dict(self._full_at), []
+        full_at = dict(self._full_at)
+        selected = []
         for suspect in suspects:
             if all(
                 now < suspect.claimed_at + charge.rate.interval  # The claim's token still counts.
@@ -198,7 +200,8 @@ class TrialScheduler:
 
     def _end_long_waits(self, *, now: datetime) -> list[WaitingSuspect]:
         """Return the suspects that start although there is no room, and postpone the others."""
-        stalled_at, waiting = self._last_turn_at + MAX_TRIAL_WAIT, self._held.waiting
+        stalled_at = self._last_turn_at + MAX_TRIAL_WAIT
+        waiting = self._held.waiting
         if now < stalled_at:
             return []
         is_one_alone = 1 in self._count_trials(now=now)

@@ -178,7 +178,8 @@ def outcome_for_release(
     ``ran`` means that the job function may have begun, and ``failure`` is the cause, unless that is
     a shutdown. With either, the release is an interruption. Otherwise the job stays as it was.
     """
-    next_state, is_interruption = NextState(JobState.SCHEDULED, job.due_at), ran or bool(failure)
+    next_state = NextState(JobState.SCHEDULED, job.due_at)
+    is_interruption = ran or bool(failure)
     must_not_restart = ran and job.at_most_once
     is_early_shutdown = failure is None and now - started_at < BRIEF_RUN
     is_blamed = must_not_restart or (ran and not (is_outage or is_early_shutdown))
@@ -240,7 +241,8 @@ def _build_outcome(
 
     The job is scheduled if ``due_at`` is given, and otherwise cancelled or dead-lettered.
     """
-    state, cause = JobState.SCHEDULED, None
+    state = JobState.SCHEDULED
+    cause = None
     if due_at is None:
         state = JobState.CANCELLED if cancelled_by else JobState.DEAD_LETTERED
         cause = cancelled_by or Cause(kind)

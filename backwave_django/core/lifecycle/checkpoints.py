@@ -203,7 +203,8 @@ def find_unused_gather_snapshots(kept: Sequence[StoredCheckpoint]) -> dict[str, 
     last_step_id = max((row.id for row in steps), default=0)
     # A position is overwritten, so its ID does not say when it was saved.
     overwrites = [(row.run, row.saved_at) for row in steps if row.saves > 1]
-    prefix, unused = WaitKind.GATHER.key(""), {}
+    prefix = WaitKind.GATHER.key("")
+    unused = {}
     for gather in (name for name in by_name if name.startswith(prefix)):
         keys = (ReplayMarker.PARTS.key(gather.removeprefix(prefix), number) for number in count(1))
         names = list(takewhile(lambda key: key in by_name, keys))

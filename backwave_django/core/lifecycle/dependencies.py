@@ -61,7 +61,8 @@ def resolve_parent_dependencies(
     """
     direct_parents = _deduplicate_parents(job)
     edges: dict[UUID, EdgeMode] = {}
-    to_visit, visited = list(direct_parents.items()), set(direct_parents.items())
+    to_visit = list(direct_parents.items())
+    visited = set(direct_parents.items())
     for parent, mode in to_visit:  # The list grows meanwhile.
         stored_parent = holders.get(parent, parent)
         if edges.get(stored_parent) is not EdgeMode.ON_SUCCESS:

@@ -93,9 +93,11 @@ def decide_after_interruption(
     """
     # Pumps of earlier releases reset only the count of all interruptions.
     blamed = min(interruption.earlier_blamed, interruption.earlier)
-    count, limit = blamed + 1, MAX_INTERRUPTIONS
+    count = blamed + 1
+    limit = MAX_INTERRUPTIONS
     if interruption.is_blameless:
-        count, limit = interruption.earlier - blamed + 1, MAX_BLAMELESS_INTERRUPTIONS
+        count = interruption.earlier - blamed + 1
+        limit = MAX_BLAMELESS_INTERRUPTIONS
     dead_lettered = NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
     if interruption.must_not_restart:
         if interruption.failure == SHUTDOWN_FAILURE:

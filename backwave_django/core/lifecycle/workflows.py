@@ -62,7 +62,8 @@ def workflow_status_from_counts(counts: Mapping[JobState, int]) -> WorkflowStatu
     present = {state for state, count in counts.items() if count}
     if not present:
         return None
-    failed, cancelled = bool(present & FAILED_STATES), JobState.CANCELLED in present
+    failed = bool(present & FAILED_STATES)
+    cancelled = JobState.CANCELLED in present
     if not present <= TERMINAL_JOB_STATES:
         return WorkflowStatus.FAILING if failed or cancelled else WorkflowStatus.RUNNING
     if failed:

@@ -80,7 +80,8 @@ class Capacity(Struct):
         A token bucket counts at most its rate's number. After the next start, a pump that still
         declares the stored rate could use the rest again. Call this before ``evaluate``.
         """
-        rate, bucket = self.cap.rate, self.bucket
+        rate = self.cap.rate
+        bucket = self.bucket
         if not bucket or not isinstance(rate, Rate) or rate.strict or self.is_rate_by_operator:
             return None
         stored = None if bucket.rate == str(rate) else parse_stored_rate(bucket.rate)
@@ -118,7 +119,8 @@ class Capacity(Struct):
 
     def next_start_under_rate(self) -> datetime:
         """Return when the rate allows the next start, at the earliest ``now``."""
-        rate, now = self.cap.rate, self.now
+        rate = self.cap.rate
+        now = self.now
         return now if rate is None else buckets.next_allowed_start(rate, self.bucket, now=now)
 
     def opens_at(self) -> datetime:

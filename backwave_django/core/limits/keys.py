@@ -73,7 +73,8 @@ class LimitChange(TypedDict, total=False):
 def apply_limit_change(before: LimitSpec, change: LimitChange) -> LimitSpec:
     """Return an operator's limit after ``change``. Raises ``InvalidOption``."""
     number = validate_concurrency_limit(change.get("number", before.number))
-    new_rate, strict = change.get("rate", before.rate), change.get("strict")
+    new_rate = change.get("rate", before.rate)
+    strict = change.get("strict")
     if new_rate is None or isinstance(new_rate, UnreadableRate):
         if strict is not None:
             raise InvalidOption("strict", strict, "applies only to a rate: set a rate too")
@@ -153,9 +154,11 @@ def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> Effe
         for name in limits.iter_matching_keys(key):
             cap = limits.caps[name]
             if number_from is None and cap.number is not None:
-                number, number_from = cap.number, LimitOrigin(name, by_operator)
+                number = cap.number
+                number_from = LimitOrigin(name, by_operator)
             if rate_from is None and cap.rate is not None:
-                rate, rate_from = cap.rate, LimitOrigin(name, by_operator)
+                rate = cap.rate
+                rate_from = LimitOrigin(name, by_operator)
             elif is_strict(cap.rate) and isinstance(rate, Rate):
                 rate = replace(rate, strict=True)
                 overridden.append(cap.rate)

@@ -162,10 +162,8 @@ def _build_integer_rate(number: Fraction, count: Fraction, unit: timedelta) -> R
     """Return the rate of ``number`` starts per ``count`` units, with integers for both."""
     if number.denominator == count.denominator == 1 and unit in _UNIT_NAME_BY_LENGTH:
         return Rate(int(number), int(count), _UNIT_NAME_BY_LENGTH[unit])
-    starts, seconds = (
-        number,
-        count * Fraction(unit // _MICROSECOND, _UNIT_LENGTHS["second"] // _MICROSECOND),
-    )
+    starts = number
+    seconds = count * Fraction(unit // _MICROSECOND, _UNIT_LENGTHS["second"] // _MICROSECOND)
     if seconds and (starts.denominator > 1 or seconds.denominator > 1):
         starts, seconds = map(Fraction, (starts / seconds).as_integer_ratio())
     if starts > _MAX_BURST_FACTOR * ceil(number):

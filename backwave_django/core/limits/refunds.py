@@ -33,7 +33,8 @@ def refund_charges(
     """Take ``charges`` out of the ``stored`` buckets, which are locked. Return the changed ones."""
     changed: dict[str, RateBucket] = {}
     for charge in charges:
-        key, rate = charge.bucket_key, charge.rate
+        key = charge.bucket_key
+        rate = charge.rate
         bucket = changed.get(key) or stored.get(key)
         # A bucket that was converted to another rate since no longer has this start.
         if bucket and (bucket.rate == str(rate) or (bucket.starts and rate.strict)):

@@ -86,7 +86,8 @@ def _keys_that_reset_wait_time(
     waiter: BlockedSubqueue, capacities: Mapping[str, Capacity]
 ) -> list[str]:
     """Return the keys under which a reserved start in a waiter's queue restarts its wait."""
-    queue, stored = waiter.subqueue.queue, waiter.subqueue.key or ""
+    queue = waiter.subqueue.queue
+    stored = waiter.subqueue.key or ""
     return [
         stored,
         *(key for key in job_limit_keys(stored) if capacities[key].is_used_by_other_queue(queue)),
@@ -102,7 +103,8 @@ def _reset_wait_time(
 
 def _outranks(waiter: BlockedSubqueue, other: BlockedSubqueue, now: datetime) -> bool:
     """Return whether ``waiter`` takes a reservation over from ``other``."""
-    subqueue, other_subqueue = waiter.subqueue, other.subqueue
+    subqueue = waiter.subqueue
+    other_subqueue = other.subqueue
     is_starving = waiter.is_starving(now=now) or other.is_starving(now=now)
     if subqueue.priority != other_subqueue.priority and (
         subqueue.queue == other_subqueue.queue or not is_starving
@@ -144,7 +146,8 @@ def _keys_to_reserve(
             for rate_key, rate in rates.items()
             if isinstance(rate, Rate) and rate.interval > _MAX_SLOT_IDLE_TIME
         }
-        reserved, full = reserved & slow_keys, full & slow_keys
+        reserved = reserved & slow_keys
+        full = full & slow_keys
     if full and not full & reserved and (reserved or waiter.since <= now - RESERVE_SLOT_AFTER):
         reserved.add(
             min(full, key=lambda key: (capacities[key].cap.number or MAX_CONCURRENCY_LIMIT, key))

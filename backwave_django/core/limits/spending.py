@@ -36,7 +36,9 @@ def apply_expense(
     limit = resolve_limit(expense.key, chosen=chosen, declared=expense.declared)
     if isinstance(limit.cap.rate, UnreadableRate) and declared.cap.rate is not None:
         limit = declared
-    rate, amount, queue = limit.cap.rate, expense.amount, expense.queue
+    rate = limit.cap.rate
+    amount = expense.amount
+    queue = expense.queue
     if rate is None:
         raise InvalidOption("limit", expense.key, "has no rate to spend from: give it a rate=")
     if is_strict(declared.cap.rate):

@@ -259,12 +259,10 @@ def _decide_due_run(
     schedule: ScheduleRow, timetable: Timetable, *, first_due_at: datetime, now: datetime
 ) -> ScheduleDecision:
     """Decide to enqueue the latest due run, unless it is too late, and to skip earlier runs."""
-    run_at, next_run_at, missed, last_skipped_at = (
-        first_due_at,
-        timetable.next_after(first_due_at),
-        0,
-        None,
-    )
+    run_at = first_due_at
+    next_run_at = timetable.next_after(first_due_at)
+    missed = 0
+    last_skipped_at = None
     if next_run_at is not None and next_run_at <= now:
         run_at = timetable.latest_run_time(now, since=first_due_at) or first_due_at
         next_run_at = timetable.next_after(run_at)

@@ -176,7 +176,8 @@ def sync_declared_schedules(
             stored = next(aliased_rows, stored)
         updated, result = apply_declaration(stored, spec, owner=owner, now=now)
         if only_missing and result.result is ScheduleSyncStatus.UPDATED:
-            updated, result = None, replace(result, result=ScheduleSyncStatus.DRIFTED)
+            updated = None
+            result = replace(result, result=ScheduleSyncStatus.DRIFTED)
         results.append(result)
         if updated is not None:
             changed[spec.name] = updated

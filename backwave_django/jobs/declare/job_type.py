@@ -192,7 +192,8 @@ class JobType(Generic[P, R]):
         # For a job class, ``__wrapped__`` must be its ``run`` method. Otherwise, tools that ask for
         # the signature would find the constructor's.
         functools.update_wrapper(self, self._function.run_function, updated=())
-        self.__name__, self.__qualname__ = code.__name__, code.__qualname__
+        self.__name__ = code.__name__
+        self.__qualname__ = code.__qualname__
         self.__doc__ = code.__doc__
 
     def apply_settings(self, declaration: Declaration, overridden_by: Mapping[str, str]) -> None:
@@ -443,7 +444,8 @@ class JobType(Generic[P, R]):
             if self.secret and args:
                 error.add_note("If a decorator changes the call, pass the arguments by name.")
                 raise
-            call, positional_count = Call(args, dict(kwargs)), UNBOUND_CALL_MARKER
+            call = Call(args, dict(kwargs))
+            positional_count = UNBOUND_CALL_MARKER
         return self._encode_call(call, positional_count)
 
     def _encode_call(self, call: Call, positional: int | None, *, is_typed: bool = False) -> str:

@@ -341,14 +341,16 @@ def _has_same_function_code(new: AnyJobType, old: AnyJobType) -> bool:
 
     This is false for a function that was declared again by a reloaded module.
     """
-    new_function, old_function = inspect.unwrap(new), inspect.unwrap(old)
+    new_function = inspect.unwrap(new)
+    old_function = inspect.unwrap(old)
     return new_function is not old_function and getattr(new_function, "__code__", 0) is getattr(
         old_function, "__code__", 1
     )
 
 
 registry: Final = JobTypeRegistry()
-job_functions.find, job_functions.all = registry.declared, registry.all
+job_functions.find = registry.declared
+job_functions.all = registry.all
 
 
 def declared_limits() -> DeclaredLimits:

@@ -269,8 +269,10 @@ class BoundOptions(Generic[P, R]):
 
         A ``delay`` counts from ``now``, the database's clock, because this machine's may be wrong.
         """
-        job_type, options = self._target, self._options
-        wire_name, limits = job_type.wire_name, job_type.limits
+        job_type = self._target
+        options = self._options
+        wire_name = job_type.wire_name
+        limits = job_type.limits
         payload = job_type.encode(args, kwargs)
         limit_key = compute_limit_key(limits, job_type.parameters, args, kwargs) if limits else None
         source = job_type.share
@@ -317,7 +319,8 @@ class BoundOptions(Generic[P, R]):
 
 
 def _warn_of_parameter_names(job_type: _EnqueueableJobType, options: Options) -> None:
-    names, key = job_type.parameters.names, options.unique
+    names = job_type.parameters.names
+    key = options.unique
     meant_by_key = api_suggestions.find_meant_parameters(key, names)
     if isinstance(key, str) and _PLACEHOLDER_PATTERN.search(key) and not meant_by_key:
         warn_once(_PLACEHOLDER_WARNING, job_type.wire_name)

@@ -110,7 +110,8 @@ def build_secret_stem_regex() -> str:
 def _classify(name: str) -> _NameKind:
     if not may_contain_secret_name(name):
         return _NameKind.HARMLESS
-    masks, words = get_config().masks, _to_lowercase_words(name)
+    masks = get_config().masks
+    words = _to_lowercase_words(name)
     if words in map(_to_lowercase_words, masks.show):
         return _NameKind.HARMLESS
     if any(f" {_to_lowercase_words(hidden)} " in f" {words} " for hidden in masks.hide):

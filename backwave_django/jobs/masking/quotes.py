@@ -174,7 +174,8 @@ class JobSecrets:
         """The forms of the declared secrets, and of the body of a mail."""
         if not self.hides_variables:
             return []
-        arguments, names = self._arguments, get_declared_secret_names(self._wire_name)
+        arguments = self._arguments
+        names = get_declared_secret_names(self._wire_name)
         values = [
             _decrypt_if_possible(value)
             for name, value in arguments.items()

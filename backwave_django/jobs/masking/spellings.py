@@ -162,7 +162,8 @@ def _decode_escapes(
     text: str, regex: str, decoder: Callable[[str], str]
 ) -> tuple[str, Callable[[int], int]]:
     """Return ``text`` decoded, and a function that maps an index in that to one in ``text``."""
-    indexes, shifts = [], [0]
+    indexes = []
+    shifts = [0]
 
     def decode(match: re.Match[str]) -> str:
         character = decoder(match[0])

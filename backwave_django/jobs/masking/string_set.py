@@ -55,9 +55,12 @@ class StringSet:
                 yield start, end
 
     def _find_by_prefix(self, text: str) -> Iterator[tuple[int, int]]:
-        shortest, width, prefixes = self.shortest, self._prefix_chars, self._prefixes
+        shortest = self.shortest
+        width = self._prefix_chars
+        prefixes = self._prefixes
         if not prefixes:
-            width, prefixes = shortest, self._strings
+            width = shortest
+            prefixes = self._strings
         for start in range(len(text) - shortest + 1):
             if text[start : start + width] in prefixes:
                 for length in tuple(self._lengths):

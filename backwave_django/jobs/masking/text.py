@@ -73,7 +73,8 @@ def mask_traceback(text: str) -> str:
 
 def replace_findings(text: str, findings: Iterable[Finding]) -> str:
     """Return ``text`` with each finding replaced. Findings that overlap share one mask."""
-    pieces, position = [], 0
+    pieces = []
+    position = 0
     for finding in sorted(findings, key=lambda finding: (finding.start, -finding.end)):
         if finding.start >= position:
             pieces += [text[position : finding.start], finding.replacement]

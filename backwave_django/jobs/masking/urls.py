@@ -48,7 +48,8 @@ def _find_end_of_credentials(text: str, start: int) -> int:
     url = text[start : url_end.start() if url_end else None]
     authority = re.split("[/?#]", url, maxsplit=1)[0]
     credentials, at_sign, address = authority.rpartition("@")
-    host, authority_end = _parse_host(address), start + len(authority)
+    host = _parse_host(address)
+    authority_end = start + len(authority)
     end = start + len(credentials) if at_sign else -1
     last_at_sign = start + _QUERY_PATTERN.split(url, maxsplit=1)[0].rfind("@")
     if host is None:

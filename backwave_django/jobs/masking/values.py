@@ -133,7 +133,8 @@ def build_masked_json_regex() -> str:
 
     It matches some other JSON too. Both Python and the databases can run it.
     """
-    credentials, escapes = r'[:/]([^":/\\]|\\.)*@', r'%[0-9a-f][0-9a-f]|\\\\u|"\$bytes"'
+    credentials = r'[:/]([^":/\\]|\\.)*@'
+    escapes = r'%[0-9a-f][0-9a-f]|\\\\u|"\$bytes"'
     return f"{build_secret_stem_regex()}|{credentials}|{escapes}"
 
 

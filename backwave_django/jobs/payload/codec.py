@@ -203,11 +203,9 @@ def decode_call_with_positional_count(
     """
     payload = decode(text, tagged_decoder=tagged_decoder)
     if isinstance(payload, dict) and payload.keys() - EXTRA_PAYLOAD_KEYS == _REQUIRED_PAYLOAD_KEYS:
-        args, kwargs, positional_count = (
-            payload["args"],
-            payload["kwargs"],
-            payload.get(_POSITIONAL_COUNT_KEY, 0),
-        )
+        args = payload["args"]
+        kwargs = payload["kwargs"]
+        positional_count = payload.get(_POSITIONAL_COUNT_KEY, 0)
         if (
             isinstance(args, list)
             and isinstance(kwargs, dict)

@@ -149,7 +149,8 @@ def _serialize_exception(
     # Older releases cannot read an exception with a read-only slot among its attributes.
     slots = attributes.keys() - vars(error).keys() - {"filename"}
     attributes = {name: value for name, value in attributes.items() if name not in slots}
-    packed, lost = [], [name for name, _ in all_attributes[_MAX_TOP_LEVEL_VALUES:]]
+    packed = []
+    lost = [name for name, _ in all_attributes[_MAX_TOP_LEVEL_VALUES:]]
     for index_or_name, value in (*values, ("__cause__", error.__cause__)):
         try:
             if index_or_name in slots or isinstance(value, SafeString) or not _can_encode(value):
@@ -200,22 +201,24 @@ def _serialize_nested_value(
     """
     if depth > _MAX_NESTING_DEPTH or next(budget, None) is None:
         raise ValueError
-    kind, content = type(value).__name__, value
+    kind = type(value).__name__
+    content = value
     if value is owner:
-        kind, content = "self", None
+        kind = "self"
+        content = None
     elif isinstance(value, Exception):
-        kind, content = "error", _serialize_exception(value, budget, depth + 1)
+        kind = "error"
+        content = _serialize_exception(value, budget, depth + 1)
     elif isinstance(value, Enum) and _can_encode(value.value):
-        kind, content = "enum", [type(value).__module__, type(value).__qualname__, value.value]
+        kind = "enum"
+        content = [type(value).__module__, type(value).__qualname__, value.value]
     elif type(value) in {list, tuple, set, frozenset, dict} or isinstance(value, Message):
         kind = "headers" if isinstance(value, Message) else kind
         items = value.items() if kind in {"dict", "headers"} else value
         return [kind, [_serialize_nested_value(item, owner, budget, depth + 1) for item in items]]
     elif isinstance(value, Promise | SafeString):
-        kind, content = (
-            "safe" if isinstance(value, SafeString) else "plain",
-            _to_storable_string(value),
-        )
+        kind = "safe" if isinstance(value, SafeString) else "plain"
+        content = _to_storable_string(value)
         content = str.__str__(value) if kind == "safe" else content
     else:
         kind, content = _serialize_object(value)
@@ -291,10 +294,8 @@ class _EmptyHttpErrorBody(BytesIO):
 
 
 def _rebuild_exception(serialized: Any, lost: list[str]) -> Exception:
-    error_class, args = (
-        _find_subclass_by_name(Exception, serialized["module"], serialized["class"]),
-        serialized["args"],
-    )
+    error_class = _find_subclass_by_name(Exception, serialized["module"], serialized["class"])
+    args = serialized["args"]
     for index_or_name, module, name, value in serialized.get("enums", ()):
         values = args if isinstance(index_or_name, int) else serialized["attributes"]
         values[index_or_name] = _find_subclass_by_name(Enum, module, name)(value)

@@ -68,7 +68,9 @@ def dump_validation_error(error: Any, pack: Callable[[object], object]) -> Store
     """
     if _get_public_path(error) != _VALIDATION_ERROR:
         return None
-    lines, lost, chars_left = error.errors(include_url=False), set(), _MAX_INPUT_CHARS
+    lines = error.errors(include_url=False)
+    lost = set()
+    chars_left = _MAX_INPUT_CHARS
     for line in lines:
         for key in line.keys() & {"input", "ctx"}:
             value = line[key]

@@ -286,10 +286,8 @@ class RememberedCalls:
 
         A cancellation or a wait kept these calls from running.
         """
-        checkpoints, names = (
-            self._checkpoints,
-            list(dict.fromkeys(self.skipped_calls))[:_MAX_NAMES_IN_WARNING],
-        )
+        checkpoints = self._checkpoints
+        names = list(dict.fromkeys(self.skipped_calls))[:_MAX_NAMES_IN_WARNING]
         if is_cancelled:
             message = "it was cancelled, so step %s will not run: %s"
             warn(message, ", ".join(map(repr, names)), CLEANUP_ADVICE)
@@ -446,7 +444,8 @@ class RememberedCalls:
         self, call: RememberedCall, key: str, error: Exception, *, is_before_wait: bool
     ) -> None:
         self._checkpoints.release_step_name(call.name)
-        calls_started, positions_saved = len(self._call_sites), self._checkpoints.positions_saved
+        calls_started = len(self._call_sites)
+        positions_saved = self._checkpoints.positions_saved
         self._errors_by_key[key] = _RaisedStepError(
             call.name, call.site, calls_started, positions_saved, call.errors_before, is_before_wait
         )

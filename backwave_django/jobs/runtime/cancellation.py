@@ -92,7 +92,8 @@ class AttemptSignals:
     async def asleep(self, seconds: float) -> str:
         """``wait`` for async job functions. Other tasks run meanwhile."""
         until = time.perf_counter() + seconds
-        loop, changed = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        changed = asyncio.Event()
 
         def wake() -> None:
             with suppress(RuntimeError):  # the loop is closed

@@ -223,7 +223,8 @@ def _reject_thread_local_state(name: str, reader_path: str) -> Iterator[None]:
     That is unsafe, because async jobs share threads.
     """
     read: Callable[[], object] = import_string(reader_path)
-    value_before, connections_before = Context().run(read), _snapshot_connection_state()
+    value_before = Context().run(read)
+    connections_before = _snapshot_connection_state()
     yield
     if _snapshot_connection_state() == connections_before and Context().run(read) != value_before:
         raise ConfigurationError(

@@ -373,7 +373,8 @@ class AttemptCheckpoints:
 
         This does not count as job progress.
         """
-        last_error, trailing_error_keys = self._last_step_error, set(self.trailing_error_keys)
+        last_error = self._last_step_error
+        trailing_error_keys = set(self.trailing_error_keys)
         if last_error is not None and [last_error] in self._queued_markers:
             self._commit_with_reconnect(last_error.name, self._save_queued_markers)
             self.trailing_error_keys.update(trailing_error_keys)
@@ -386,10 +387,8 @@ class AttemptCheckpoints:
 
         The first of these calls also writes the queued marker rows.
         """
-        previous_counts, markers = (
-            self._failure_counts,
-            self._queued_markers[:] if with_markers else [],
-        )
+        previous_counts = self._failure_counts
+        markers = self._queued_markers[:] if with_markers else []
         followed_errors = set(self.trailing_error_keys) if with_markers else set()
         store = self.store
         block = store.transaction() if atomic_step is None else store.step_transaction(atomic_step)
@@ -457,7 +456,8 @@ class AttemptCheckpoints:
         )
 
     def _commit_with_reconnect(self, name: str, save: Callable[[], None]) -> None:
-        tries, marker_count = 0, len(self._queued_markers)
+        tries = 0
+        marker_count = len(self._queued_markers)
         while True:
             try:
                 if tries and self.store.read([name]):  # Only the commit's response was lost.

@@ -439,7 +439,8 @@ class JobContext:
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
-        scheduler, site = self._steps.step_scheduler, _get_call_site(id(asyncio.current_task()))
+        scheduler = self._steps.step_scheduler
+        site = _get_call_site(id(asyncio.current_task()))
         return cast("T", await scheduler.remember(name, lambda: call(*args, **kwargs), site))
 
     async def aremember_atomic(

@@ -70,7 +70,8 @@ class JobParameters:
     def __init__(self, function: Callable[..., Any], *, label: str, bound: bool = False) -> None:
         parameters, wrappers = _find_parameters_and_wrappers(function)
         is_signature_uncertain = bool(wrappers)
-        self._function, self._is_bound = function, bound
+        self._function = function
+        self._is_bound = bound
         self._wrappers = [wrapper for wrapper in wrappers if type(wrapper) is FunctionType]
         parameters_by_wrapper = [
             get_function_parameters(wrapper, follow_wrapped=False) for wrapper in self._wrappers
@@ -200,7 +201,8 @@ class JobParameters:
 
     def with_positional_arguments(self, call: Call, count: int) -> Call:
         """Return ``call`` with its first ``count`` arguments passed by position."""
-        args, kwargs = list(call.args), dict(call.kwargs)
+        args = list(call.args)
+        kwargs = dict(call.kwargs)
         for name in self.ordered[: self._first_injected_index][len(args) : count]:
             if name not in kwargs or name in self._positional_only_names:
                 break
@@ -380,7 +382,8 @@ class ResolvedArguments(NamedTuple):
             or hidden_positions.get(name) == position
             for position, name in enumerate(names[: len(self.positional_values)])
         )
-        args, used_names = [], {*names, *keyword_only_names}
+        args = []
+        used_names = {*names, *keyword_only_names}
         used_positions = {hidden_positions[name] for name in used_names & hidden_positions.keys()}
         used_names.update(
             name

@@ -69,7 +69,8 @@ class AttemptProgress:
             done, last_total, last_message = self._last
             if self.stored is None and total is None:
                 done, last_total, last_message, _data = self._earlier
-            total, message = last_total if total is None else total, message or last_message
+            total = last_total if total is None else total
+            message = message or last_message
         self.stored = self._send(*self._to_integers(done, total), message, self.stored_data)
         self._last = done, total, message
 

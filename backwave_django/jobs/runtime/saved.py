@@ -63,7 +63,8 @@ class CheckpointReadCache:
             for row in self._unread.values()
             if row.id > first.id and not row.name.startswith(INPUT_PREFIX)
         )
-        names, size = [first.name], first.size
+        names = [first.name]
+        size = first.size
         for row in islice(later_rows, _MAX_VALUES_PER_READ):
             if (size := size + row.size) > _MAX_CHARS_PER_READ:
                 break

@@ -150,7 +150,8 @@ def _rebuild_task_result(task: Any, job_id: str, call: str) -> object:
     """
     from backwave_django.jobs.framework import framework_of_task  # noqa: PLC0415
 
-    base, (backend, enqueued_at, args, kwargs) = framework_of_task(task).base, json.loads(call)
+    base = framework_of_task(task).base
+    (backend, enqueued_at, args, kwargs) = json.loads(call)
     call_fields = {"task": task, "id": job_id, "backend": backend, "args": args, "kwargs": kwargs}
     status_fields = {
         "status": base.TaskResultStatus.READY,

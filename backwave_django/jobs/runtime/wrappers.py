@@ -25,7 +25,8 @@ def adds_or_drops_positional_args(wrapper: FunctionType) -> bool:
 
     Examples are ``function(connection, *args)``, and ``function(*args)`` in ``wrapper(x, *args)``.
     """
-    wrapped, positional_count = vars(wrapper)["__wrapped__"], wrapper.__code__.co_argcount
+    wrapped = vars(wrapper)["__wrapped__"]
+    positional_count = wrapper.__code__.co_argcount
     return any(
         call.function is wrapped and call.start_position != positional_count
         for call in _find_forwarding_calls(wrapper)
@@ -38,10 +39,14 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
     These are the parameters of wrappers, and of a function below a wrapper without
     ``functools.wraps``. A keyword-only parameter gets a position that no call reaches.
     """
-    offset, first_visible_position, is_hidden, visited = 0, 0, False, set()
+    offset = 0
+    first_visible_position = 0
+    is_hidden = False
+    visited = set()
     while type(function) is FunctionType and function not in visited:
         visited.add(function)
-        positional_count, wrapped = function.__code__.co_argcount, vars(function).get("__wrapped__")
+        positional_count = function.__code__.co_argcount
+        wrapped = vars(function).get("__wrapped__")
         if wrapped is not None or is_hidden:
             parameters = get_function_parameters(function, follow_wrapped=False)
             yield from (
@@ -62,10 +67,8 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
         is_hidden |= wrapped is None
         function, position = calls[0] if calls else (wrapped, positional_count)
         if position != positional_count:
-            first_visible_position, offset = (
-                max(first_visible_position, positional_count + offset),
-                positional_count + offset - position,
-            )
+            first_visible_position = max(first_visible_position, positional_count + offset)
+            offset = positional_count + offset - position
 
 
 def _find_forwarding_calls(wrapper: FunctionType) -> list[_ForwardingCall]:

@@ -178,7 +178,8 @@ class BackwaveBackend(BaseTaskBackend):
         JSON cannot hold. No receiver of ``task_enqueued`` can undo the insert.
         """
         self.validate_task(task)
-        args, kwargs = results.json_round_trip(list(args)), results.json_round_trip(dict(kwargs))
+        args = results.json_round_trip(list(args))
+        kwargs = results.json_round_trip(dict(kwargs))
         run_after: object = task.run_after
         due_option = "delay" if isinstance(run_after, timedelta) else "due_at"
         job_type = get_or_register_task_job(task)

@@ -34,7 +34,8 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Adopt the database, and print the next step."""
-        database, is_copy = _describe_database(), not options["not_a_copy"]
+        database = _describe_database()
+        is_copy = not options["not_a_copy"]
         try:
             owner = operations.adopt(
                 actor=actor_from_options(options), now=monitor.database_clock(), is_copy=is_copy

@@ -57,7 +57,8 @@ class Command(DatabaseCommand):
                 "--database"
             )
         options["reason"] = options["reason"] or "import from django-celery-beat"
-        actor, refused_count = actor_from_options(options), 0
+        actor = actor_from_options(options)
+        refused_count = 0
         for row in rows:
             try:
                 spec = row.spec()

@@ -90,7 +90,8 @@ class Command(DatabaseCommand):
         self.stdout.write(f"This code can run {jobs} and all schedules.")
 
     def _compare_with_manifest(self, path: Path) -> None:
-        committed, current = read_manifest(path), manifest.build_manifest(registry.all())
+        committed = read_manifest(path)
+        current = manifest.build_manifest(registry.all())
         if committed is None:
             raise CommandError(f"{path} does not exist: create it with `backwave_manifest`")
         if committed == manifest.omit_unrecorded_classes(committed, current):

@@ -81,7 +81,8 @@ class Command(DatabaseCommand):
             self.stdout.write(UnescapedString(json.dumps(status, indent=2)))
             return bool(status["healthy"])
         alerts = monitor.compute_alerts(clock=clock)
-        queues, pumps = monitor.read_queue_views(clock=clock), monitor.read_pump_views(clock=clock)
+        queues = monitor.read_queue_views(clock=clock)
+        pumps = monitor.read_pump_views(clock=clock)
         print_alerts(self, list(shorten_alerts(alerts)))
         self.stdout.write(f"{'queue':<24}{'running':>9}{'due':>9}{'later':>9}{'pumps':>7}")
         for queue in queues:

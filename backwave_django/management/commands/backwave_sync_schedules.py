@@ -42,7 +42,8 @@ class Command(DatabaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Sync the schedules, and print each one that differed from the code."""
         warn("backwave_sync_schedules", "run migrate")
-        store, is_check = default_store(), options["check"]
+        store = default_store()
+        is_check = options["check"]
         with store.executor.transaction():
             sync_options = {"owner": options["owner"], "release": options["release"]}
             try:

@@ -88,7 +88,8 @@ class Command(DatabaseCommand):
 
     def _explain_job(self, job_id: UUID) -> None:
         """Print the job's reasons, steps and attempts, and then its arguments and last error."""
-        clock, shows_values = monitor.database_clock(), get_config().expose_sensitive
+        clock = monitor.database_clock()
+        shows_values = get_config().expose_sensitive
         details = monitor.read_job(job_id, clock=clock, values=shows_values, failures=shows_values)
         if details is None:
             raise CommandError(

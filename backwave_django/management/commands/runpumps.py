@@ -377,7 +377,8 @@ class Command(BaseCommand):
             return None
         from backwave_django.pumps.own_process.forkserver import prepare_for_forks  # noqa: PLC0415
 
-        using, lease = config.database, plan.groups[0].lease_duration
+        using = config.database
+        lease = plan.groups[0].lease_duration
         import_urlconf()
         registry.source.run_worker_init()
         for pid in find_dead_pump_pids(using=using):

@@ -89,7 +89,8 @@ class AlertInputs(NamedTuple):
 
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     """Read the queues, pumps and schedules, and the job types that fail."""
-    pumps, paused = read_pump_views(clock=clock), paused_types(clock=clock)
+    pumps = read_pump_views(clock=clock)
+    paused = paused_types(clock=clock)
     queues = read_queue_views(clock=clock, pumps=pumps, paused=paused)
     failing = read_failure_groups(now=clock, limit=None)
     return AlertInputs(
@@ -521,7 +522,8 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
 
 def _is_worker_group_down(lost_pump: PumpView, pumps: Sequence[PumpView]) -> bool:
     """Return whether the group of ``lost_pump`` is halted, rather than just renamed."""
-    group, queues = lost_pump.pump.group, lost_pump.pump.queues
+    group = lost_pump.pump.group
+    queues = lost_pump.pump.queues
     is_served = all(any(view.serves(queue) for view in pumps) for queue in queues)
     is_renamed = is_served and group not in get_config().groups
     return group_health(pumps)[group] is GroupHealth.HALTED and not is_renamed

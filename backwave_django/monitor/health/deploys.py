@@ -56,7 +56,8 @@ def _find_platform_wait(views: Sequence[PumpView]) -> timedelta | None:
     kills = [(v.pump.seen_at, v.killed_after) for v in views if v.killed_after]
     if not kills:
         return None
-    (first_at, _first_wait), (last_at, wait) = min(kills), max(kills)
+    (first_at, _first_wait) = min(kills)
+    (last_at, wait) = max(kills)
     # Pumps whose shutdowns overlap were killed by the same deploy.
     is_repeated = last_at - wait > first_at
     is_fixed = any(
@@ -74,7 +75,8 @@ def unsynced_schedule_alerts(clock: datetime) -> Iterator[Alert]:
         specs = schedules.specs()
     except UsageError:  # A system check reports it.
         return
-    alias, owner = get_config().database, get_config().schedule_owner
+    alias = get_config().database
+    owner = get_config().schedule_owner
     rows = read_schedules(default_store(), SELECT_SCHEDULES_BY_NAME_OR_OWNER, names=[], owner=owner)
     _changes, differences = sync_declared_schedules(
         {row.spec.name: row for row in rows}, specs, owner=owner, only_missing=False, now=clock

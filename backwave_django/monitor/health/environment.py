@@ -16,7 +16,8 @@ from backwave_django.store.pumps import list_running_pumps
 
 def environment_mismatch_alerts() -> Iterator[Alert]:
     """Yield an alert if pumps with this process's ``ENVIRONMENT`` would refuse the database."""
-    store, name = default_store(), get_config().environment
+    store = default_store()
+    name = get_config().environment
     try:
         owner = store.read_stored_environment(name)
     except UnfinishedRestore:
@@ -37,7 +38,8 @@ def environment_mismatch_alerts() -> Iterator[Alert]:
 
 def unfinished_rollout_alerts() -> Iterator[Alert]:
     """Yield an alert if pumps without ``ENVIRONMENT`` keep the database from getting its name."""
-    store, name = default_store(), get_config().environment
+    store = default_store()
+    name = get_config().environment
     with suppress(UnfinishedRestore):
         if name and not store.read_stored_environment(name) and store.count_unnamed_pumps():
             text = _("The database has no name yet, because pumps without ENVIRONMENT are running.")

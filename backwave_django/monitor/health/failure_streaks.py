@@ -118,7 +118,8 @@ def no_success_alerts(
     streaks: Mapping[str, FailureStreak], *, paused: Collection[str], clock: datetime
 ) -> Iterator[Alert]:
     """Yield an alert for each job type of which several jobs have kept failing for a while."""
-    since, count_ended_jobs = clock - _ENDED_JOBS_LOOKBACK, cache(_count_jobs_ended_after_failure)
+    since = clock - _ENDED_JOBS_LOOKBACK
+    count_ended_jobs = cache(_count_jobs_ended_after_failure)
     for name, streak in streaks.items():
         if name in paused:
             continue

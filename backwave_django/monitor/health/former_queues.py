@@ -20,7 +20,8 @@ def find_queues_losing_retention(*, now: datetime) -> dict[str, timedelta]:
     The old settings are unknown. So a queue counts if its jobs have already been kept for longer,
     or if some group keeps jobs for longer, as the queue's own group does after a rename.
     """
-    config, ages = get_config(), dict[str, timedelta]()
+    config = get_config()
+    ages = dict[str, timedelta]()
     if Job._meta.db_table not in connection().introspection.table_names():  # noqa: SLF001 - public in Django
         return ages
     for state in TERMINAL_JOB_STATES:

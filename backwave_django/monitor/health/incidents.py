@@ -52,6 +52,15 @@ def find_problems(*, clock: datetime) -> Findings:
     )
 
 
+class _Membership(NamedTuple):
+    """The incident that an alert belongs to, with the fields of its ``Problem``."""
+
+    incident: str
+    subject: str = ""
+    causes: tuple[str, ...] = ()
+    happened_at: datetime | None = None
+
+
 class _AlertClassifier:
     def __init__(self, inputs: AlertInputs, clock: datetime) -> None:
         self._clock = clock
@@ -62,44 +71,52 @@ class _AlertClassifier:
         self._schedules = {view.schedule.name: view for view in inputs.schedules}
         self._failures = {(row.wire_name, row.fingerprint): row for row in inputs.failing}
 
-    def classify(self, alert: Alert) -> Problem[Alert]:  # noqa: C901, PLR0912 - one case per kind
+    def classify(self, alert: Alert) -> Problem[Alert]:
         """Return the alert as a member of its incident."""
-        key, group = alert.about[1] if alert.about else "", self._find_group(alert)
-        workers = f"workers {group}"
-        incident, subject, happened_at = alert.code, "", None
-        causes: tuple[str, ...] = ()
-        match alert.code:
-            case "dying":  # It is news if such workers are no longer restarted.
-                incident, subject, causes = workers, alert.code, _DATABASE_REFUSES_PUMPS
-            case "gone" | "halted" | "stopped":
-                incident, causes = workers, _DATABASE_REFUSES_PUMPS
-            case "unserved" | "overdue" | "skipped" if self._is_down(group):
-                incident, causes = workers, _DATABASE_REFUSES_PUMPS
-            case "hung" | "starved" | "unclaimed" | "backlog":
-                incident, causes = f"stalled {key}", (workers, *_DATABASE_INCIDENTS)
-            case "unserved" | "overdue" | "skipped" | "unroutable":
-                subject, causes = key, (workers, *_DATABASE_REFUSES_PUMPS)
-            case "missed":
-                subject, causes = key, (workers, *_DATABASE_INCIDENTS)
-                happened_at = self._schedules[key].missed_at
-            case "degraded" | "maintenance":
-                incident, causes = "database errors", _DATABASE_INCIDENTS
-            case "failing" | "quarantined":
-                failure = self._failures[get_alert_failure(alert)]
-                incident, happened_at = f"{alert.code} {failure.key}", failure.last_dead_at
-            case "no_success":
-                incident = f"no_success {get_alert_failure(alert)[0]}"
-            case "schedule" | "unreadable":
-                subject = key or alert.remedy
-            case _:
-                pass  # All alerts with this code are one incident.
+        membership = self._find_incident(alert)
         return Problem(
-            Fact(incident, subject, alert.severe),
+            Fact(membership.incident, membership.subject, alert.severe),
             alert,
-            causes,
-            happened_at,
+            membership.causes,
+            membership.happened_at,
             tuple(self._find_job_types(alert)),
         )
+
+    def _find_incident(self, alert: Alert) -> _Membership:  # noqa: C901, PLR0911, PLR0912 - one case per kind
+        key = alert.about[1] if alert.about else ""
+        group = self._find_group(alert)
+        workers = f"workers {group}"
+        match alert.code:
+            case "dying":  # It is news if such workers are no longer restarted.
+                return _Membership(workers, subject=alert.code, causes=_DATABASE_REFUSES_PUMPS)
+            case "gone" | "halted" | "stopped":
+                return _Membership(workers, causes=_DATABASE_REFUSES_PUMPS)
+            case "unserved" | "overdue" | "skipped" if self._is_down(group):
+                return _Membership(workers, causes=_DATABASE_REFUSES_PUMPS)
+            case "hung" | "starved" | "unclaimed" | "backlog":
+                return _Membership(f"stalled {key}", causes=(workers, *_DATABASE_INCIDENTS))
+            case "unserved" | "overdue" | "skipped" | "unroutable":
+                return _Membership(
+                    alert.code, subject=key, causes=(workers, *_DATABASE_REFUSES_PUMPS)
+                )
+            case "missed":
+                return _Membership(
+                    alert.code,
+                    subject=key,
+                    causes=(workers, *_DATABASE_INCIDENTS),
+                    happened_at=self._schedules[key].missed_at,
+                )
+            case "degraded" | "maintenance":
+                return _Membership("database errors", causes=_DATABASE_INCIDENTS)
+            case "failing" | "quarantined":
+                failure = self._failures[get_alert_failure(alert)]
+                return _Membership(f"{alert.code} {failure.key}", happened_at=failure.last_dead_at)
+            case "no_success":
+                return _Membership(f"no_success {get_alert_failure(alert)[0]}")
+            case "schedule" | "unreadable":
+                return _Membership(alert.code, subject=key or alert.remedy)
+            case _:
+                return _Membership(alert.code)  # All alerts with this code are one incident.
 
     def get_legacy_cause(self, alert: Alert) -> str:
         """Return the name under which versions up to 1.2 record a report of the alert, if any."""

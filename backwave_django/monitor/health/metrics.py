@@ -109,7 +109,8 @@ def count_needed_slots_by_group(
 
 
 def _count_usable_slots(queue: QueueView, startable_jobs: int) -> int:
-    running, limit = queue.counts.running.number + queue.counts.awaiting_trial, queue.cap.number
+    running = queue.counts.running.number + queue.counts.awaiting_trial
+    limit = queue.cap.number
     if queue.limit.imminent_starts is not None:
         startable_jobs = min(startable_jobs, queue.limit.imminent_starts)
     return (

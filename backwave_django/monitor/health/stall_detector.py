@@ -481,7 +481,8 @@ class StallDetector:
 
     def _was_key_recently_held_or_changed(self, limit: LimitView, *, within: timedelta) -> bool:
         """Return whether a key was on hold recently, or an operator has changed its limit."""
-        key, since = limit.key, self._clock - within
+        key = limit.key
+        since = self._clock - within
         return (limit.last_hold is not None and limit.last_hold.until > since) or any(
             key.startswith(target[:-1]) if is_pattern(target) else key == target
             for (kind, target), changed_at in self._last_operator_change_times.items()

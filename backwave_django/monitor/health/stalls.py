@@ -131,8 +131,10 @@ def append_exiting_pump_note(
 
 
 def _stalled_queue_alert(stall: QueueStall, clock: datetime) -> Alert:
-    view, group = stall.queue, stall.queue.pumps[0].pump.group
-    about, max_wait = ("queue", view.name), get_queue_max_wait(view.name)
+    view = stall.queue
+    group = stall.queue.pumps[0].pump.group
+    about = ("queue", view.name)
+    max_wait = get_queue_max_wait(view.name)
     params = {
         "queue": view.name,
         "waited": format_duration(stall.waited),
@@ -207,7 +209,8 @@ def _is_repeatedly_skipped(view: ScheduleView) -> bool:
 
     It must have skipped several runs in a row, over an unusually long time.
     """
-    row, last_skipped_at = view.schedule, view.schedule.last_skipped_at
+    row = view.schedule
+    last_skipped_at = view.schedule.last_skipped_at
     is_active = view.status in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
     if not is_active or last_skipped_at is None or row.skipped < CONSECUTIVE_RUNS_THRESHOLD:
         return False
@@ -239,7 +242,8 @@ def _skipped_schedule_alerts(
 
     The cause is either an unfinished job or a missing pump.
     """
-    row, about = view.schedule, ("schedule", view.schedule.name)
+    row = view.schedule
+    about = ("schedule", view.schedule.name)
     text = _describe_skipped_runs(view, clock)
     if row.last_skip_reason == SkipReason.OVERLAP:
         for run in [run for run in view.runs if run.terminal_at is None][:1]:

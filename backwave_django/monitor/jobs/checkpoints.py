@@ -145,7 +145,8 @@ def _repeated_step_warnings(rows: Mapping[str, _CheckpointPreview]) -> list[str]
 
     A step gets a warning only if a later step has already been saved.
     """
-    later_step, later_step_by_name = "", {}
+    later_step = ""
+    later_step_by_name = {}
     for row in reversed(list(rows.values())):
         name = row.name.split(" ", 2)[-1]
         if not row.name.startswith(RESERVED_NAME_PREFIXES):
@@ -222,15 +223,14 @@ def _build_wait_step(
     *,
     is_waiting: bool,
 ) -> DurableStepView:
-    row, event = rows[kind.key(name)], rows.get(event_key(name))
+    row = rows[kind.key(name)]
+    event = rows.get(event_key(name))
     step = DurableStepView(
         name, str(_WAIT_KIND_LABELS[kind]), row.saved_at, "", is_wait=True, is_open=is_waiting
     )
     if kind is WaitKind.GATHER:
-        count, first_id_match = (
-            row.size // _ENCODED_JOB_ID_LENGTH,
-            re.match(r'\["([0-9a-f]{32})"', row.start),
-        )
+        count = row.size // _ENCODED_JOB_ID_LENGTH
+        first_id_match = re.match(r'\["([0-9a-f]{32})"', row.start)
         if is_waiting:
             text = ngettext("gathering %(count)s job", "gathering %(count)s jobs", count)
         else:
@@ -277,7 +277,8 @@ def read_awaited_events(jobs: Sequence[Job], *, using: str) -> dict[UUID, tuple[
         return {}
     job_ids, keys = map(set, zip(*waits, strict=True))
     events = _checkpoint_queryset(using).filter(job_id__in=job_ids, name__in=keys)
-    sent, now = set(events.values_list("job_id", "name")), ports.get_ports().now()
+    sent = set(events.values_list("job_id", "name"))
+    now = ports.get_ports().now()
     names: dict[UUID, tuple[str, ...]] = {}
     for (job_id, key), wait in waits.items():
         if (job_id, key) not in sent and wait.until and wait.until > now:

@@ -275,7 +275,8 @@ def read_jobs_about_subject(
         # In a tenant, the same key names another row than in the public schema.
         jobs = jobs.exclude(tags__has_key=tenants.TENANT_ID_TAG)
     order = ("-terminal_at", "-pk")  # the index has this order, also for NULL
-    ordered, newest = jobs.order_by(*order), order_by_index(jobs, order, constant=1)
+    ordered = jobs.order_by(*order)
+    newest = order_by_index(jobs, order, constant=1)
     unfinished = list(newest.filter(terminal_at__isnull=True)[:MAX_JOBS_PER_SUBJECT])
     behind: dict[str | None, int] = {}
     if any(job.state == JobState.AWAITING and job.unique_key for job in unfinished):

@@ -191,7 +191,8 @@ def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
 def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:
     """Return the distinct reasons that keep scheduled jobs from starting now."""
     rows = Job.objects.using(get_config().database).defer("payload", "output")
-    jobs, clock = list(rows.filter(pk__in=job_ids, state=JobState.SCHEDULED)), database_clock()
+    jobs = list(rows.filter(pk__in=job_ids, state=JobState.SCHEDULED))
+    clock = database_clock()
     context = JobStartConditions(jobs, clock=clock, pauses=pauses)
     reasons = (reason for job in jobs for reason in _explain_scheduled(job, clock, context))
     return list(dict.fromkeys(reason.text for reason in reasons if reason.blocks))

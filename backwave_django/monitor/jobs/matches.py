@@ -52,7 +52,8 @@ def count_matching_jobs_by_tab(
         if tab_counts.total() <= MAX_JOBS_TESTED_PER_COUNT:
             return _sum_counts_by_tab(dict.fromkeys(JobState, (tab_counts,)))
     jobs_with_state = jobs.annotate(tab=_tab_name_expression(matches, F("state")))
-    states, querysets = [], []
+    states = []
+    querysets = []
     for state in JobState:
         rows = (jobs_with_timing if state is JobState.SCHEDULED else jobs_with_state).filter(
             conditions.indexed_condition(state)
@@ -86,7 +87,8 @@ def _count_rows_by_tab(querysets: Sequence[QuerySet[Any]]) -> list[Counter[str]]
 
     This takes one statement.
     """
-    selects, params = [], list[Any]()
+    selects = []
+    params = list[Any]()
     for index, queryset in enumerate(querysets):
         first_rows = queryset.values("tab")[: MAX_JOBS_TESTED_PER_COUNT + 1]
         inner_sql, query_params = first_rows.query.get_compiler(queryset.db).as_sql()

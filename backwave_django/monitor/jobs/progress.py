@@ -177,7 +177,8 @@ def _summarize(rows: Sequence[_JobRow], *, missing: Iterable[UUID] = ()) -> Prog
     jobs = [_to_report(row, is_only_job=len(rows) == 1) for row in rows]
     # Missing jobs count as done, or each purge would move the bar back.
     jobs += [JobReport(job_id, JobState.SUCCEEDED, has_started=True) for job_id in missing]
-    state, chosen = overall_state(jobs), choose_job_with_message(jobs)
+    state = overall_state(jobs)
+    chosen = choose_job_with_message(jobs)
     if state in {"failed", "cancelled"}:
         for job in jobs:
             note_state(job.id, job.state)

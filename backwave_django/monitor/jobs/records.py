@@ -64,7 +64,8 @@ def read_histories(
     job_ids: Sequence[UUID], *, using: str | None = None, masked: bool = False
 ) -> list[JobHistory]:
     """Return the histories of the jobs that still exist, in order; see ``read_history``."""
-    using, histories = using or get_config().database, []
+    using = using or get_config().database
+    histories = []
     for start in range(0, len(job_ids), _HISTORY_BATCH_SIZE):
         batch = job_ids[start : start + _HISTORY_BATCH_SIZE]
         visible = set(batch) - other_tenants_job_ids(pk__in=batch)

@@ -113,7 +113,8 @@ class SearchFilter:
         self.skipped: set[str] = set()
         # A line that was copied from a page may have masks, and "…" for arguments without a name.
         text = text.removeprefix(f"{_TRUNCATION_MARK}, ").replace(f'"{MASK}"', '""')
-        self._text, self._message_hash = text, message
+        self._text = text
+        self._message_hash = message
         # The job of a Celery task is about the task's ID.
         task_ids = sorted({text, str(parse_id_or_none(text) or text)})
         is_task = Q(about__in=task_ids, wire_name__startswith=CELERY_JOB_PREFIX)
@@ -124,10 +125,8 @@ class SearchFilter:
             for term in _SEARCH_TERM_PATTERN.findall(text)
             if term.strip(",")
         ]
-        self._phrase_regex, self._term_regexes = (
-            _compile_search_term(text),
-            [_compile_search_term(term) for term in terms or [text]],
-        )
+        self._phrase_regex = _compile_search_term(text)
+        self._term_regexes = [_compile_search_term(term) for term in terms or [text]]
         self._word_number_regexes = [
             _compile_word_number_regexes(word, number)
             for word, number in pairwise(terms)
@@ -188,10 +187,8 @@ class SearchFilter:
         if not self._text or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        payload, output = (
-            _read_full_column(job, "payload", job.start),
-            _read_full_column(job, "output", job.returned),
-        )
+        payload = _read_full_column(job, "payload", job.start)
+        output = _read_full_column(job, "output", job.returned)
         traceback = mask_quoted_secrets(job.traced, wire_name=job.wire_name, payload=payload)
         return self.matches_values(
             job.wire_name, payload, error, *extract_exception_lines(traceback), output=output
@@ -351,7 +348,8 @@ def _lenient_punctuation_pattern(text: str) -> str:
 def _search_term_pattern(text: str) -> str:
     """Return the regex that finds a search term in a job's JSON arguments or in its error."""
     if argument := re.fullmatch(r"(?s)(\w+)\s?=\s?(.+)", text):
-        name, value = argument[1], _strip_quotes(argument[2])
+        name = argument[1]
+        value = _strip_quotes(argument[2])
         end = r"(?![\w@]|[-.]\w)" if value[-1].isalnum() else ""
         exact = (
             rf"{_QUOTE_PATTERN}{_lenient_punctuation_pattern(value)}{_QUOTE_PATTERN}(?!\w)"

@@ -155,7 +155,8 @@ class JobConditions:
 
     def search_filter(self) -> SearchFilter | None:
         """Return the filter for ``search`` and ``message``, or ``None`` if neither is given."""
-        text, message = self.texts.get(SEARCH, ""), self.texts.get(MESSAGE, "")
+        text = self.texts.get(SEARCH, "")
+        message = self.texts.get(MESSAGE, "")
         return (
             SearchFilter(text=text, message=message, named=self.named) if text or message else None
         )
@@ -239,7 +240,8 @@ class JobConditions:
         Each tenant is given by its tag, and the public schema as ``""``. The list is empty in a
         tenant, and if the subject is the same for all tenants.
         """
-        about, tenants = self.texts.get("about"), import_tenants_module()
+        about = self.texts.get("about")
+        tenants = import_tenants_module()
         if (
             not (about and tenants)
             or tenants.current_non_public_schema()
@@ -274,7 +276,8 @@ def describe_selected_tenants(tenants: Sequence[str]) -> str:
 
 def _describe_unselected_names(job_type_filter: str) -> str:
     """Return a note if jobs of the selected types are also stored under other names, or ``""``."""
-    prefix, other_names = job_type_filter.removesuffix("*"), set[str]()
+    prefix = job_type_filter.removesuffix("*")
+    other_names = set[str]()
     is_prefix = prefix != job_type_filter
     for job_type in registry.all():
         names = {job_type.wire_name, *job_type.aliases}
@@ -370,7 +373,8 @@ class MatchingJobs:
             )
         selected_states = states if wanted.state is None else {wanted.state} & set(states)
         self._is_not_newer = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
-        self.wanted, self.now = wanted, wanted.now
+        self.wanted = wanted
+        self.now = wanted.now
         self._visible_jobs = jobs
         self._search_filter = wanted.search_filter()
         self._search_batch_size = search_batch_size

@@ -46,7 +46,8 @@ def find_jobs_by_short_id(text: str) -> list[UUID] | None:
 
     The beginning of an ID is not enough, because that is only the time of the enqueue.
     """
-    suffix, condition = _SHORT_ID_SUFFIX.search(strip_invisible(text)), short_id_condition(text)
+    suffix = _SHORT_ID_SUFFIX.search(strip_invisible(text))
+    condition = short_id_condition(text)
     if condition is None or suffix is None or not suffix[1]:
         return None
     jobs = Job.objects.using(get_config().database).filter(condition)

@@ -49,7 +49,8 @@ def find_obsolete_job_ids(causes: Mapping[UUID, str | None]) -> set[UUID]:
         | Q(mode=EdgeMode.ON_SUCCESS.value, child__cause=Cause.PARENT.value)
     )
     obsolete = [job_id for job_id, cause in causes.items() if cause == Cause.SUPERSEDED]
-    ids, dependents = list(causes), defaultdict(list)
+    ids = list(causes)
+    dependents = defaultdict(list)
     for start in range(0, len(ids), _BATCH_SIZE):
         batch = edges.filter(parent_id__in=ids[start : start + _BATCH_SIZE])
         for parent, child, kind in batch.values_list("parent_id", "child_id", "kind"):

@@ -54,7 +54,8 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.job")
 
 #: The server ended a transaction that was idle for too long, or that lasted too long.
-_IDLE_IN_TRANSACTION_TIMEOUT, _TRANSACTION_TIMEOUT = "25P03", "25P04"
+_IDLE_IN_TRANSACTION_TIMEOUT = "25P03"
+_TRANSACTION_TIMEOUT = "25P04"
 _STOP_CHECK_SECONDS: Final = 0.1
 #: SQLite gives its write lock to any waiter. So atomic jobs wait for it one at a time, which leaves
 #: the pump's heartbeats and the site's requests a fair chance.
@@ -104,7 +105,8 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         failure event.
         """
         store = self.open_store()
-        using, wire_name = store.executor.using, assignment.job.wire_name
+        using = store.executor.using
+        wire_name = assignment.job.wire_name
         committed: list[bool] = []
         try:
             with ExitStack() as stack:
@@ -142,7 +144,9 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         If that fails, or the job must stop, this raises ``_RollBack`` with a release. The function
         has not begun, so the job must not use an attempt.
         """
-        job, signals, failure = assignment.job, assignment.signals, None
+        job = assignment.job
+        signals = assignment.signals
+        failure = None
         assignment.waited_until = STILL_WAITING
         try:
             with suppress(Cancelled):  # It ends the wait for a connection.
@@ -204,7 +208,8 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         failed: Callable[[BaseException], e.ReportableAttemptEnd],
     ) -> e.AttemptEnded:
         """Return the event for an attempt whose transaction could not commit."""
-        job, began_at = assignment.job, assignment.began_at
+        job = assignment.job
+        began_at = assignment.began_at
         assert began_at is not None, "a body has begun"
         if not (assignment.committing and is_temporary(error)):
             assignment.committing = False
@@ -262,7 +267,8 @@ def _build_event_for_failed_report(
     failed: Callable[[BaseException], e.ReportableAttemptEnd],
 ) -> e.ReportableAttemptEnd:
     """Return the event for an attempt whose outcome the database refused, after the rollback."""
-    outcome, error = refusal.outcome, refusal.error
+    outcome = refusal.outcome
+    error = refusal.error
     if is_invalid_value_error(error):
         return e.AttemptOutputRefused(
             lease_id=outcome.lease_id,

@@ -52,7 +52,8 @@ class LeasedCheckpoints:
         Raises ``InsideTransaction`` if one is already open.
         """
         self.raise_if_in_transaction()
-        executor, wire_name = self._store.executor, self._assignment.job.wire_name
+        executor = self._store.executor
+        wire_name = self._assignment.job.wire_name
         try:
             with (
                 open_job_transaction(executor, durable=True),

@@ -142,7 +142,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
 
         Call it while handling the exception.
         """
-        job, now = self.assignment.job, self._get_end_time()
+        job = self.assignment.job
+        now = self._get_end_time()
         tags = _encode_collected_tags(self.context)
         match error:
             case CallNotPermitted():
@@ -193,9 +194,11 @@ class JobExecution(Struct, kw_only=True, eq=False):
         if job.progress:  # A snooze resets the counts of crashes, so this cannot wait for success.
             drop_failure_message(self.context)
         if isinstance(signal, Suspended):
-            delay, waits = as_delay_or_zero(signal.delay, option="delay"), str(signal)
+            delay = as_delay_or_zero(signal.delay, option="delay")
+            waits = str(signal)
         else:
-            delay, waits = signal.wait_from(now), ""
+            delay = signal.wait_from(now)
+            waits = ""
         return e.AttemptSnoozed(
             lease_id=job.lease_id,
             started_at=self.started_at,
@@ -270,7 +273,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
         if self.assignment.is_result_valid:
             self._notify_failure(error)
         log_text = self.log.text()
-        job, now = self.assignment.job, self._get_end_time()
+        job = self.assignment.job
+        now = self._get_end_time()
         failure = failure_from_exception(error, job)
         end = AttemptEnd(job, OutcomeKind.OUTPUT_REFUSED, self.started_at, now)
         self.attempt_logger.failed(end, error, failure)

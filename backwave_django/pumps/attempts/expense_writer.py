@@ -164,7 +164,8 @@ class ExpenseWriter:
             return [call.expense for call in calls]
 
         results = store.try_spend(list_expenses)
-        blocked, pauses = [], []
+        blocked = []
+        pauses = []
         for call in calls:
             if call.expense in results:
                 call.result.put(results[call.expense])

@@ -100,7 +100,8 @@ class InterruptGuard:
         try:
             if self._signals.cancel_reason is not None or self._signals.timed_out:
                 self._raise_timeout_or_cancelled()
-            self._signals.task, self._signals.tasks = task, get_attempt_tasks
+            self._signals.task = task
+            self._signals.tasks = get_attempt_tasks
             try:
                 return await call()
             except BaseException:

@@ -88,7 +88,8 @@ class CallPermit:
         return 0.0 if has_clock_gone_back else seconds
 
     def _send_request(self) -> None:
-        self.answer, self.was_missed = Future(), False
+        self.answer = Future()
+        self.was_missed = False
         self._ask(self.answer)
 
     def _is_waiting(self) -> bool:
@@ -132,7 +133,8 @@ class PermitGuard:
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` in this task, or raise ``CallNotPermitted``."""
-        permit, clock = self._permit, self._clock
+        permit = self._permit
+        clock = self._clock
         if not permit.is_used:
             self._use(await permit.await_(clock) if self._can_ask else permit.is_valid(clock))
         return await (call() if self._inner is None else self._inner.arun(call))

@@ -81,12 +81,15 @@ def _get_declared_limits(wire_name: str) -> tuple[Limit, ...]:
 
 def rekey_jobs(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
     """Store the limit keys that a claimed job lacks. Return its release if it lacked any."""
-    job, config, began = assignment.job, assignment.config, clock.monotonic()
+    job = assignment.job
+    config = assignment.config
+    began = clock.monotonic()
     timeout = None if config is None else config.resolve_timeout(job)
     seconds = _MAX_SECONDS
     if timeout is not None:
         seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
-    deadline, can_wait = began + seconds, False
+    deadline = began + seconds
+    can_wait = False
     key = _compute_new_key(job, job.limit_key)
     if key is None:
         return None

@@ -186,7 +186,8 @@ class AttemptRunner:
         import raises. The job is released if its type has options that the pump must know when it
         claims.
         """
-        job, claim_config = assignment.job, assignment.config
+        job = assignment.job
+        claim_config = assignment.config
         assert claim_config is not None, "see has_unknown_type"
         started_at = self._clock.now()
         try:
@@ -261,7 +262,8 @@ class AttemptRunner:
         Call it before anything interrupts the job function. If that runs in its own process, the
         observers are notified once its stack has arrived.
         """
-        job, now = assignment.job, self._clock.now()
+        job = assignment.job
+        now = self._clock.now()
         is_final = is_final_timeout(job, started_at=assignment.began_at, now=now)
 
         def notify(_sent: object = None) -> None:
@@ -302,7 +304,8 @@ class AttemptRunner:
 
         Returns how it ended, or ``None`` if it must run in this process instead.
         """
-        event, signals = None, assignment.signals
+        event = None
+        signals = assignment.signals
         assignment.began_at = self._clock.now()
         if self._own_process_runner and not (signals.stopping or signals.cancel_reason):
             context = copy_context()
@@ -332,7 +335,8 @@ class AttemptRunner:
 
     async def _arun_on_event_loop(self, assignment: Assignment) -> e.AttemptEnded:
         assert self._new_sync_calls is not None, "see runs_on_loop()"
-        job, signals = assignment.job, assignment.signals
+        job = assignment.job
+        signals = assignment.signals
         started_at = assignment.began_at = self._clock.now()
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
@@ -357,7 +361,8 @@ class AttemptRunner:
         """Log an ``error`` from an attempt's setup or cleanup, and return the failure event."""
         try:
             failure = self._fail_outside_job_function(assignment, error, started_at=started_at)
-            job, message = assignment.job, "job %s: could not set up or clean up its attempt"
+            job = assignment.job
+            message = "job %s: could not set up or clean up its attempt"
             fields = failure_log_fields(job, pump=self.attempt_logger.pump, is_final=True)
             log_error_without_secrets(message, job.job_id, error=error, job=job, extra=fields)
         except BaseException:  # inspecting the exception raises another one
@@ -552,7 +557,8 @@ class AttemptRunner:
         log: JobLog | None = None,
     ) -> e.AttemptFailed:
         """Return the event for an attempt that failed before its job function was called."""
-        job, now = assignment.job, max(self._clock.now(), started_at)
+        job = assignment.job
+        now = max(self._clock.now(), started_at)
         decision = decide_retry(error, job=job, job_type=None, started_at=started_at, now=now)
         assignment.report_exception(error, is_final=decision.final)
         return make_failure_event(
@@ -570,7 +576,8 @@ def _make_unroutable_event(
     job: LeasedJob, unrunnable: UnrunnableJob, *, started_at: datetime
 ) -> e.AttemptUnroutable | e.AttemptUndecodable:
     """Return the event for a job whose type, version or payload this process cannot read."""
-    reason, failure = unrunnable.reason, failure_from_exception(unrunnable.error, job)
+    reason = unrunnable.reason
+    failure = failure_from_exception(unrunnable.error, job)
     if reason is None:
         return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)
     return e.AttemptUnroutable(

@@ -47,7 +47,8 @@ def sample_if_due(
     assignment: Assignment, *, now: datetime, owns_process: bool = False
 ) -> StackSample | None:
     """Renew the sample of an attempt that has been running for a while, and return any new one."""
-    began_at, last = assignment.began_at, assignment.sample
+    began_at = assignment.began_at
+    last = assignment.sample
     if began_at is None or now - began_at < _SAMPLE_INTERVAL:
         return None
     if last is not None and abs(now - last.taken_at) < _SAMPLE_INTERVAL:
@@ -99,7 +100,8 @@ def _format_attempt(assignment: Assignment, *, owns_process: bool) -> str:
     count = _task_budget.take(len(tasks))
     task_stacks = {frames.read_task(task) for task in islice(tasks, count)}
     stacks += [(_IN_TASK, stack) for stack in sorted(task_stacks)]
-    text, unread = format_stacks(stacks), len(tasks) - count
+    text = format_stacks(stacks)
+    unread = len(tasks) - count
     return f"{text}... {unread:,} more tasks, not sampled ...\n" if text and unread else text
 
 

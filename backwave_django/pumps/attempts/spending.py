@@ -51,7 +51,8 @@ class TokenSpender:
     @async_unsafe
     def spend(self, job: LeasedJob, signals: AttemptSignals, limit: object, amount: int) -> None:
         """Take ``amount`` from the job's key under ``limit``; see ``JobContext.spend``."""
-        name, keys = getattr(limit, "key", limit), map_limits_to_keys(job)
+        name = getattr(limit, "key", limit)
+        keys = map_limits_to_keys(job)
         if not isinstance(name, str) or name not in keys:
             raise InvalidOption("limit", name, describe_valid_limits(job))
         if has_one_writer() and is_in_transaction(connections[get_config().database]):
@@ -81,7 +82,8 @@ class TokenSpender:
 def _commit_with_retries(
     expense: Expense, signals: AttemptSignals, wrapper: BaseDatabaseWrapper
 ) -> None:
-    has_transaction, began = is_in_transaction(wrapper), time.perf_counter()
+    has_transaction = is_in_transaction(wrapper)
+    began = time.perf_counter()
     for tries in count(1):
         try:
             if has_transaction:
@@ -121,7 +123,8 @@ def _commit_on_any_connection(
 
 def spend_on_job_connection(expense: Expense, *, at: datetime | None = None) -> None:
     """Count an expense on this thread's Django connection, as soon as its key is not locked."""
-    store, pauses = default_store(), lock_pauses(expense.key)
+    store = default_store()
+    pauses = lock_pauses(expense.key)
     while not (results := store.try_spend(lambda: [expense], at=at)):
         threading.Event().wait(next(pauses))
     if error := results[expense]:

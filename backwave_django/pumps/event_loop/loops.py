@@ -76,7 +76,8 @@ class EventLoop:
 
     def warn_if_blocked(self) -> None:
         """Log which job blocks the loop and at which line, once for each blockage."""
-        seconds, heartbeat_at = self.blocked_for, self._heartbeat_at
+        seconds = self.blocked_for
+        heartbeat_at = self._heartbeat_at
         if not seconds or heartbeat_at == self._warned_at:
             return
         task = asyncio.current_task(self._loop)

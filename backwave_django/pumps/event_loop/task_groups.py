@@ -60,7 +60,8 @@ class AttemptTasks:
 
     def log(self, level: int, message: str, *values: object) -> None:
         """Log a line about the job that begins with its ID and job name."""
-        job, fields = self.job, job_log_fields(self.job, pump=self._pump)
+        job = self.job
+        fields = job_log_fields(self.job, pump=self._pump)
         template = f"job %s (%s) {message}"
         logger.log(level, template, job.job_id, job.wire_name, *values, extra=fields)
 

@@ -151,11 +151,14 @@ def _build_span_attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | 
 
 
 def _send_failure_without_exception(end: AttemptEnd) -> None:
-    job, event = end.job, end.event
+    job = end.job
+    event = end.event
     if event is None:
-        failure, is_final = _TIMEOUT_FAILURE, end.is_final_timeout
+        failure = _TIMEOUT_FAILURE
+        is_final = end.is_final_timeout
     elif isinstance(event, e.AttemptCrashed | e.AttemptUndecodable):
-        failure, is_final = event.failure, _is_final_outcome(event, end)
+        failure = event.failure
+        is_final = _is_final_outcome(event, end)
     else:
         return
     if events.should_report_failure(job.wire_name, is_final=is_final):

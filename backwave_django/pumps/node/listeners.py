@@ -94,7 +94,8 @@ class PostgresListener:
         A lost connection is reopened with exponential backoff. Notifications are lost meanwhile, so
         each new connection makes all pumps poll.
         """
-        backoff, is_disconnected = FIRST_BACKOFF_SECONDS, False
+        backoff = FIRST_BACKOFF_SECONDS
+        is_disconnected = False
         try:
             while not self._closed.is_set():
                 try:
@@ -102,7 +103,8 @@ class PostgresListener:
                         if is_disconnected:
                             logger.info("listening for wake-up notifications again")
                         on_hint(Hint(None))
-                        backoff, is_disconnected = FIRST_BACKOFF_SECONDS, False
+                        backoff = FIRST_BACKOFF_SECONDS
+                        is_disconnected = False
                         self._listen_until_closed(connection, on_hint)
                 except database_errors() as error:
                     if not is_disconnected:

@@ -347,11 +347,15 @@ class Node:
         return EXIT_JOBS_ABANDONED if has_stuck_pumps or has_unfinished_work else EXIT_DRAINED
 
     def _build_pump(self, group: GroupSettings, number: int, *, is_first: bool) -> Pump:
-        clock, inbox, attempt_counter = SystemClock(), Inbox(), AttemptCounter()
-        progress, deferred_writes = ProgressBuffer(), DeferredWrites()
+        clock = SystemClock()
+        inbox = Inbox()
+        attempt_counter = AttemptCounter()
+        progress = ProgressBuffer()
+        deferred_writes = DeferredWrites()
         if self._config.services is not None:
             services.registry()  # an invalid registry ends the command, not the first job
-        processes, main_thread = self._own_processes, self._main_thread
+        processes = self._own_processes
+        main_thread = self._main_thread
         info = pump_info(group, self._identity, now=clock.now())
         name = f"backwave-{group.name}-{number}"
         attempt_connections = AttemptConnections(

@@ -104,10 +104,8 @@ class GracefulShutdown:
         """
         if not self.is_requested or not remaining:
             return True
-        now, max_wait = (
-            self._clock.monotonic(),
-            max(pump.config.shutdown_timeout for pump in remaining),
-        )
+        now = self._clock.monotonic()
+        max_wait = max(pump.config.shutdown_timeout for pump in remaining)
         if self._began_at is None:
             self._began_at = now
         if self._is_reloading and not self._needs_whole_timeout():

@@ -23,7 +23,8 @@ _saved_modes: Final[list[Any]] = []
 def has_terminal() -> bool:
     """Return whether this process reads from a terminal."""
     if sys.platform == "win32" and os.isatty(_STDIN):  # There, that is also true of NUL.
-        handle, mode = ctypes.wintypes.HANDLE(msvcrt.get_osfhandle(_STDIN)), ctypes.wintypes.DWORD()
+        handle = ctypes.wintypes.HANDLE(msvcrt.get_osfhandle(_STDIN))
+        mode = ctypes.wintypes.DWORD()
         return bool(ctypes.windll.kernel32.GetConsoleMode(handle, ctypes.byref(mode)))
     return os.isatty(_STDIN)
 

@@ -124,7 +124,8 @@ def _run_requested_attempt(
     trace: int,
 ) -> None:
     config = get_config()
-    clock, progress = SystemClock(), ProgressBuffer()
+    clock = SystemClock()
+    progress = ProgressBuffer()
     clock.set_to_database_time(
         datetime.fromisoformat(request["now"]), sent_at=request["mark"], received_at=request["mark"]
     )

@@ -121,7 +121,8 @@ class OwnProcessRunner:
 
         Returns how it ended, or ``None`` if it must run in this process instead.
         """
-        job, signals = assignment.job, assignment.signals
+        job = assignment.job
+        signals = assignment.signals
         job_type = registry.declared(job.wire_name)
         is_declared = job_type is not None and job_type.own_process
         with ExitStack() as starting:
@@ -314,7 +315,8 @@ class _AttemptProcess:
 
         Returns false if it cannot take the job.
         """
-        ready, signals = None, self._assignment.signals
+        ready = None
+        signals = self._assignment.signals
         deadline = time.perf_counter() + START_TIMEOUT_SECONDS
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
@@ -337,7 +339,8 @@ class _AttemptProcess:
                 "set them in the module that DJANGO_SETTINGS_MODULE names"
             )
             return False
-        self._pid, self._began_at = ready["ready"], time.perf_counter()
+        self._pid = ready["ready"]
+        self._began_at = time.perf_counter()
         return True
 
     def relay_until_exit(self) -> None:

@@ -200,7 +200,8 @@ class _ForkServer:
 
         A closed control socket also kills it.
         """
-        control, request = self._children.get(pid), b""
+        control = self._children.get(pid)
+        request = b""
         if control is None:
             return  # it has ended at the same moment, and was reaped first
         with suppress(OSError):

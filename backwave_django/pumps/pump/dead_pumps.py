@@ -91,7 +91,8 @@ def recover_jobs_of_dead_process(
             return  # it shut down cleanly, or had not started yet
         if has_crashed:
             forget_shutdowns(pumps, using=using)
-        store, now = default_store(using), database_clock()
+        store = default_store(using)
+        now = database_clock()
         problem = "" if _exited_deliberately(pumps, using=using, now=now) else PUMP_DIED_MESSAGE
         count = store.expire_dead_pump_leases(pumps=pumps, now=now).count
         for pump_id in pumps:
@@ -111,7 +112,8 @@ def _exited_deliberately(pumps: Collection[UUID], *, using: str, now: datetime) 
 
     They did if all their jobs were cancelled or had timed out.
     """
-    timeouts, jobs = registry.timeouts(), list_jobs_leased_by(pumps, using=using)
+    timeouts = registry.timeouts()
+    jobs = list_jobs_leased_by(pumps, using=using)
     group_timeouts = {name: group.timeout for name, group in get_config().groups.items()}
     for wire_name, job_timeout_seconds, began_at, is_cancelled, group in jobs:
         default_timeout = timeouts.get(wire_name, group_timeouts.get(group))

@@ -50,7 +50,8 @@ class EvidenceCollector:
         """Sample the attempts that are due, and queue what is new for the next heartbeat."""
         for assignment in assignments if get_config().history == "detail" else ():
             sample_if_due(assignment, now=now)
-            new, old = assignment.sample, assignment.queued_sample
+            new = assignment.sample
+            old = assignment.queued_sample
             if new is not None and (
                 old is None
                 or new.frames != old.frames
@@ -109,7 +110,8 @@ class EvidenceCollector:
         assignment = self._find_running(outcome.lease_id) or self._kept.get(outcome.lease_id)
         if assignment is None:
             return outcome
-        failure, sample = outcome.failure, assignment.timeout_sample or assignment.sample
+        failure = outcome.failure
+        sample = assignment.timeout_sample or assignment.sample
         if sample and outcome.kind is OutcomeKind.LAPSED:
             failure = failure or LOST_ATTEMPT_FAILURE._replace(fingerprint="")
         return outcome._replace(

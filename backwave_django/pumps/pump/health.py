@@ -103,7 +103,8 @@ class HealthTracker:
                 self._failing_commands.clear()
             self._is_clean_since_heartbeat = True
         if not self._failing_commands:
-            self._problem, self._has_just_recovered = "", True
+            self._problem = ""
+            self._has_just_recovered = True
             logger.info(
                 "%s: database recovered after %s", self._name, self._format_outage_duration()
             )
@@ -177,10 +178,8 @@ class HealthTracker:
             hint_rate=self._hint_count / seconds,
             problem=self._problem or "; ".join(self._maintenance_errors.values()),
         )
-        self._rate_window_started_at, self._call_count, self._hint_count, self._call_seconds = (
-            now,
-            0,
-            0,
-            0.0,
-        )
+        self._rate_window_started_at = now
+        self._call_count = 0
+        self._hint_count = 0
+        self._call_seconds = 0.0
         return status

@@ -34,10 +34,8 @@ class LoadMeter:
 
     def __init__(self) -> None:
         self._timings_by_type: dict[str, _AttemptTimings] = {}
-        self._window_started_at, self._cpu_at_window_start = (
-            time.perf_counter(),
-            time.process_time(),
-        )
+        self._window_started_at = time.perf_counter()
+        self._cpu_at_window_start = time.process_time()
         self._thread_limits: dict[str, int] = {}
 
     def record_attempt(self, wire_name: str, seconds: float, cpu_seconds: float) -> None:
@@ -65,12 +63,9 @@ class LoadMeter:
         cpu_now = time.process_time()
         cores = (cpu_now - self._cpu_at_window_start) / (now - self._window_started_at)
         is_busy = _HAS_GIL and cores >= _BUSY_PROCESS_MIN_CORES
-        window, self._timings_by_type, self._window_started_at, self._cpu_at_window_start = (
-            self._timings_by_type,
-            {},
-            now,
-            cpu_now,
-        )
+        window, self._timings_by_type = self._timings_by_type, {}
+        self._window_started_at = now
+        self._cpu_at_window_start = cpu_now
         thread_limits = {
             name: count
             for name, count in self._thread_limits.items()

@@ -416,10 +416,8 @@ class _PumpLoop:
         if not self._driver.ends_before_report:
             self._process_event(e.InboxEmpty())
         while self._is_running():
-            seconds, next_check_in = (
-                self._seconds_until(self._driver.wake_at),
-                self._workers.lift_limits_if_stalled(),
-            )
+            seconds = self._seconds_until(self._driver.wake_at)
+            next_check_in = self._workers.lift_limits_if_stalled()
             is_last_wait = next_check_in is None or next_check_in >= seconds
             wait = seconds if next_check_in is None else min(seconds, next_check_in)
             if (
@@ -448,7 +446,9 @@ class _PumpLoop:
 
     def _step_driver(self, event: e.Event) -> None:
         """Pass ``event`` to the driver, and put its commands at the front of the queue."""
-        now, timeout_at, events = self._clock.now(), self._driver.timeout_at, [event]
+        now = self._clock.now()
+        timeout_at = self._driver.timeout_at
+        events = [event]
         if timeout_at is not None and timeout_at <= now:
             overdue = self._driver.find_overdue_leases(now=now)
             if checked := self._workers.check_overdue_attempts(overdue, now=now):
@@ -519,7 +519,8 @@ class _PumpLoop:
         for outcome in outcomes:
             if outcome.is_interruption and outcome.lease_id in dead:
                 self._pump.dead_lettered_by_shutdown.add(outcome.job_id)
-                workers, lease_id = self._workers, outcome.lease_id
+                workers = self._workers
+                lease_id = outcome.lease_id
                 job = workers.get_running_job(lease_id) or workers.find_recently_ended_job(lease_id)
                 must_not_restart = job and job.at_most_once and outcome.is_blamed
                 job_logger.warning(

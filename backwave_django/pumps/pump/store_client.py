@@ -148,7 +148,8 @@ class StoreClient:
 
     def read_earlier_pumps_state(self, *, heartbeat_interval: timedelta) -> e.Registered:
         """Return what this pump learns from the pumps before it. Raises ``StoreError``."""
-        info, now = self._info, self._clock.now()
+        info = self._info
+        now = self._clock.now()
         since = now - earlier_pump_lookback(heartbeat_interval)
         predecessors = self.store.list_recently_seen_pumps(pump_id=info.id, since=since)
         return build_registered_event(
@@ -202,10 +203,12 @@ class StoreClient:
 
         If both fail, the first event covers both, and the second is ``None``.
         """
-        report, claim = request.report, request.claim
+        report = request.report
+        claim = request.claim
         try:
             outcomes = self._outcomes_ready_to_report(report.outcomes)
-            sent_at, now = self._clock.monotonic(), self._clock.now()
+            sent_at = self._clock.monotonic()
+            now = self._clock.now()
             reported, claimed = self.store.report_and_claim(outcomes, claim.request, now=now)
             self._sync_clock_from_response(claimed, sent_at=sent_at)
         except ClaimFailedAfterReport as error:
@@ -252,7 +255,8 @@ class StoreClient:
         return e.ReportReturned(answer=result)
 
     def _execute_command(self, command: c.StoreCommand) -> e.Event:  # noqa: PLR0911 - one dispatch
-        sent_at, now = self._clock.monotonic(), self._clock.now()
+        sent_at = self._clock.monotonic()
+        now = self._clock.now()
         store = self.store
         match command:
             case c.Claim():

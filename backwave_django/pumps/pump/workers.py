@@ -206,7 +206,8 @@ class Workers:
 
         Those that have not begun are kept from beginning.
         """
-        delayed, withdrawn = [], []
+        delayed = []
+        withdrawn = []
         for lease_id in lease_ids:
             assignment = self._running.get(lease_id)
             if assignment is None:  # It has ended, and the pump is about to hear how.
@@ -225,7 +226,8 @@ class Workers:
             assignment.signals.cancel(CancelReason.TIMEOUT)
             assignment.is_withdrawn = assignment.began_at is None
         if assignment.is_withdrawn:
-            job, message = assignment.job, "%s: released job %s (%s), which did not begin in time"
+            job = assignment.job
+            message = "%s: released job %s (%s), which did not begin in time"
             logger.warning(message, self._name, job.job_id, job.wire_name)
         return assignment.is_withdrawn
 
@@ -325,7 +327,8 @@ class Workers:
                 thread.join(_JOIN_TIMEOUT_SECONDS)
 
     def _start_async_attempts(self, assignments: Sequence[Assignment]) -> None:
-        pump, attempts = self._attempts.attempt_logger.pump, []
+        pump = self._attempts.attempt_logger.pump
+        attempts = []
         for assignment in assignments:
             assignment.tasks = AttemptTasks(
                 assignment.job, pump=pump, around_call=assignment.thread_call
@@ -377,7 +380,8 @@ class Workers:
         self._inbox.put(Ticked())
 
     def _finish_attempt(self, assignment: Assignment, event: AttemptEnded) -> None:
-        lease_id, assignment.has_ended = assignment.job.lease_id, True
+        lease_id = assignment.job.lease_id
+        assignment.has_ended = True
         if assignment.signals.cancel_reason or isinstance(event, _PROCESS_DEATHS):
             self.evidence.keep(assignment)
         assignment.tasks = None  # They refer back to it.
@@ -421,13 +425,16 @@ class Workers:
             return self._work_queue.take()
 
     def _run_worker_loop(self) -> None:
-        run, clock, cpu_clock = self._attempts.run, time.perf_counter, time.thread_time
+        run = self._attempts.run
+        clock = time.perf_counter
+        cpu_clock = time.thread_time
         try:
             thread = threading.current_thread()
             self._attempts.prepare_worker_thread()
             while (assignment := self._wait_for_assignment()) is not None:
                 assignment.thread = thread
-                started_at, cpu_at_start = clock(), cpu_clock()
+                started_at = clock()
+                cpu_at_start = cpu_clock()
                 try:
                     event = run(assignment)
                 except BaseException as error:

@@ -141,12 +141,15 @@ class AttemptLogger(AttemptObserver):
         )
         if not logger.isEnabledFor(level):
             return
-        event, job = end.event, end.job
+        event = end.event
+        job = end.job
         phrase, phrase_args = _describe_end(end)
         limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
         if not phrase or not limiter.try_acquire():
             return
-        reason, stack, fields = "", "", self.fields(job)
+        reason = ""
+        stack = ""
+        fields = self.fields(job)
         if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
             fields = failure_log_fields(job, pump=self.pump, is_final=level == logging.ERROR)
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
@@ -261,7 +264,8 @@ class _LogRateLimiter:
             return
         with self._lock:
             suppressed_count, self._suppressed_count = self._suppressed_count, 0
-            self._current_second, self._line_count = second, 0
+            self._current_second = second
+            self._line_count = 0
         if suppressed_count:
             logger.log(self._level, self._summary, suppressed_count)
 
@@ -292,7 +296,8 @@ def failure_log_fields(
 
 def _describe_end(end: AttemptEnd) -> tuple[str, tuple[str, ...]]:
     """Return the words that say how an attempt has ended, and their arguments."""
-    phrase, event = _LOG_PHRASE_BY_OUTCOME.get(end.kind, ""), end.event
+    phrase = _LOG_PHRASE_BY_OUTCOME.get(end.kind, "")
+    event = end.event
     if isinstance(event, e.AttemptSnoozed):
         phrase = "is %s" if event.waits else "snoozed for %s"
         return phrase, (event.waits or format_exact_duration(event.delay),)

@@ -24,7 +24,8 @@ class AttemptCounter(AttemptObserver):
 
     def on_attempt_ended(self, end: AttemptEnd) -> None:
         """Count one attempt."""
-        job, kind = end.job, end.kind
+        job = end.job
+        kind = end.kind
         name = UNKNOWN_TYPE if kind is OutcomeKind.UNROUTABLE else job.wire_name
         with self._lock:
             self._counts.add(

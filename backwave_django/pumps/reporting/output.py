@@ -90,7 +90,8 @@ class LineStream(TextIOBase):
             self._pending = f"{earlier}{line_break}\r{line}"
 
     def _pass_on(self, length: int) -> None:
-        text, self._pending = self._pending[:length], self._pending[length:]
+        text = self._pending[:length]
+        self._pending = self._pending[length:]
         for line in self._split(text):
             self._add_line(line)
 

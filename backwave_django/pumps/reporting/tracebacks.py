@@ -46,7 +46,8 @@ def failure_from_exception(error: BaseException, job: LeasedJob | None = None) -
     """
     try:
         name = class_name(type(error))
-        message, traceback_text = _safe_error_message(error), _format_traceback(error)
+        message = _safe_error_message(error)
+        traceback_text = _format_traceback(error)
         if job is not None:
             mask = get_attempt_secrets(job).mask_for_storage
             message = mask(message, max_chars=MAX_MESSAGE_CHARS)
@@ -124,7 +125,8 @@ def _truncate_and_escape(text: str, *, maximum: int) -> str:
     """Cut ``text`` to ``maximum`` characters, and escape those that a database would refuse."""
     if len(text) <= maximum:
         return truncate_middle(make_storable(text), maximum=maximum)
-    begin, end = make_storable(text[:maximum]), make_storable(text[-maximum:])
+    begin = make_storable(text[:maximum])
+    end = make_storable(text[-maximum:])
     return _join_head_and_tail(begin, end, missing=len(text) - maximum, maximum=maximum)
 
 
@@ -184,7 +186,8 @@ def _get_cached_stack(tb: TracebackType | None) -> _FormattedStack:
     Without the cache, Python would read and parse the source line of each frame. That takes several
     times as long as a short job.
     """
-    locations, entry = [], tb
+    locations = []
+    entry = tb
     while entry is not None:
         code = entry.tb_frame.f_code
         locations.append((code.co_filename, code, entry.tb_lasti))

@@ -89,7 +89,8 @@ def _copy_traceback_without_locals(
         tb = tb.tb_next
     should_hide = is_secret
     for entry in reversed(entries):
-        frame, line = entry.tb_frame, entry.tb_lineno or 0
+        frame = entry.tb_frame
+        line = entry.tb_lineno or 0
         module = str(frame.f_globals.get("__name__"))
         should_hide = should_hide or module == function.__name__
         if should_hide or module.startswith("backwave_django."):

@@ -126,7 +126,8 @@ class _AsyncBorrowedConnection(BorrowedConnection):
 
     def is_in_use(self) -> bool:
         """Return whether a transaction or cursor is open, so the raw connection must be kept."""
-        wrapper, session = self.wrapper, self.guard.session
+        wrapper = self.wrapper
+        session = self.guard.session
         if wrapper.in_atomic_block or wrapper.connection is None:
             return wrapper.in_atomic_block
         if session is None or not wrapper.autocommit or self._cursors:

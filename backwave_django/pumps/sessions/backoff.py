@@ -76,7 +76,8 @@ def acquire_with_backoff(
 
     The job waits and is not released, because it would then repeat all that it has done so far.
     """
-    backoff, waiting_since = _FIRST_BACKOFF_SECONDS, time.perf_counter()
+    backoff = _FIRST_BACKOFF_SECONDS
+    waiting_since = time.perf_counter()
     while True:
         try:
             return acquire()

@@ -164,7 +164,8 @@ class BorrowedConnection:
 
         This never raises.
         """
-        wrapper, session = self.wrapper, self.guard.forget_session()
+        wrapper = self.wrapper
+        session = self.guard.forget_session()
         if wrapper.connection is None:
             return
         try:

@@ -43,7 +43,8 @@ def _is_open_in_memory(wrapper: Any) -> bool:
 
 @contextmanager
 def _move_database_to_temp_file(wrapper: Any) -> Iterator[None]:
-    name, memory = wrapper.settings_dict["NAME"], wrapper.connection
+    name = wrapper.settings_dict["NAME"]
+    memory = wrapper.connection
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         path = str(Path(folder, "database.sqlite3"))
         with closing(sqlite3.connect(path)) as file:
@@ -51,11 +52,13 @@ def _move_database_to_temp_file(wrapper: Any) -> Iterator[None]:
             # Other threads must get an error for a write that the copy would overwrite.
             memory.execute("BEGIN IMMEDIATE")
             # The connections of all threads share these settings.
-            wrapper.settings_dict["NAME"], wrapper.connection = path, None
+            wrapper.settings_dict["NAME"] = path
+            wrapper.connection = None
             try:
                 yield
             finally:
                 wrapper.close()
-                wrapper.settings_dict["NAME"], wrapper.connection = name, memory
+                wrapper.settings_dict["NAME"] = name
+                wrapper.connection = memory
                 memory.execute("ROLLBACK")
                 file.backup(memory)

@@ -120,7 +120,8 @@ class PersistentMySQLSession(MySQLSession):
         return None if is_unchanged and self._is_state_usable() else Obstacle.UNCLEAN
 
     def _is_state_usable(self) -> bool:
-        state, initial = self._state, self._initial_state
+        state = self._state
+        initial = self._initial_state
         if state is None or initial is None or state.database != initial.database:
             return False
         return not state.is_read_only or bool(initial.is_read_only and self._may_be_replica)

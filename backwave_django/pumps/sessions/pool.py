@@ -101,7 +101,8 @@ class SessionPool:
     def _open(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        attributes, before = vars(wrapper), vars(wrapper).copy()
+        attributes = vars(wrapper)
+        before = vars(wrapper).copy()
         session = self._open_session(wrapper, connect, parameters)
         # An async job's connection object may already have the same values from an earlier call.
         names = self._attribute_names = self._attribute_names.union(
@@ -187,7 +188,8 @@ def find_configured_obstacle(wrapper: Any, *, mode: str) -> Obstacle | None:
 
 
 def _create_session_source(wrapper: Any, churn: ChurnWarning, *, mode: str) -> SessionSource:
-    driver, obstacle = _get_driver_name(wrapper), find_configured_obstacle(wrapper, mode=mode)
+    driver = _get_driver_name(wrapper)
+    obstacle = find_configured_obstacle(wrapper, mode=mode)
     open_session: OpenSession = _open_plain_session
     if driver == _SQLITE_DRIVER and not wrapper.is_in_memory_db():
         open_session = open_sqlite

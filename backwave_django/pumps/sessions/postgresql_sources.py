@@ -70,7 +70,8 @@ class _PolicyChooser:
             prepares=raw.prepare_threshold is not None,
         )
         endpoint = describe_endpoint(wrapper.alias, is_pooler=not is_direct)
-        reuse, if_shared = choose(endpoint), choose(replace(endpoint, shares_sessions=True))
+        reuse = choose(endpoint)
+        if_shared = choose(replace(endpoint, shares_sessions=True))
         # The marker costs round trips, so it is only consulted if it makes a difference.
         if reuse != if_shared and self.pooler.shares_session_state(raw):
             reuse = if_shared
@@ -161,7 +162,8 @@ class DjangoPoolSessionSource:
     def lend(self, wrapper: Any, connect: Connect, parameters: Parameters) -> ServerSession:
         """Return a working connection from Django's own pool. Raises what ``connect`` raises."""
         while True:
-            raw, session = connect(parameters), None
+            raw = connect(parameters)
+            session = None
             try:
                 session = self._examine(raw, wrapper, parameters)
             finally:

@@ -31,7 +31,8 @@ def choose_reuse(
     ``may_reset`` is false if the engine may have set up something that a reset would undo.
     ``prepares`` means that the driver prepares the statements that it sends often.
     """
-    is_verified, is_shared = endpoint.is_session_mode_verified, endpoint.shares_sessions
+    is_verified = endpoint.is_session_mode_verified
+    is_shared = endpoint.shares_sessions
     may_own_session = is_verified or not is_shared
     if not endpoint.is_pooler:
         return Reuse(resets=may_reset, pings=is_persistent)

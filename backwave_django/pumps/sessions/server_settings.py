@@ -56,7 +56,8 @@ class ServerSettings:
 
     def build_statement(self, raw: Any) -> bytes:
         """Return the statement that makes the settings. The project's own startup options win."""
-        is_direct, options = is_direct_sql(raw), raw.info.options
+        is_direct = is_direct_sql(raw)
+        options = raw.info.options
         calls = "".join(
             f", set_config('{name}', '{value}', false)"
             for name, value in self.values.items()

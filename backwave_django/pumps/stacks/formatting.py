@@ -44,7 +44,8 @@ def format_stacks(stacks: Iterable[tuple[str, Stack]]) -> str:
         own = _keep_frames_of_job(stack)
         if own and not any(shown[-len(own) :] == own for shown in headings):
             headings[own] = f"{heading}\n" if headings else ""
-    shown, omitted = list(headings)[:_MAX_STACKS], len(headings) - _MAX_STACKS
+    shown = list(headings)[:_MAX_STACKS]
+    omitted = len(headings) - _MAX_STACKS
     text = "".join(
         headings[each] + _format_stack(each, MAX_STACK_CHARS // len(shown)) for each in shown
     )

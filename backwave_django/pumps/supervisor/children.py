@@ -30,7 +30,10 @@ _KILL_WAIT_SECONDS: Final = 1.0
 _POLL_INTERVAL_SECONDS: Final = 0.2
 _SILENT_POLLS_PER_BUSY_CHECK: Final = 10
 #: The requests of a parent to its child. A notification is a line with a JSON object.
-_DRAIN_REQUEST, _RELOAD_REQUEST, _END_WHEN_IDLE_REQUEST, _HINT_PREFIX = b"d", b"r", b"i", b"{"
+_DRAIN_REQUEST = b"d"
+_RELOAD_REQUEST = b"r"
+_END_WHEN_IDLE_REQUEST = b"i"
+_HINT_PREFIX = b"{"
 
 
 class ChildProcess:
@@ -144,7 +147,9 @@ class ChildProcess:
         self._thread.join(seconds)
 
     def _read_reports_until_exit(self) -> None:
-        channel, has_exited, silent_polls = Channel(self._socket), False, 0
+        channel = Channel(self._socket)
+        has_exited = False
+        silent_polls = 0
         with self._socket:
             # The child's own children may hold the other end open, so do not wait for EOF.
             while not has_exited:
@@ -156,7 +161,9 @@ class ChildProcess:
                 ) and self._is_busy(self):
                     self.silent_seconds = 0.0
                 for message in channel.receive():
-                    self.silent_seconds, self.has_reported, silent_polls = 0.0, True, 0
+                    self.silent_seconds = 0.0
+                    self.has_reported = True
+                    silent_polls = 0
                     self.is_done = message.get("done", self.is_done)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.changed = message.get("changed", self.changed)

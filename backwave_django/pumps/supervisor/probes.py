@@ -88,7 +88,8 @@ class HealthProbes:
             connections.close_all()
 
     def _check_readiness(self) -> ProbeResponse:
-        pids, host = set(self._get_pids()), self._host
+        pids = set(self._get_pids())
+        host = self._host
         views = [
             view
             for view in read_with_timeout(lambda clock: read_pump_views(clock=clock, gone=False))

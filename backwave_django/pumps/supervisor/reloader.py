@@ -169,6 +169,7 @@ class Reloader:
         if self._is_restart_pending:
             self._start_child()
         elif child.announced_exit_code in {EXIT_DRAINED, EXIT_JOBS_ABANDONED}:
-            self._is_done, self.is_draining = True, not child.is_done
+            self._is_done = True
+            self.is_draining = not child.is_done
         else:
             logger.error("the process exited with code %s, waiting for a change", child.code)

@@ -197,7 +197,8 @@ class Supervisor:
         """
         for slot in self._slots:
             if slot.child is not None and slot.child.is_ready:
-                slot.failed_starts, slot.was_ready = 0, True
+                slot.failed_starts = 0
+                slot.was_ready = True
         if not self.is_draining and all(slot.was_ready for slot in self._slots):
             self._manager.ready()
         started = (child for child in self._running_children() if child.has_reported)
@@ -289,12 +290,14 @@ class Supervisor:
             self._begin_graceful_shutdown()
             return
         if self._plan.prefork is not None and child.has_reported:
-            slot.failed_starts, slot.start_at = 0, self._clock.monotonic()
+            slot.failed_starts = 0
+            slot.start_at = self._clock.monotonic()
         else:
             self._schedule_restart_or_give_up(slot, had_started=child.has_reported)
 
     def _on_child_stopped(self, slot: ProcessSlot, child: ChildProcess) -> None:
-        slot.failed_starts, slot.was_ready = 0, True
+        slot.failed_starts = 0
+        slot.was_ready = True
         if not child.is_done:
             logger.info("process %d (pid %d) has stopped, replacing it", slot.number, child.pid)
             slot.start_at = self._clock.monotonic()

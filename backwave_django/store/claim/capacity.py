@@ -215,7 +215,8 @@ def _find_declaring_job_types(
 
     A key is included only if that job type declares the limit.
     """
-    names, job_types = declared.by_job_type, {}
+    names = declared.by_job_type
+    job_types = {}
     for key, subqueue in keys.items() if names else ():
         if key != non_queue_limit_key(subqueue.key):
             continue

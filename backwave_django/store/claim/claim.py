@@ -53,7 +53,8 @@ def finish_claim(
         return ClaimResult(
             jobs=tuple(jobs), exhausted=False, next_due=now, clock=session.last_clock or now
         )
-    tables, memory = SqlClaimTables(session, request, now=now), session.get_state(ClaimCache)
+    tables = SqlClaimTables(session, request, now=now)
+    memory = session.get_state(ClaimCache)
     search = ClaimSearch(tables, memory, request, tuning=session.tuning, now=now)
     try:
         with short_switch_interval:

@@ -55,7 +55,8 @@ class Floors(Struct):
 
     def clear(self) -> None:
         """Make all reads complete again."""
-        self.queues, self.subqueues = {}, {}
+        self.queues = {}
+        self.subqueues = {}
 
     def of_lane(self, lane: Lane) -> JobPosition:
         """Return a position at or before the lane's first job."""
@@ -72,7 +73,8 @@ class Floors(Struct):
         """Return a position at or before the subqueue's first claimable job."""
         if not (queue := self.queues.get(subqueue.queue)):
             return FIRST_POSITION
-        is_keyed, own = subqueue.key is not None, self.subqueues.get(subqueue, FIRST_POSITION)
+        is_keyed = subqueue.key is not None
+        own = self.subqueues.get(subqueue, FIRST_POSITION)
         if is_keyed and queue.has_shelves:
             return own
         return max(own, self.of_lane(Lane(subqueue.queue, subqueue.priority, is_keyed)))
@@ -97,7 +99,8 @@ class MeasuredCost(Struct):
 
     def add_measurement(self, duration: timedelta) -> None:
         """Note how long the statement has just taken."""
-        self.cost, self.last_cost = min(duration, self.last_cost), duration
+        self.cost = min(duration, self.last_cost)
+        self.last_cost = duration
 
 
 class SurveyPace(MeasuredCost):
@@ -116,7 +119,8 @@ class SurveyPace(MeasuredCost):
     def record(self, cost: timedelta, pace: Pace, *, interval: timedelta, now: datetime) -> None:
         """Note a complete survey. The next follows after ``interval``, if it can be afforded."""
         self.add_measurement(cost)
-        self.measured_at, self.unmeasured_surveys = now, 0
+        self.measured_at = now
+        self.unmeasured_surveys = 0
         self.affordable_at = now + pace.pause_after(self.cost)
         self.next_at = max(now + interval, self.affordable_at)
 

@@ -126,7 +126,8 @@ SELECT * FROM ({of_table}) t WHERE NOT (SELECT is_session FROM known)
         """Return the cheaper form, with its parameters."""
         if not are_reads_slow(session):
             return self.of_table, parameters
-        census, pace = session.get_state(_Census), session.get_state(SurveyPace)
+        census = session.get_state(_Census)
+        pace = session.get_state(SurveyPace)
         census.renew_if_due(session, now=session.last_clock or pace.measured_at)
         # The ranges cover all keys and pumps, and earlier releases fill the last one with dead
         # leases. If that makes them slow, the index of one key or pump is the better way.

@@ -108,7 +108,8 @@ def _fetch_page(
     rows = session.executor.fetch(statement, parameters)
     if not rows:
         return JobsPage({}, 0, None)
-    queue, now = parameters["queue"], parameters["now"]
+    queue = parameters["queue"]
+    now = parameters["now"]
     due = [job for job, _shelf, _number in rows if job.due_at <= now]
     oldest_last = sorted(
         ((job.position, job.subqueue(queue)) for job in due if job.limit_key is not None),

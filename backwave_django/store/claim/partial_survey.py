@@ -146,7 +146,9 @@ class PartialSurveys(Struct):
         self, session: Session, request: ClaimRequest, rows: Sequence[SurveyRow], *, now: datetime
     ) -> None:
         """Set the floors from the ``rows`` of a complete survey, or drop them if that is cheap."""
-        tuning, pace, cost = session.tuning, session.get_state(SurveyPace), measure_cost(rows)
+        tuning = session.tuning
+        pace = session.get_state(SurveyPace)
+        cost = measure_cost(rows)
         interval = min(request.may_overlook_for, tuning.survey_every)
         has_many_queues = len(request.queues) > tuning.queues_always_surveyed
         may_be_slow = max(cost, pace.last_cost) >= tuning.slow_survey or pace.is_measurement_due
@@ -164,8 +166,10 @@ class PartialSurveys(Struct):
         self, session: Session, rows: Sequence[SurveyRow], *, now: datetime
     ) -> timedelta:
         """Find the first job of each lane that has due jobs, and return how long that took."""
-        floors, recent = session.get_state(Floors), JobPosition(now - session.tuning.commit_margin)
-        self.rows, self.first_shelf = {}, self.newest_shelf + 1
+        floors = session.get_state(Floors)
+        recent = JobPosition(now - session.tuning.commit_margin)
+        self.rows = {}
+        self.first_shelf = self.newest_shelf + 1
         for row in rows:
             self.rows.setdefault(row.name, []).append(row)
         floors.queues = {name: floors.queues.get(name) or QueueFloors(recent) for name in self.rows}
@@ -180,7 +184,8 @@ class PartialSurveys(Struct):
                 queue.priorities = {0}
             queue.priorities.update(lane.priority for lane in lanes)
             queue.default = recent
-            queue.lanes, queue.has_shelves = lanes, of_queue[0].last_shelf is not None
+            queue.lanes = lanes
+            queue.has_shelves = of_queue[0].last_shelf is not None
         due = list(dict.fromkeys(row.name for row in rows if row.last_due))
         return measure_cost(self._read(session, due, now=now) if due else ())
 
@@ -202,7 +207,8 @@ class PartialSurveys(Struct):
 
     def _read(self, session: Session, queues: list[str], *, now: datetime) -> list[SurveyRow]:
         """Replace the rows of these queues, and raise their floors. Return what was read."""
-        floors, margin = session.get_state(Floors), session.tuning.commit_margin
+        floors = session.get_state(Floors)
+        margin = session.tuning.commit_margin
         lanes = {
             Lane(name, priority, is_keyed): around
             for name in queues
@@ -229,7 +235,8 @@ class PartialSurveys(Struct):
         for row, first_due, first_id, newest_shelf, new_priority in found:
             assert row.priority is not None
             first = JobPosition(first_due, first_id.int) if first_due and first_id else None
-            queue, last_shelf = floors.queues[row.name], row.last_shelf or last_shelves[row.name]
+            queue = floors.queues[row.name]
+            last_shelf = row.last_shelf or last_shelves[row.name]
             queue.lanes[Lane(row.name, row.priority, row.is_keyed)] = min(first or recent, recent)
             queue.has_shelves = last_shelf is not None
             self.rows.setdefault(row.name, []).append(

@@ -123,8 +123,11 @@ class PausedJobTypeCache(Struct):
         # A deploy may have renamed the type since it was paused.
         pauses = registry.map_aliases([pause.name for pause in active])
         if (pauses, active) != (self.pauses, self.active):
-            self.active, self.first_parked = active, {}
-            self.pauses, self.scans, self.shelves_read_until = pauses, {}, {}
+            self.active = active
+            self.first_parked = {}
+            self.pauses = pauses
+            self.scans = {}
+            self.shelves_read_until = {}
 
 
 def load_job_type_pauses(
@@ -180,7 +183,8 @@ def park_paused_jobs(
     if not housekeeping.may_work:
         return _has_unread_pages(session, survey, now)
     enough = session.tuning.page if housekeeping.allowance is Housekeeping.FULL else 0
-    jobs_read, has_more = 0, False
+    jobs_read = 0
+    has_more = False
     with housekeeping.measure():
         for page in chain(
             _iter_level_pages(session, survey, now), _iter_shelf_pages(session, survey)

@@ -74,7 +74,8 @@ def _try_count_calls_without_reading(
     session: Session, request: PermitRequest, *, now: datetime
 ) -> PermitResult | None:
     """Take one round trip instead of five, if no other pump has used the key since this one."""
-    last, (key, *other_keys) = session.get_state(_LastCounts), request.bucket_keys
+    last = session.get_state(_LastCounts)
+    (key, *other_keys) = request.bucket_keys
     if other_keys or not (last.were_untouched and key in last.buckets):
         return None
     result, changed = permits.grant_permits(request, last.buckets, now=now, clock=now)
@@ -90,7 +91,8 @@ def _try_count_calls_without_reading(
 
 
 def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> PermitResult:
-    executor, keys = session.executor, request.bucket_keys
+    executor = session.executor
+    keys = request.bucket_keys
     with executor.transaction():
         if len(session.database.try_lock_limit_keys(executor, keys)) < len(keys):
             return PermitResult(permits={}, retry_at={}, clock=session.clock())
@@ -99,7 +101,8 @@ def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> 
         clock = session.record_database_time(rows[-1].clock) if rows else session.clock()
         result, changed = permits.grant_permits(request, stored, now=now, clock=clock)
         last = session.get_state(_LastCounts)
-        last.were_untouched, last.buckets = stored == last.buckets, stored | changed
+        last.were_untouched = stored == last.buckets
+        last.buckets = stored | changed
         if late := permits.find_late_admissions(request, result):
             # If a claim has one of the keys, the next late call postpones an admission instead.
             limit_keys = sorted({each.rate.limit_key for each in late})

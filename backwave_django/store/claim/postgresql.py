@@ -197,7 +197,8 @@ def build_claim_query(
 
     The statement leases none if a keyed job of their levels has become due after ``keyed_after``.
     """
-    memory, floors = session.get_state(FastPathCache), session.get_state(Floors)
+    memory = session.get_state(FastPathCache)
+    floors = session.get_state(Floors)
     return LEASE_UNLIMITED_JOBS, {
         "queues": [subqueue.queue for subqueue in subqueues],
         "priorities": [subqueue.priority for subqueue in subqueues],

@@ -27,7 +27,8 @@ def try_spend(
     Expenses are listed again after a wait for a lock, so that later ones need not wait once more.
     ``at`` defaults to the database's time once the keys are locked.
     """
-    executor, database = session.executor, session.database
+    executor = session.executor
+    database = session.database
     # Claims queue for a busy key, so it may never be free for a transaction that does not queue.
     # The statement sets a timeout, which must not stay behind in a test's transaction.
     if database.lock_limit_key_with_timeout and not executor.in_transaction:

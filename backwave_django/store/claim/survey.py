@@ -172,7 +172,8 @@ def survey(
     job types are paused, and restores some jobs of those that were resumed. ``expected`` has the
     hinted queues and priorities whose jobs the claim has yet to find.
     """
-    queues, declared = request.queues, request.declared
+    queues = request.queues
+    declared = request.declared
     partial = session.get_state(PartialSurveys).try_read(
         session, request, expected=expected, now=now
     )
@@ -181,7 +182,8 @@ def survey(
         session, any_unfinished=bool(rows and rows[-1].any_type_pause), now=now
     )
     if restore_jobs_of_ended_pauses(session, pauses, housekeeping, now=now):
-        partial, rows = None, _read_complete_survey(session, request, now=now)
+        partial = None
+        rows = _read_complete_survey(session, request, now=now)
     # Paused queues count too, because the fast path may serve them once they are resumed.
     limited = frozenset(queue for queue in queues if _has_declared_limit(queue, declared))
     if not rows:

@@ -72,7 +72,8 @@ class SqlClaimTables(ClaimTables):
 
         While a job type is paused, this also parks some of its jobs.
         """
-        session, now = self._session, self._now
+        session = self._session
+        now = self._now
         queues = tuple(dict.fromkeys(self._request.queues))
         result, cost = survey(
             session,
@@ -149,7 +150,8 @@ class SqlClaimTables(ClaimTables):
     ) -> Mapping[Subqueue, Sequence[JobPosition]]:
         """Return the first claimable jobs of each subqueue."""
         jobs = read_jobs(self._session, self._claimable, subqueues, limit=limit)
-        floors, tuning = self._session.get_state(Floors), self._session.tuning
+        floors = self._session.get_state(Floors)
+        tuning = self._session.tuning
         if floors.queues:
             recent = JobPosition(self._now - tuning.commit_margin)
             keyed = (each for each in subqueues if each.key is not None)
@@ -187,11 +189,13 @@ class SqlClaimTables(ClaimTables):
         with self._transaction:
             yield
         self.committed += self._uncommitted
-        self._uncommitted, self._has_begun = [], False
+        self._uncommitted = []
+        self._has_begun = False
 
     def lock(self, keys: Collection[str], *, wait_for: str | None = None) -> set[str]:
         """Lock the keys that no other claim holds, until the end of the scope."""
-        session, acquired = self._session, set()
+        session = self._session
+        acquired = set()
         if not self._has_begun:
             # A claim that waits only for its first lock cannot deadlock.
             if wait_for is not None and self._begin_with_blocking_lock(wait_for):
@@ -208,7 +212,8 @@ class SqlClaimTables(ClaimTables):
 
     def _begin_with_blocking_lock(self, key: str) -> bool:
         """Begin a transaction that holds ``key``, if the database can wait a moment for it."""
-        executor, last_timeout = self._session.executor, self._session.get_state(_LastLockTimeout)
+        executor = self._session.executor
+        last_timeout = self._session.get_state(_LastLockTimeout)
         statement = self._session.database.lock_limit_key_with_timeout
         is_in_cooldown = (
             last_timeout.timed_out_at
@@ -240,7 +245,9 @@ class SqlClaimTables(ClaimTables):
 
     def lease_unlimited(self, subqueues: Sequence[Subqueue], *, limit: int) -> Sequence[LeasedJob]:
         """Lease jobs from plain subqueues whose queues have no limit."""
-        session, request, now = self._session, self._request, self._now
+        session = self._session
+        request = self._request
+        now = self._now
         jobs = session.database.lease_unlimited(session, request, subqueues, limit=limit, now=now)
         self.committed += jobs
         return jobs

@@ -69,7 +69,8 @@ def cancel_and_settle(
 
     Return the rows that were locked, as they were before, and the IDs of the running jobs.
     """
-    ids, ahead = list(job_ids), set[UUID]()
+    ids = list(job_ids)
+    ahead = set[UUID]()
     # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
     # lease while we hold jobs would deadlock, because all other transactions lock leases first.
     # The same goes for an older job ahead in a line, which the next try locks in the order of IDs.

@@ -103,7 +103,8 @@ def ancestors_of(session: Session, job_id: UUID) -> set[UUID]:
 
 def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None:
     """Let a running job wait for others; see ``Store.await_jobs``."""
-    executor, job = session.executor, {"job": job_id}
+    executor = session.executor
+    job = {"job": job_id}
     with executor.transaction():
         # Under this lock, no other transaction settles an edge into the job.
         executor.fetch(_LOCK_JOB, job)
@@ -161,7 +162,8 @@ def enqueue_with_keys_and_parents(
             )
             kinds |= {(parent, job.id): "inherited" for parent in inherited}
             if (ahead := keys.predecessors.get(job.id)) and ahead not in edges[job.id]:
-                edges[job.id][ahead], kinds[ahead, job.id] = EdgeMode.ON_ANY, "line"
+                edges[job.id][ahead] = EdgeMode.ON_ANY
+                kinds[ahead, job.id] = "line"
     order = sort_parents_first(
         tuple(edges), parents={child: tuple(parent_modes) for child, parent_modes in edges.items()}
     )

@@ -173,7 +173,8 @@ def _lock_last_jobs(
     session: Session, jobs: Sequence[NewJob], last_by_key: Mapping[str, LastJobWithKeyRow]
 ) -> dict[str, LastJobWithKeyRow]:
     """Lock the last job of each line, and return these jobs as they are now."""
-    executor, keys = session.executor, sorted_unique_keys(jobs)
+    executor = session.executor
+    keys = sorted_unique_keys(jobs)
     if session.database.lock_unique_key_holders(executor, keys, started=True):
         return read_last_jobs(session, jobs)
     if not last_by_key:
@@ -183,7 +184,8 @@ def _lock_last_jobs(
     )
     current = {row.unique_live: row for row in rows}
     if current.keys() != set(keys):  # A key may have got a new holder while we waited.
-        current, locked = read_last_jobs(session, jobs), {row.id for row in rows}
+        current = read_last_jobs(session, jobs)
+        locked = {row.id for row in rows}
         if changed_keys := [key for key, last in current.items() if last.id not in locked]:
             raise UniqueKeyHoldersChanged(changed_keys)
     return current
@@ -211,7 +213,8 @@ def _find_overdue_locked_debounced_jobs(
 def _insert_and_link_jobs(
     session: Session, plan: _SameKeyEnqueuePlan, holders: Collection[LastJobWithKeyRow]
 ) -> None:
-    executor, predecessors = session.executor, plan.before
+    executor = session.executor
+    predecessors = plan.before
     followed = set(predecessors.values())
     if stored := [last.id for last in holders if last.id in followed]:
         executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": stored})

@@ -100,9 +100,11 @@ def _raise_if_tenants_differ(
     """Raise if a new job and the stored job with its unique key have different tenants."""
     if not collisions:
         return
-    names, public = {tenants.TENANT_ID_TAG, *tenant_tags()}, {None, tenants.public_schema()}
+    names = {tenants.TENANT_ID_TAG, *tenant_tags()}
+    public = {None, tenants.public_schema()}
     for job, stored_id in collisions:
-        new_tags, stored_tags = json.loads(job.tags), stored.get(stored_id, {})
+        new_tags = json.loads(job.tags)
+        stored_tags = stored.get(stored_id, {})
         for name in names:
             if len({new_tags.get(name), stored_tags.get(name)} - public) > 1:
                 hint = (

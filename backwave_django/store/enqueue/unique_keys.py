@@ -200,7 +200,8 @@ def resolve_unique_keys(
 def _deduplicate_and_insert(
     session: Session, jobs: Sequence[NewJob], awaited: set[UUID], *, clock: datetime, last_try: bool
 ) -> UniqueKeyResolution:
-    database, executor = session.database, session.executor
+    database = session.database
+    executor = session.executor
 
     # 1. Read the holders, and lock those that are about to lose their keys.
     replacing = sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
@@ -248,9 +249,11 @@ def _plan_batch(
     awaited: Collection[UUID],
 ) -> _Plan:
     """Decide about each job in turn. No job that one of the batch has ``awaited`` is replaced."""
-    plan, protected = _Plan([], {}, {}, set()), set(awaited)
+    plan = _Plan([], {}, {}, set())
+    protected = set(awaited)
     for job in jobs:
-        key, policy = str(job.unique_key), job.if_duplicate
+        key = str(job.unique_key)
+        policy = job.if_duplicate
         holder = plan.winners.get(key) or live.get(key)
         if holder is None or (holder.id == stopping.get(key) and policy is not IfDuplicate.REJECT):
             holder = ended.get((key, policy))

@@ -115,7 +115,8 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """Update the children of ended parents, and end jobs past deadlines; see ``Store.settle``."""
     pending = get_cached_pending_sweeps(session, Sweep.SETTLE, now=now)
     deleted_parents = _find_deleted_parents(session, limit=limit) if pending.linked else []
-    is_queued, last_row_id = pending.last_queued is not None, pending.last_queued or 0
+    is_queued = pending.last_queued is not None
+    last_row_id = pending.last_queued or 0
     unsettled_rows = (
         _find_settle_rows_of_ended_parents(session, last_row_id=last_row_id, limit=limit)
         if is_queued and not deleted_parents

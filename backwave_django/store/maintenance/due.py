@@ -122,7 +122,9 @@ def query_pending_sweeps(
         cache.checks_without_orphans += 1
     elif not pending.orphaned:
         cache.checks_without_orphans = 0
-    cache.pending, cache.at, cache.unused = pending, now or pending.clock, set(Sweep) - {used_by}
+    cache.pending = pending
+    cache.at = now or pending.clock
+    cache.unused = set(Sweep) - {used_by}
     return pending
 
 

@@ -271,7 +271,8 @@ class _LastLeaseSweep(Struct):
 
 def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """End expired leases, and reschedule leased jobs without one; see ``Store.expire_leases``."""
-    last_sweep, count = session.get_state(_LastLeaseSweep), 0
+    last_sweep = session.get_state(_LastLeaseSweep)
+    count = 0
     # The check for work reads all leases, so it is not repeated for each batch of a backlog.
     if last_sweep.was_full:
         expired = _find_expired_leases(session, _SELECT_MORE_EXPIRED_LEASES, limit=limit, now=now)

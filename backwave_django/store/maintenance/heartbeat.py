@@ -193,7 +193,8 @@ def _heartbeat_without_renewal(
 
     It only reads stop requests, and stores progress, logs and stacks.
     """
-    executor, pump = session.executor, {"pump": beat.pump_id}
+    executor = session.executor
+    pump = {"pump": beat.pump_id}
     cancel_requests = dict(executor.fetch(*SELECT_OWNED_LEASES.bind(session, pump)))
     (signals,) = executor.fetch(
         SELECT_DRAIN_REQUEST_AND_PEERS,

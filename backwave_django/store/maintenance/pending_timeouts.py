@@ -42,10 +42,8 @@ def decode_timeout(text: str | None, *, lease_id: UUID, job_id: UUID) -> Outcome
         return None
     values = structs.asdict(stored)
     del values["in_transaction"]
-    failure, is_final = (
-        Failure(values.pop("error_class"), values.pop("message"), values.pop("traceback")),
-        not values["due_at"],
-    )
+    failure = Failure(values.pop("error_class"), values.pop("message"), values.pop("traceback"))
+    is_final = not values["due_at"]
     return Outcome(
         lease_id=lease_id,
         job_id=job_id,

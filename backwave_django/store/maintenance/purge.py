@@ -413,7 +413,8 @@ def _purge_batch_halving_on_fk_error(
     then halved until it succeeds or has a single job, which stays for a day.
     """
     batch = session.get_state(_ReducedPurgeBatchSize)
-    size, is_referenced = min(batch.reduced or limit, limit), False
+    size = min(batch.reduced or limit, limit)
+    is_referenced = False
     while True:
         try:
             count, kept = _purge_batch(session, targets, limit=size, keep=is_referenced, now=now)
@@ -615,9 +616,12 @@ def _find_jobs_still_needed(
 
     ``known`` says for workflows and other jobs whether they are needed. New findings are added.
     """
-    needed, visited, rows = set[UUID](), set[UUID](), list[_KeepReasonRow]()
+    needed = set[UUID]()
+    visited = set[UUID]()
+    rows = list[_KeepReasonRow]()
     batch_ids = {job.id for job in jobs}
-    frontier, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
+    frontier = {key for job in jobs for key in job if key}
+    fetch = session.executor.fetch
     for _ in range(MAX_DEPENDENCY_DEPTH):
         visited |= frontier
         cached = (frontier - batch_ids) & known.keys()
@@ -653,7 +657,8 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
 
     Without ``may_wait``, a job stays if another transaction has locked a job with the same key.
     """
-    fetch, ids = session.executor.fetch, [job.id for job in jobs]
+    fetch = session.executor.fetch
+    ids = [job.id for job in jobs]
     # Keeping a success for these others would keep its key from being used again.
     repeats = sorted(
         find_jobs_already_done(
@@ -662,7 +667,8 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
     )
     if repeats and not may_wait:
         locked = {row.id for row in fetch(_TRY_LOCK_JOBS, {"jobs": repeats})}
-        busy, repeats = sorted(set(repeats) - locked), sorted(locked)
+        busy = sorted(set(repeats) - locked)
+        repeats = sorted(locked)
         staying = (
             {row.id for row in fetch(_SELECT_JOBS_WITH_SAME_KEYS, {"jobs": ids, "ids": busy})}
             if busy

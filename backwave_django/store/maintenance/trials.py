@@ -78,7 +78,8 @@ WHERE id {any:leases}
 
 def start_trials(session: Session, request: TrialRequest, *, now: datetime) -> TrialResult:
     """Record which suspects wait, and start those that may; see ``Store.start_trials``."""
-    executor, expires_at = session.executor, now + request.lease_duration
+    executor = session.executor
+    expires_at = now + request.lease_duration
     with executor.transaction():
         if waiting := _try_lock(session, request.waiting):
             executor.execute(_MARK_WAITING, {"leases": waiting, "stage": TrialStage.WAITING.value})

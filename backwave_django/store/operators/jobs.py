@@ -98,7 +98,8 @@ def run_now(
     """Make scheduled jobs due now; see ``Store.run_now``."""
     with audited_transaction(session, actor, now) as audit:
         locked = lock_jobs(session, job_ids)
-        results, due = {}, {}
+        results = {}
+        due = {}
         for job_id in dict.fromkeys(job_ids):
             after = job = locked.get(job_id)
             results[job_id] = result = action_result_for_state(
@@ -137,7 +138,8 @@ def move(
     """Change the queue or priority of waiting jobs; see ``Store.move``."""
     with audited_transaction(session, actor, now) as audit:
         locked = lock_jobs(session, job_ids)
-        results, moved = {}, {}
+        results = {}
+        moved = {}
         for job_id in dict.fromkeys(job_ids):
             job = locked.get(job_id)
             results[job_id] = result = action_result_for_state(

@@ -254,7 +254,9 @@ class Requeuer(Struct):
         self.session.executor.execute_many(_RESET_DEPENDENCY, self._pending_edge_rows)
         if self._requeued:
             self.session.executor.execute(_SETTLE_GATHER_DEPENDENCIES, {"jobs": self._requeued})
-        self._pending_job_rows, self._pending_edge_rows, self._requeued = [], [], []
+        self._pending_job_rows = []
+        self._pending_edge_rows = []
+        self._requeued = []
 
 
 @retry_after_deadlock
@@ -273,7 +275,8 @@ def requeue(
     with audited_transaction(session, actor, now) as audit:
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
-        requeuer.may_repeat, requeuer.outdated = may_repeat, outdated
+        requeuer.may_repeat = may_repeat
+        requeuer.outdated = outdated
         audit_fields = requeue_start_audit_fields(
             from_beginning=from_beginning, from_step=from_step
         )
@@ -302,7 +305,8 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
 
     No locks.
     """
-    requested, ids = set(job_ids), _add_cancelled_descendants(session, job_ids)
+    requested = set(job_ids)
+    ids = _add_cancelled_descendants(session, job_ids)
     if len(ids) == len(requested):
         return 0
     edges = read_parent_edges(session, ids)
@@ -440,7 +444,8 @@ def _requeue_and_audit(
     if isinstance(step, str) and (
         refusal := find_requeue_from_step_error(requeuer.session, job_id, step)
     ):
-        result, detail = ActionResult.REFUSED, refusal
+        result = ActionResult.REFUSED
+        detail = refusal
     else:
         result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
     state = requeuer.states[job_id]

@@ -87,7 +87,8 @@ def rerun(
 ) -> tuple[ActionAnswer, ...]:
     """Enqueue a copy of each succeeded job; see ``Store.rerun``."""
     with audited_transaction(session, actor, now) as audit:
-        locked, results = lock_jobs(session, job_ids), {}
+        locked = lock_jobs(session, job_ids)
+        results = {}
         is_incomplete = cache(partial(_is_workflow_incomplete, session))
         for job_id in sort_by_unique_key(list(dict.fromkeys(job_ids)), locked):
             job = locked.get(job_id)
@@ -173,7 +174,8 @@ def _enqueue_copy(
 ) -> EnqueueResult:
     (original,) = session.executor.fetch(_SELECT_ORIGINAL, {"job": job.id})
     # In a workflow of its own, the copy still finds the outputs of earlier steps by their names.
-    ids, workflow = {job.id: new_id()}, original.workflow and new_id()
+    ids = {job.id: new_id()}
+    workflow = original.workflow and new_id()
     (copy,) = build_job_copies(session, ids, workflow=workflow, now=now)
     tags = dict_or_empty(json.loads(copy.tags)) | {RERUN_OF_TAG: str(job.id)}
     policy = IfDuplicate.WAIT if job.if_duplicate == IfDuplicate.WAIT else IfDuplicate.ALLOW

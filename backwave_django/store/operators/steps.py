@@ -136,16 +136,21 @@ def end_wait(
 ) -> ActionAnswer:
     """End a job's sleep now, or make its wait for an event time out; see ``Store.end_wait``."""
     with audited_transaction(session, actor, now) as audit:
-        job, after = lock_jobs(session, [job_id]).get(job_id), {}
+        job = lock_jobs(session, [job_id]).get(job_id)
+        after = {}
         if job is None:
             action_result = job_gone_result(job_id)
         else:
             waits = _read_current_waits(session, job)
-            result, detail, wait = ActionResult.DONE, "", choose_wait_to_end(waits, name)
+            result = ActionResult.DONE
+            detail = ""
+            wait = choose_wait_to_end(waits, name)
             if isinstance(wait, str):
-                result, detail = ActionResult.REFUSED, wait
+                result = ActionResult.REFUSED
+                detail = wait
             elif _is_wait_over(session, job, wait, now=now):
-                result, detail = ActionResult.CONFLICT, "the wait is already over"
+                result = ActionResult.CONFLICT
+                detail = "the wait is already over"
             else:
                 after = {"wait": wait.name}
                 _expire_wait_and_wake_job(session, job, waits, wait, now=now)

@@ -250,7 +250,8 @@ def _state_counts_for_audit(members: Mapping[UUID, StateAndCause]) -> dict[str, 
 
 
 def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
-    session, now = action.session, action.now
+    session = action.session
+    now = action.now
     unfinished = [
         job_id
         for job_id, member in action.read_job_states().items()

@@ -65,10 +65,12 @@ def _scheduled_job_segments(*, in_one_queue: bool) -> tuple[Segment, Segment]:
     """Return the segments of the scheduled jobs without a limit key, and of those with one."""
     # MariaDB sorts all rows if the order names a column that a condition keeps constant.
     queue = () if in_one_queue else ("queue",)
-    keyed_columns, keyed_index = (*queue, "limit_key"), "backwave_job_claim_keyed"
+    keyed_columns = (*queue, "limit_key")
+    keyed_index = "backwave_job_claim_keyed"
     if queue and load_database_backend(get_config().database).is_stepwise:
         # MySQL has no partial indexes. Only this one keeps the keyed jobs of all queues together.
-        keyed_columns, keyed_index = ("limit_key", "queue"), "backwave_job_claim"
+        keyed_columns = ("limit_key", "queue")
+        keyed_index = "backwave_job_claim"
     return (
         Segment(
             columns=(*queue, *START_ORDER_COLUMNS),

@@ -123,7 +123,8 @@ def _build_ended_job(row: _EndedJobRow, finished_at: datetime) -> EndedJob:
 
 def _add_outcome_details(row: _EndedJobRow, outcome: Outcome) -> EndedJob:
     """Return an ended job with its last error, which is masked because it will be sent on."""
-    failure, secrets = outcome.failure, JobSecrets(row.wire_name, row.payload)
+    failure = outcome.failure
+    secrets = JobSecrets(row.wire_name, row.payload)
     return replace(
         _build_ended_job(row, outcome.finished_at),
         attempt=row.spent if outcome.kind in ATTEMPT_USING_KINDS else row.spent + 1,

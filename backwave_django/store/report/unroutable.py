@@ -131,7 +131,8 @@ def _decide_unroutable_outcome(
         known = (pump.wire_names.get(job.wire_name) for pump in pumps if pump.id == job.pump_id)
         version = max([version, *(number + 1 for number in known if isinstance(number, int))])
     capable_pumps = [pump.id for pump in pumps if pump.can_run(job.queue, job.wire_name, version)]
-    since, grace = job.unroutable_since or now, session.settings.unroutable_grace
+    since = job.unroutable_since or now
+    grace = session.settings.unroutable_grace
     if should_quarantine(reason, since=since, grace=grace, is_known=bool(capable_pumps), now=now):
         return outcome._replace(state=JobState.QUARANTINED, cause=Cause.UNROUTABLE, due_at=None)
     if reason is UnroutableReason.ARGUMENTS or not capable_pumps or job.pump_id in capable_pumps:

@@ -92,12 +92,12 @@ def save_schedule(
         if updated is not None and row is not None:
             _save_changes_and_log_skips(session, [(row, updated)])
         elif updated is not None and not insert_schedule(session, updated):
-            updated, result, detail = None, ActionResult.CONFLICT, "the name was just taken"
+            updated = None
+            result = ActionResult.CONFLICT
+            detail = "the name was just taken"
         action = "create" if row is None else "change"
-        before, after = (
-            transitions.to_audit_values(row),
-            transitions.to_audit_values(updated or row),
-        )
+        before = transitions.to_audit_values(row)
+        after = transitions.to_audit_values(updated or row)
         return _audit_and_build_result(
             audit, action, spec.name, (result, detail), before=before, after=after
         )
@@ -185,7 +185,8 @@ def _apply_audited_transition(
         updated, result, detail = transition(row)
         if updated is not None:
             update_schedules(session, [updated])
-        before, after = {"enabled": row.enabled}, {"enabled": (updated or row).enabled}
+        before = {"enabled": row.enabled}
+        after = {"enabled": (updated or row).enabled}
         return _audit_and_build_result(
             audit, action, name, (result, detail), before=before, after=after
         )

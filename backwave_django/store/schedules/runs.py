@@ -71,10 +71,13 @@ def load_due_schedules(
     session: Session, query: DueSchedulesQuery, *, now: datetime
 ) -> SchedulePage:
     """Return a page of due schedules; see ``Store.load_due_schedules``."""
-    until, after, has_non_runtime_schedules = query.until or now, query.after, False
+    until = query.until or now
+    after = query.after
+    has_non_runtime_schedules = False
     if after is None:
         pending = query_pending_sweeps(session, now=None)
-        first_run_at, has_non_runtime_schedules = pending.first_run, bool(pending.scheduled)
+        first_run_at = pending.first_run
+        has_non_runtime_schedules = bool(pending.scheduled)
         if first_run_at is None or first_run_at > until:
             return SchedulePage(
                 schedules=(),
@@ -117,7 +120,9 @@ def enqueue_runs(
             session, [name for name, row in rows.items() if row.spec.no_overlap]
         )
         taken = _find_enqueued_runs(session, decisions)
-        results, updated, jobs = [], [], []
+        results = []
+        updated = []
+        jobs = []
         for decision in decisions:
             row, result = transitions.apply_decision(
                 rows.get(decision.name),
@@ -128,7 +133,8 @@ def enqueue_runs(
             job_id = None
             if row is not None and result is ScheduledRunStatus.ENQUEUED:
                 # A schedule that was saved again meanwhile already has current keys.
-                row, job_id = replace(row, spec=specs.get(row.spec, row.spec)), session.new_id()
+                row = replace(row, spec=specs.get(row.spec, row.spec))
+                job_id = session.new_id()
                 jobs.append(row.job(job_id, scheduled_time=decision.scheduled_time, now=now))
             updated += [] if row is None else [row]
             results.append(ScheduledRunResult(decision.name, result, job_id))

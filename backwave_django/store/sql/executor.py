@@ -152,7 +152,8 @@ class PumpConnection(Executor):
                 yield
             return
         self.execute_raw(self.begin)
-        self._in_transaction, self._savepoint_count = True, 0
+        self._in_transaction = True
+        self._savepoint_count = 0
         try:
             self._on_begin()
             yield

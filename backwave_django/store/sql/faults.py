@@ -94,7 +94,10 @@ _MYSQL_PERMANENT_CODES: Final = frozenset(
         *(1142, 1143, 1175, 1665),  # privileges and settings
     }
 )
-_MYSQL_DUPLICATE, _MYSQL_LOCK_TIMEOUT, _MYSQL_DEADLOCK, MYSQL_NO_SAVEPOINT = 1062, 1205, 1213, 1305
+_MYSQL_DUPLICATE = 1062
+_MYSQL_LOCK_TIMEOUT = 1205
+_MYSQL_DEADLOCK = 1213
+MYSQL_NO_SAVEPOINT = 1305
 
 #: States that have one cause in all likelihood, and what to do about it.
 _POOLER_ADVICE: Final = (

@@ -92,7 +92,8 @@ def _collect_rows(executor: Executor, script: Statement[R]) -> Iterator[list[R]]
     columns = list(cast("Any", script.rows)._fields)
 
     def collect(execute: Callable[..., object], *arguments: Any) -> object:
-        result, cursor = execute(*arguments), arguments[-1]["cursor"]
+        result = execute(*arguments)
+        cursor = arguments[-1]["cursor"]
         while True:
             if [column.name for column in cursor.description or ()] == columns:
                 rows.extend(executor.values.rows(script, cursor))

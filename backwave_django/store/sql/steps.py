@@ -52,7 +52,8 @@ def chunked_statement(text: str, rows: type[Any] = tuple, **forms: Any) -> State
     index for a long list. The statement must treat each item by itself. The caller's transaction
     holds the parts together.
     """
-    statement, is_select = Statement(text, rows, **forms), _is_select(text)
+    statement = Statement(text, rows, **forms)
+    is_select = _is_select(text)
 
     def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
         lists = {name: value for name, value in parameters.items() if isinstance(value, list)}
@@ -198,7 +199,8 @@ class SkipScan(Generic[R]):
         then: tuple[str, ...],
         page: int = 32,
     ) -> None:
-        self._group_by, self._page_size = by, page
+        self._group_by = by
+        self._page_size = page
         # As a comparison of rows, this would read all entries before the one that it wants.
         after_last_group = " OR ".join(
             " AND ".join(

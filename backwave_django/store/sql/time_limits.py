@@ -66,9 +66,11 @@ def mysql_time_limit(connection: Any, *, seconds: float) -> Iterator[None]:
 
     Raises ``StatementTimeout``.
     """
-    name, value = "max_execution_time", float(int(seconds * 1000))
+    name = "max_execution_time"
+    value = float(int(seconds * 1000))
     if connection.mysql_is_mariadb:
-        name, value = "max_statement_time", seconds
+        name = "max_statement_time"
+        value = seconds
     with connection.cursor() as cursor:
         cursor.execute(f"SET @backwave_limit = @@{name}, {name} = {value:g}")
     try:
@@ -92,7 +94,8 @@ def sqlite_time_limit(connection: BaseDatabaseWrapper, *, seconds: float) -> Ite
     Raises ``StatementTimeout``.
     """
     connection.ensure_connection()
-    calls, max_calls = count(1), int(_PROGRESS_CALLS_PER_SECOND * seconds)
+    calls = count(1)
+    max_calls = int(_PROGRESS_CALLS_PER_SECOND * seconds)
     connection.connection.set_progress_handler(
         lambda: next(calls) > max_calls, _STEPS_PER_PROGRESS_CALL
     )

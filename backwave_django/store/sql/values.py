@@ -128,15 +128,14 @@ def build_row_factory(
 
     The first field may be a named tuple itself: its columns come first.
     """
-    field_types, make = _get_field_types(rows), _get_namedtuple_constructor(rows)
+    field_types = _get_field_types(rows)
+    make = _get_namedtuple_constructor(rows)
     first_type = next(iter(field_types.values()))
     if hasattr(first_type, "_fields"):
         _, *others = field_types.items()
-        field_types, size, make_nested = (
-            _get_field_types(first_type) | dict(others),
-            len(first_type._fields),
-            _get_namedtuple_constructor(first_type),
-        )
+        field_types = _get_field_types(first_type) | dict(others)
+        size = len(first_type._fields)
+        make_nested = _get_namedtuple_constructor(first_type)
 
         def make(row: Sequence[Any]) -> R:
             return rows(make_nested(row[:size]), *row[size:])

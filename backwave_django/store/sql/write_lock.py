@@ -34,7 +34,8 @@ def yield_to_other_writers(session: Session) -> None:
     """
     if not session.database.has_one_writer or connections[session.executor.using].in_atomic_block:
         return
-    work, now = session.get_state(_WorkSinceLastPause), time.perf_counter()
+    work = session.get_state(_WorkSinceLastPause)
+    now = time.perf_counter()
     work.since = work.since or now
     if now - work.since >= MAX_SECONDS_BETWEEN_PAUSES:
         _sleep(_PAUSE_SECONDS)

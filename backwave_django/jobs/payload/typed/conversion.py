@@ -170,7 +170,8 @@ class Converter:
         return converted
 
     def _build_object(self, value: dict[str, Any], cls: Any) -> Any:
-        annotations, names = resolve_annotations(cls), map_keys_to_fields(cls)
+        annotations = resolve_annotations(cls)
+        names = map_keys_to_fields(cls)
         data = remove_labels(value, cls)
         for key in data.keys() - names.keys():
             raise ValueRefused(f"{cls.__name__} has no field {key!r}")

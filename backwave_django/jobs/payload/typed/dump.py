@@ -86,7 +86,8 @@ class _Dumper:
 
     def _dump_object(self, value: Any, expected: tuple[type, ...], depth: int) -> StoredObject:
         cls: Any = type(value)
-        unwrap, layout = classes.find_unwrapper(cls), find_layout(cls)
+        unwrap = classes.find_unwrapper(cls)
+        layout = find_layout(cls)
         is_named_tuple = layout and issubclass(cls, tuple)
         if not (unwrap or is_named_tuple or cls in classes.MAPPINGS or classes.is_typed_class(cls)):
             raise unsupported_type_error(cls)
@@ -121,8 +122,10 @@ class _Dumper:
         raise ValueRefused(f"this {type(value).__name__} would not come back the same")
 
     def _dump_state(self, value: Any, layout: Layout, stored: StoredObject, depth: int) -> None:
-        state, checksums = layout.read(value), []
-        stored.fields, stored.unset = {}, state.unset
+        state = layout.read(value)
+        checksums = []
+        stored.fields = {}
+        stored.unset = state.unset
         for name, item in state.fields.items():
             if (field := layout.fields.get(name)) is None:
                 stored.fields[name] = at_key(name, self.dump, item, (), depth)

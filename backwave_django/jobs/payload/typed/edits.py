@@ -103,7 +103,8 @@ def restore_untouched(original: Any, submitted: Any, *, is_in_object: bool = Fal
 def apply_edit(original: Any, edited: Any) -> Any:
     """Return ``edited``, which began as ``to_plain(original)``, with the original's classes."""
     if type(edited) is ObjectFields and type(original) is StoredObject:
-        original, edited = edited.origin or original, dict(edited)
+        original = edited.origin or original
+        edited = dict(edited)
     if _is_unchanged(to_plain(original), edited):
         return _mark_objects(original)
     cls = type(edited)

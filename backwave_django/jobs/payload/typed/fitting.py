@@ -96,7 +96,8 @@ class Fitter:
         has_only_classes = all(isinstance(member, type) for member in members)
         if self._convert is None or has_only_classes:
             return self._convert_without_loss(value, union)
-        candidates, errors = [], []
+        candidates = []
+        errors = []
         for member in sorted(members, key=lambda each: each is NoneType):
             try:
                 candidates.append((member, self.fit(deepcopy(value), member)))

@@ -90,9 +90,11 @@ def check_keys(data: Any, converted: Any, *, is_in_model: bool = False) -> Itera
     cls: Any = type(converted)
     pairs: list[tuple[Any, Any]] = []
     if getattr(cls, "__pydantic_root_model__", False):
-        pairs, is_in_model = [(data, converted.root)], True
+        pairs = [(data, converted.root)]
+        is_in_model = True
     elif type(data) is dict and (layout := find_layout(cls)):
-        fields, is_in_model = map_keys_to_fields(cls), is_in_model or is_pydantic_class(cls)
+        fields = map_keys_to_fields(cls)
+        is_in_model = is_in_model or is_pydantic_class(cls)
         for key, item in remove_labels(data, cls).items():
             if key in fields:
                 pairs.append((item, getattr(converted, fields[key], None)))

@@ -144,7 +144,8 @@ class _StructLayout(Layout):
 
 class _NamedTupleLayout(Layout):
     def _find_fields(self) -> dict[str, Field]:
-        annotations, defaults = resolve_annotations(self.cls), self.cls._field_defaults
+        annotations = resolve_annotations(self.cls)
+        defaults = self.cls._field_defaults
         return {
             name: Field(
                 name,
@@ -179,7 +180,9 @@ class _ModelLayout(Layout):
     def restore(self, state: State) -> Any:
         from pydantic_core import PydanticUndefined  # noqa: PLC0415
 
-        attributes, extra, private = dict(state.attributes), dict(state.fields), {}
+        attributes = dict(state.attributes)
+        extra = dict(state.fields)
+        private = {}
         fields = {name: extra.pop(name) for name in self.fields}
         for name, declared in self.cls.__private_attributes__.items():
             if name in attributes:

@@ -89,7 +89,8 @@ class _Loader:
 
     def _load_rebuilt(self, value: Any, expected: tuple[type, ...]) -> Any:
         """Restore each moved object whose class the annotation of its new place allows."""
-        cls, load = type(value), self._load_rebuilt
+        cls = type(value)
+        load = self._load_rebuilt
         if cls is list or cls is tuple:
             return cls([at_key(n, load, item, expected) for n, item in enumerate(value)])
         if cls is ObjectFields and value.origin and self._is_expected(value.origin, expected):
@@ -137,7 +138,9 @@ class _Loader:
         raise ValueRefused(f"{cls.__name__} is not the kind of class that was stored")
 
     def _load_state(self, stored: StoredObject, layout: Layout) -> State:
-        remaining, unset, class_name = dict(stored.fields or {}), [], layout.cls.__name__
+        remaining = dict(stored.fields or {})
+        unset = []
+        class_name = layout.cls.__name__
         fields: dict[str, Any] = {}
         originals: dict[str, object] = {}
         for name, field in layout.fields.items():
@@ -174,7 +177,8 @@ class _Loader:
         stored: StoredObject,
         originals: dict[str, object],
     ) -> Any:
-        value, config = self.load(item, field.classes), layout.pydantic_config
+        value = self.load(item, field.classes)
+        config = layout.pydantic_config
         if isinstance(item, Edited):
             if config is None:
                 return self._converter.convert(value, field.annotation)
@@ -261,7 +265,8 @@ def _validate_changes(
         if name in edited
         if fits(state.fields[name], field.annotation, pydantic_config=layout.pydantic_config)
     }
-    renamed, class_name = {name for name in fitting if edited[name].is_renamed}, layout.cls.__name__
+    renamed = {name for name in fitting if edited[name].is_renamed}
+    class_name = layout.cls.__name__
     try:
         validated = validate_edit(layout, state, [*edited.keys() - renamed, *added])
     except ValueRefused:

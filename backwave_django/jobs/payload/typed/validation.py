@@ -34,7 +34,8 @@ def validate_edit(layout: Layout, state: State, changed: Collection[str]) -> Sta
     The fields that have not ``changed`` were validated before, and must stay as they are: a
     validator that hashes or scales one would do so twice.
     """
-    derived, new = _find_derived_fields(layout), _create_anew(layout, state)
+    derived = _find_derived_fields(layout)
+    new = _create_anew(layout, state)
     fields = dict(state.fields)
     for name, item in new.fields.items():
         if name in derived or name in changed or name not in fields:
@@ -86,7 +87,8 @@ def _validate_originals(
         return [{}]
     with suppress(Exception):
         return [_create_anew(layout, state).fields]
-    alone, config = {}, layout.pydantic_config  # The error may be that of an unchanged field.
+    alone = {}  # The error may be that of an unchanged field.
+    config = layout.pydantic_config
     for name, value in originals.items():
         declared = layout.fields[name].annotation
         annotation = add_field_validators(declared, owner=layout.cls, name=name)

@@ -137,10 +137,8 @@ class ResumableChunkLoops:
         # The source only tells several loops without names apart, and it may have changed since.
         is_unambiguous = is_named or f"{LOOP_PREFIX}2" not in saved
         if isinstance(rows, QuerySet):
-            ordered, last_pk = (
-                _order_by_primary_key(rows),
-                _parse_loop_position(position, _LAST_PK_KEY),
-            )
+            ordered = _order_by_primary_key(rows)
+            last_pk = _parse_loop_position(position, _LAST_PK_KEY)
             queryset_digest = _checksum_queryset_filters(rows)
             if not is_named and digest not in {None, queryset_digest}:
                 raise UsageError(_ROWS_CHANGED_MESSAGE)
@@ -148,14 +146,12 @@ class ResumableChunkLoops:
             chunks = _iter_chunks_by_primary_key(
                 ordered, size, last_pk=last_pk, digest=queryset_digest, rows_yielded=rows_yielded
             )
-            done, remaining = (
-                rows_yielded or 0,
-                ordered if last_pk is None else ordered.filter(pk__gt=last_pk),
-            )
+            done = rows_yielded or 0
+            remaining = ordered if last_pk is None else ordered.filter(pk__gt=last_pk)
             total: Callable[[], int | None] = cache(lambda: done + remaining.count())
         elif is_finished and is_unambiguous:
             done = position.get(_ROW_COUNT_KEY, 0) if isinstance(position, dict) else 0
-            chunks, total = iter(()), lambda: done
+            return _skip_finished_loop(report, done=done)
         else:
             done = _parse_loop_position(position, _ROW_COUNT_KEY) or 0
             if isinstance(rows, set | frozenset):
@@ -171,8 +167,7 @@ class ResumableChunkLoops:
             if is_finished:
                 next(chunks, None)  # This compares the source with the digest.
         if is_finished:
-            report(done, lambda: done)
-            return iter(())
+            return _skip_finished_loop(report, done=done)
         return self._iter_checkpoint_blocks(
             _iter_with_progress(chunks, report, done=done, total=total), name=position_key
         )
@@ -182,7 +177,8 @@ class ResumableChunkLoops:
 
         This passes over the numbers of loops that this replay skips.
         """
-        checkpoints, call = self._checkpoints, current_remembered_call.get()
+        checkpoints = self._checkpoints
+        call = current_remembered_call.get()
         while True:
             self._unnamed_count += 1
             name = (
@@ -332,14 +328,16 @@ def _iter_chunks_by_offset(
     key: _RowKey | None = None,
     is_checked: bool = True,
 ) -> _ChunksWithPositions:
-    iterator, fingerprint = iter(rows), RowFingerprint(rows)
+    iterator = iter(rows)
+    fingerprint = RowFingerprint(rows)
     count = digest = 0
     are_rows_scalar = True
 
     def add_to_digests(row: object) -> None:
         nonlocal count, digest, are_rows_scalar
         row = row if key is None else _compute_row_key(row, key)
-        count, digest = count + 1, _add_row_to_checksum(digest, row)
+        count = count + 1
+        digest = _add_row_to_checksum(digest, row)
         are_rows_scalar = are_rows_scalar and (
             isinstance(row, _STABLE_SCALAR_TYPES) or bool(_get_row_identity(row))
         )
@@ -385,10 +383,12 @@ def _iter_unpageable_chunks(
     except UsageError:
         if found is None:
             raise
-        first, has_moved = [], True
+        first = []
+        has_moved = True
     if found is not None and has_moved:
         # Any later rows may be finished ones that have moved to the end.
-        rows, remaining = rows[: found.stop], remaining.only(slice(found.stop))
+        rows = rows[: found.stop]
+        remaining = remaining.only(slice(found.stop))
         chunks = _iter_chunks_by_offset(
             iter(rows), size, done=found.start, saved_digest=None, key=key, is_checked=False
         )
@@ -451,6 +451,12 @@ def _has_non_pk_ordering(rows: QuerySet[Any], ordering: Sequence[object]) -> boo
     return bool(ordering) and ordering[0] not in [
         sign + name for name in ("pk", pk_field.name, pk_field.attname)
     ]
+
+
+def _skip_finished_loop(report: _ProgressCallback, *, done: int) -> Iterator[Any]:
+    """Report a loop that an earlier attempt has finished, and return no chunks."""
+    report(done, lambda: done)
+    return iter(())
 
 
 def _order_by_primary_key(rows: QuerySet[Any]) -> QuerySet[Any]:

@@ -140,7 +140,8 @@ class StepScheduler:
         """
         with self._cancel_job_if_attempt_ends():
             number = next(self._wait_numbers)
-            pending, waits = await self._begin_step(begin), self._waits()
+            pending = await self._begin_step(begin)
+            waits = self._waits()
             if not self._is_only_running_task():
                 key = ReplayMarker.OVER.key(pending.wait.name)
                 saved = self._checkpoints.saved.rows.get(key)
@@ -279,10 +280,8 @@ class StepScheduler:
     async def _park_until_resumed(
         self, saved_row_id: int | None, wait: PendingWait | None, number: int = 0
     ) -> None:
-        task, parked = (
-            _get_current_task(),
-            _ParkedStep(self.loop.create_future(), saved_row_id, wait, number),
-        )
+        task = _get_current_task()
+        parked = _ParkedStep(self.loop.create_future(), saved_row_id, wait, number)
         self._parked[task] = parked
         self._signal_state_change()
         if self._scheduler_task is None or self._scheduler_task.done():
@@ -429,7 +428,8 @@ class StepScheduler:
     def _pick_task_with_oldest_ended_wait(
         self, parked: dict[Task, _ParkedStep], *, is_idle: bool
     ) -> list[Task]:
-        now, ended_waits = self._waits().now() if parked else None, []
+        now = self._waits().now() if parked else None
+        ended_waits = []
         for task, step in parked.items():
             if now and step.wait and (ended_at := step.wait.ended_at(now)):
                 ended_waits.append(
@@ -499,7 +499,8 @@ class StepScheduler:
 
         Each replay would reset that timeout.
         """
-        timeout_seconds, now = tasks.seconds_until_next_timeout(job_tasks), self._waits().now()
+        timeout_seconds = tasks.seconds_until_next_timeout(job_tasks)
+        now = self._waits().now()
         remaining_seconds = [
             (pending.wait.until - now).total_seconds()
             for pending in waits

@@ -89,9 +89,11 @@ def seconds_until_next_timeout(tasks: Collection[Task]) -> float | None:
 
 
 def _iter_timeout_seconds(tasks: Collection[Task]) -> Iterator[float]:
-    loop, blockers = asyncio.get_running_loop(), {get_awaited_future(task) for task in tasks}
+    loop = asyncio.get_running_loop()
+    blockers = {get_awaited_future(task) for task in tasks}
     for timer in loop._scheduled:  # type: ignore[attr-defined]  # noqa: SLF001 - no public API
-        callback, arguments = timer._callback, timer._args  # noqa: SLF001 - asyncio has no API
+        callback = timer._callback  # noqa: SLF001 - asyncio has no API
+        arguments = timer._args  # noqa: SLF001 - asyncio has no API
         owner = getattr(callback, "__self__", None)
         if isinstance(owner, asyncio.Timeout):
             applies_to_tasks = getattr(owner, "_task", None) in tasks

@@ -250,10 +250,8 @@ class DurableWaits:
 
     def suspend(self, waits: Sequence[PendingWait]) -> Suspended:
         """Save what the job waits for, and return the exception that ends its attempt."""
-        checkpoints, saved_waits = (
-            self._checkpoints,
-            [_wait_with_slowest_gathered_job(pending) for pending in waits],
-        )
+        checkpoints = self._checkpoints
+        saved_waits = [_wait_with_slowest_gathered_job(pending) for pending in waits]
         values = encode_waits(saved_waits)
         if (data := self._progress.stored_data) is not None:
             values[PROGRESS_CHECKPOINT] = encode({saved_waits[0].name: data}, where="progress data")

@@ -204,7 +204,8 @@ class MySQLPumpConnection(PumpConnection):
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""
         super().drop()
-        cursor, self._cursor, self._transaction_error = self._cursor, None, None
+        cursor, self._cursor = self._cursor, None
+        self._transaction_error = None
         if cursor is not None:
             with suppress(*database_errors()):
                 cursor.connection.close()

@@ -120,7 +120,8 @@ class MySQL(Database):
 
     def find_settings_error(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
         """Return an error if the connection's settings would give wrong results, or ``None``."""
-        setting, options = f'DATABASES["{connection.alias}"]', connection.settings_dict["OPTIONS"]
+        setting = f'DATABASES["{connection.alias}"]'
+        options = connection.settings_dict["OPTIONS"]
         if str(options.get("isolation_level", "read committed")).lower() != "read committed":
             return ConfigurationError(
                 f"{setting} is not at READ COMMITTED, so two jobs could get one unique key.",

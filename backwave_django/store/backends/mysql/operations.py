@@ -120,7 +120,8 @@ def lock_unique_key_holders(
         and (problem := find_isolation_error(connections[executor.using]))
     ):
         raise problem
-    current, changed_keys = read_holders(), keys
+    current = read_holders()
+    changed_keys = keys
     locked: set[str] = set()
     while changed_keys:
         previous = current

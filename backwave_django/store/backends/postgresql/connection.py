@@ -226,7 +226,8 @@ class PostgresPumpConnection(PumpConnection):
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""
         super().drop()
-        connection, self._connection, self._cursor = self._connection, None, None
+        connection, self._connection = self._connection, None
+        self._cursor = None
         self._cursors.clear()
         if connection is not None:
             with suppress(psycopg.Error, OSError):

@@ -66,7 +66,8 @@ def examine_for_pump(
     """Find out what a pump has reached, and record whether a stated session mode is true."""
     import psycopg  # noqa: PLC0415
 
-    is_pooler, is_verified = is_behind_pooler(raw), False
+    is_pooler = is_behind_pooler(raw)
+    is_verified = False
     if is_pooler and is_session_mode_stated:
         # A full pool has no second session, and then the statement cannot be checked.
         with suppress(psycopg.OperationalError), closing(connect()) as other:
@@ -87,7 +88,8 @@ def has_dedicated_session(raw: Any, *, other: Any) -> bool:
 
     A pooler that shares sessions makes one of the two clients move, or gives both the same session.
     """
-    own_pid, other_pid = _query_backend_pid(raw), _query_backend_pid(other)
+    own_pid = _query_backend_pid(raw)
+    other_pid = _query_backend_pid(other)
     for _ in range(_SESSION_CHECKS):
         with other.transaction():
             if (_query_backend_pid(other), _query_backend_pid(raw)) != (other_pid, own_pid):

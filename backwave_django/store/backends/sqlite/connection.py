@@ -101,10 +101,8 @@ class SqlitePumpConnection(PumpConnection):
     def _run_statement(
         self, statement: Statement[Any], parameters: Mapping[str, object]
     ) -> sqlite3.Cursor:
-        connection, rendered = (
-            self._connection or self._ensure_connection(),
-            statement.render(self.database),
-        )
+        connection = self._connection or self._ensure_connection()
+        rendered = statement.render(self.database)
         return connection.execute(
             rendered.colons, self.values.bind_parameters(parameters, rendered.names)
         )
