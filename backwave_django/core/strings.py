@@ -3,6 +3,7 @@
 PostgreSQL rejects NUL characters, and a lone surrogate is invalid in every encoding.
 """
 
+import json
 import re
 import shlex
 from collections.abc import Container, Iterable
@@ -82,8 +83,11 @@ def make_storable(text: str) -> str:
 
 
 def to_ascii(text: str) -> str:
-    """Replace all other characters with ``?``, for a database whose encoding lacks some of them."""
-    return text.encode("ascii", "replace").decode()
+    r"""Escape characters such as ``€`` as ``\u20ac``, for a database whose encoding lacks them.
+
+    These are the escapes of JSON, so a JSON document keeps its value.
+    """
+    return re.sub(r"[^\x00-\x7f\ud800-\udfff]", lambda match: json.dumps(match[0])[1:-1], text)
 
 
 def dict_or_empty(value: object) -> dict[str, Any]:

@@ -1,3 +1,5 @@
+import json
+
 import pytest
 
 from backwave_django.core.strings import (
@@ -7,6 +9,7 @@ from backwave_django.core.strings import (
     make_storable,
     mask_passwords,
     strings_in_list,
+    to_ascii,
 )
 
 
@@ -54,3 +57,8 @@ def test_only_texts_are_names():
     assert strings_in_list(["a", 1, None, ["b"], "c"]) == ["a", "c"]
     assert strings_in_list({"a": 1}) == strings_in_list("abc") == strings_in_list(None) == []
     assert dict_or_empty({"a": 1}) == {"a": 1}
+
+
+def test_ascii_escapes_keep_the_value_of_json():
+    document = to_ascii('["5 € 🔑"]')
+    assert (document.isascii(), json.loads(document)) == (True, ["5 € 🔑"])

@@ -230,11 +230,16 @@ def _store_texts(
     except Exception as error:
         if not is_invalid_value_error(error):
             raise
-    ascii_rows = [
-        {name: to_ascii(value) if isinstance(value, str) else value for name, value in row.items()}
-        for row in rows
-    ]
-    return execute_many(statement, ascii_rows)
+    return execute_many(statement, [_escape_texts(row) for row in rows])
+
+
+def _escape_texts(row: Mapping[str, object]) -> dict[str, object]:
+    escaped = dict(row)
+    for name, value in row.items():
+        if isinstance(value, str):
+            max_chars = MAX_PROGRESS_MESSAGE_CHARS if name == "message" else None
+            escaped[name] = to_ascii(value)[:max_chars]
+    return escaped
 
 
 def _iter_lease_updates(

@@ -95,7 +95,7 @@ def test_wire_names_are_plain(name):
         ("retry_delay", 5),
         ("timeout", "five"),
         ("timeout", timedelta(0)),
-        ("timeout_mode", "kill"),
+        ("timeout_mode", "terminate"),
         ("timeout_mode", None),
         ("timeout_mode", ["raise"]),
         ("limit", 5),

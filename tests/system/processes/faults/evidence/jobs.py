@@ -134,6 +134,7 @@ def book():
 @backwave.job("evidence.in_euros", retry=ONCE)
 def in_euros(seconds):
     logger.warning("charging 5 €")
+    backwave.current().progress(message="€" * 200)
     threading.Event().wait(seconds)  # waits for 5 €
 
 

@@ -23,7 +23,7 @@ def test_atomic_job_is_sampled_when_its_lease_is_renewed(runner):
     runner.until(Lease.objects.filter(stack__contains="in book").exists)
 
 
-def test_characters_that_the_database_lacks_are_replaced(runner, own_server, postgres_server):
+def test_characters_that_the_database_lacks_are_escaped(runner, own_server, postgres_server):
     name = f"{own_server.name}_latin1"
     with admin_session(own_server.url) as session:
         session.execute(f"CREATE DATABASE {name} ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
@@ -38,6 +38,6 @@ def test_characters_that_the_database_lacks_are_replaced(runner, own_server, pos
         runner.until(lambda: Outcome.objects.count() == 3)
         outcomes = [Outcome.objects.get(job=each.id) for each in (slow, hung, exclusive)]
         assert [each.kind for each in outcomes] == ["succeeded", "timed_out", "timed_out"]
-        assert all("charging 5 ?" in each.log for each in outcomes)
-        assert all("waits for 5 ?" in each.traceback for each in outcomes[1:])
+        assert all("charging 5 \\u20ac" in each.log for each in outcomes)
+        assert all("waits for 5 \\u20ac" in each.traceback for each in outcomes[1:])
         assert runner.stop(worker) == [0]
