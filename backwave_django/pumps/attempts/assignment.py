@@ -1,4 +1,20 @@
-"""A claimed job that a worker runs, and the state that its pump shares with it."""
+"""A claimed job that a worker runs, and the state that its pump shares with it.
+
+Three kinds of thread use an ``Assignment``:
+
+- *The pump* is the thread that claims jobs, renews their leases and enforces their timeouts.
+- *The attempt* is the worker thread that runs the job, or the event loop with the threads on which
+  it makes the job's synchronous calls.
+- *The sampler* is the node's supervising thread, which reads the stacks of slow jobs.
+
+There is no lock, because a job that hangs or is interrupted must never block the pump. Instead,
+each field has one writer at a time, which replaces the whole value. So a reader sees either the old
+value or the new one. A reader that uses a value twice must copy it to a variable first.
+
+A job's own process has a second ``Assignment``. There, the thread that receives the pump's messages
+plays the pump and the sampler. In the pump's process, the worker thread then copies what that
+process reports into the first ``Assignment``.
+"""
 
 from __future__ import annotations
 
@@ -39,67 +55,91 @@ STILL_WAITING: Final = datetime.max.replace(tzinfo=UTC)
 
 
 class Assignment(Struct, eq=False):
-    """A job that a worker runs, with the state that its pump shares with the job function.
+    """A job that a worker runs, with the state that its pump shares with the job function."""
 
-    - ``has_lost_lease``: the lease is lost.
-    - ``replaced``: the job function ignored its timeout, and a new worker has its slot.
-    - ``thread``, ``began_at``: the worker's thread, and when the attempt began on it.
-    - ``committing``: an atomic job is committing its success, which ends its lease.
-    - ``start_timeout``: set if the attempt needs its own process. The worker calls it
-      once that process is ready, or it is clear that there will be none.
-    - ``send_to_pump``: sends the pump an event while the job function is running.
-    """
-
+    # --- The job. The attempt replaces it when a checkpoint resets its failure counts. Others read
+    # only the parts that never change, and the pump's driver gets the new counts as an event.
     job: LeasedJob
+
+    # --- The setup. The pump writes it before it hands the assignment over, so the attempt always
+    # sees the final values.
+    #: The pump's requests to stop. This object has its own rules for threads.
     signals: AttemptSignals = field(default_factory=AttemptSignals)
-    has_lost_lease: bool = False
-    replaced: bool = False
-    thread: Thread | None = None
-    began_at: datetime | None = None
-    committing: bool = False
-    #: While an atomic job's function runs, the database of its transaction.
-    atomic_alias: str | None = None
-    #: When an atomic job's wait for its transaction ended, or ``STILL_WAITING``. Its timeout starts
-    #: only then.
-    waited_until: datetime | None = None
-    #: When the job function returned. Its cleanup gets a timeout of its own.
-    returned_at: datetime | None = None
-    #: Whether the pump has given up on the attempt before it began.
-    is_withdrawn: bool = False
+    pump_id: UUID | None = None
+    #: The pump's config at the time of the claim.
+    config: DriverConfig | None = None
+    #: Sends the pump an event while the job function is running.
+    send_to_pump: Callable[[e.ProgressSaved], object] = lambda _event: None
+    #: Whether the attempt runs on the event loop.
+    is_task: bool = False
+    #: The tasks of an attempt on the event loop. The attempt clears this field when it ends.
+    tasks: AttemptTasks | None = None
     #: Set if the job is under a strict rate.
     permit: CallPermit | None = None
-    pump_id: UUID | None = None
+    #: Set only if the attempt needs its own process. Starting a process must not count towards the
+    #: timeout, so the worker calls this once the process is ready, or there will be none.
+    start_timeout: Callable[[], object] | None = None
+    #: In a job's own process, what the error tracker in the pump has handed over.
+    handed_over: str | None = None
+    #: In a job's own process, where its log goes.
+    journal: LogJournal | None = None
+
+    # --- The lease. The pump writes it, and the attempt reads it. A stale value cannot make an
+    # outcome count twice, because the database checks the lease again with each write.
+    has_lost_lease: bool = False
     #: When the lease expires, by the pump's clock. ``None`` until a heartbeat renews it.
     renewed_until: datetime | None = None
     #: When other pumps may take the job over, because its stopping pump seems to have been killed.
     takeover_at: datetime | None = None
+
+    # --- The slot. The pump writes it.
+    #: Whether the pump has given up on the attempt before it began. Only the pump acts on it.
+    is_withdrawn: bool = False
+    #: Whether the job function has ignored its timeout, and a new worker has its slot. The pump
+    #: sets this under the lock that the attempt takes when it ends, so the attempt cannot miss it.
+    replaced: bool = False
+
+    # --- The stage that the attempt has reached. The attempt writes it. The pump reads it when a
+    # timeout is due, and at worst times out a job that was just about to reach the next stage.
+    thread: Thread | None = None
+    #: The attempt sets this before it reads ``signals``, and the pump sets ``signals`` before it
+    #: reads this. So a job that the pump withdraws is certain not to begin.
+    began_at: datetime | None = None
+    #: When an atomic job's wait for its transaction ended, or ``STILL_WAITING``. Its timeout starts
+    #: only then.
+    waited_until: datetime | None = None
+    #: While an atomic job's function runs, the database of its transaction.
+    atomic_alias: str | None = None
+    #: When the job function returned. Its cleanup gets a timeout of its own.
+    returned_at: datetime | None = None
+    #: Whether an atomic job is committing its success. That ends its lease, which is then no loss.
+    committing: bool = False
+    #: Set before ``thread`` takes its next job. Whoever reads that thread's stack or connections
+    #: checks this afterwards, and drops what it has read if the attempt has ended.
     has_ended: bool = False
-    start_timeout: Callable[[], object] | None = None
-    #: Whether the attempt runs on the event loop.
-    is_task: bool = False
-    #: Runs the synchronous calls of an attempt on the event loop, once it has begun.
+
+    # --- The attempt's resources. The attempt sets them as it starts, so others may find ``None``.
+    #: Runs the synchronous calls of an attempt on the event loop.
     sync_calls: SyncCallExecutor | None = None
-    send_to_pump: Callable[[e.ProgressSaved], object] = lambda _event: None
-    #: The pump's config at the time of the claim.
-    config: DriverConfig | None = None
-    #: Reports the attempt, if the project has an error tracker.
-    reporter: AttemptReporter | None = None
-    #: In a job's own process, what the reporter in the pump has handed over.
-    handed_over: str | None = None
-    #: The tasks of an attempt on the event loop.
-    tasks: AttemptTasks | None = None
     log: JobLog | None = None
-    #: The latest stack sample, the last one for a heartbeat, and the one from the timeout.
+    #: Reports the attempt, if the project has an error tracker. If an attempt times out without
+    #: one, the pump sets it.
+    reporter: AttemptReporter | None = None
+
+    # --- The evidence. The pump reads it for heartbeats and outcomes, where an old value does no
+    # harm. The sampler writes the samples, and the pump that of the timeout. For a job in its own
+    # process, the worker thread writes both instead.
     sample: StackSample | None = None
-    queued_sample: StackSample | None = None
     timeout_sample: StackSample | None = None
+    #: The last sample that was queued for a heartbeat. Only the sampler uses it.
+    queued_sample: StackSample | None = None
+
+    # --- The job's own process. The worker thread that watches the process writes these.
     #: Set while the attempt runs in its own process. It is done once that process has sent the
     #: stack of its timeout, or has ended.
     timeout_stack_sent: Future[None] | None = None
-    #: What the attempt's own process has logged so far.
+    #: What the process has logged so far.
     relayed_log: str | None = None
-    #: In a job's own process, where its log goes.
-    journal: LogJournal | None = None
 
     @property
     def is_in_other_process(self) -> bool:
@@ -142,8 +182,12 @@ class Assignment(Struct, eq=False):
 
     def halt(self) -> None:
         """Stop the attempt's SQL for good, because its process is about to end. May block."""
-        for guard in self._list_guards():
-            self.has_lost_lease = True  # The error of its statement is no failure of the job.
+        guards = self._list_guards()
+        # The error of a cancelled statement is no failure of the job, so its result must not count.
+        # A job without connections gets no such error, and may still finish in time.
+        if guards:
+            self.has_lost_lease = True
+        for guard in guards:
             guard.halt()
 
     def may_be_running_statement(self) -> bool:
@@ -168,8 +212,9 @@ class Assignment(Struct, eq=False):
     def list_calling_threads(self) -> list[int | None]:
         """Return the IDs of the threads that are running an async attempt's synchronous calls."""
         connections = self._async_connections
-        owners = (connections, *connections.of_thread_calls) if connections else ()
-        return [owner.thread_id for owner in owners]
+        if not connections:
+            return []
+        return [owner.thread_id for owner in (connections, *connections.of_thread_calls)]
 
     def thread_call(self) -> AbstractContextManager[None]:
         """Return the block for a call such as ``asyncio.to_thread``, so its SQL can be stopped."""
