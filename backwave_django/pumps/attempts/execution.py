@@ -113,6 +113,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
             with set_current_context(self.context):
                 self.context.started_steps.raise_if_attempt_ended()
         self._return_value = value
+        # An earlier attempt may have left a progress message such as "declined", which users
+        # must not read beside a success.
         if self.assignment.job.progress:
             drop_failure_message(self.context)
 
@@ -188,10 +190,11 @@ class JobExecution(Struct, kw_only=True, eq=False):
         job = self.assignment.job
         holds, invalid_hold = collect_requested_limit_pauses(signal, job=job, now=now)
         if invalid_hold is not None:
-            return self._handle_failure(
-                signal, tags=tags
-            )  # A snooze has no place to show the mistake.
-        if job.progress:  # A snooze resets the counts of crashes, so this cannot wait for success.
+            # A snooze has no place to show the mistake, so the attempt fails instead.
+            return self._handle_failure(signal, tags=tags)
+        # A job's failure counts are what shows that its progress message is that of a failed
+        # attempt. A snooze resets some of them, so the message must go now.
+        if job.progress:
             drop_failure_message(self.context)
         if isinstance(signal, Suspended):
             delay = as_delay_or_zero(signal.delay, option="delay")
@@ -231,9 +234,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
             with set_current_context(self.context):
                 debug_failure(error, self.assignment.job)
         now = self._get_end_time()  # The driver must judge the job's age at the same instant.
-        with hide_frame_locals(
-            error, self.assignment.job
-        ):  # Django's tasks log it, as may ``decide_retry``.
+        # Django's tasks log the error, and so may ``decide_retry``.
+        with hide_frame_locals(error, self.assignment.job):
             decision = decide_retry(
                 error,
                 job=self.assignment.job,
@@ -242,9 +244,10 @@ class JobExecution(Struct, kw_only=True, eq=False):
                 now=now,
             )
             self.assignment.report_exception(error, is_final=decision.final)
-            if decision.final and (
-                self.assignment.is_result_valid or isinstance(error, JobTimedOut)
-            ):
+            # After a timeout, the pump records that timeout and discards this result. The listener
+            # must hear the same story, so it hears of no other exception.
+            is_recorded = self.assignment.is_result_valid or isinstance(error, JobTimedOut)
+            if decision.final and is_recorded:
                 self._notify_failure(error)
         return make_failure_event(
             error,

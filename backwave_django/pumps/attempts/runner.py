@@ -129,6 +129,7 @@ class AttemptRunner:
         self._handler = apply_middleware(middleware)
         self.attempt_logger = attempt_logger or AttemptLogger()
         self._observers: tuple[AttemptObserver, ...] = (self.attempt_logger, *observers)
+        self._observers_except_logger = tuple(observers)
         self._own_process_runner = own_process
         # A sync middleware would return before the coroutine inside it has begun.
         is_async_capable = all(getattr(layer, "async_capable", False) for layer in middleware)
@@ -158,16 +159,15 @@ class AttemptRunner:
             return self._run_and_notify(assignment)
 
     def _run_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
-        event = (
-            None
-            if assignment.start_timeout is None
-            else self._run_in_own_process(assignment, assignment.start_timeout)
-        )
-        observers = self._observers
+        event = None
+        # The pump passes this callback only to an attempt that needs its own process.
+        if assignment.start_timeout is not None:
+            event = self._run_in_own_process(assignment, assignment.start_timeout)
         if event is None:
             event = self._run_on_this_thread(assignment)
+            observers = self._observers
         else:
-            observers = observers[1:]  # the process of the attempt has logged it
+            observers = self._observers_except_logger  # The attempt's process has logged it.
         self._notify_ended_or_discarded(observers, assignment, event)
         return event
 
@@ -231,6 +231,8 @@ class AttemptRunner:
 
     async def _arun_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
         event = await self._arun_on_event_loop(assignment)
+        # Cancelling a job does not stop the threads that it was awaiting. An exclusive job must
+        # keep its lease until they end, or its next run would overlap them. A success has none.
         if assignment.signals.cancel_reason and not isinstance(event, e.AttemptSucceeded):
             await wait_for_thread_calls()
         # Observers are notified of the end outside the attempt's context.
@@ -309,7 +311,7 @@ class AttemptRunner:
         assignment.began_at = self._clock.now()
         if self._own_process_runner and not (signals.stopping or signals.cancel_reason):
             context = copy_context()
-            for observer in self._observers[1:]:  # the process of the attempt will log it
+            for observer in self._observers_except_logger:  # The process will log the start.
                 context.run(observer.on_attempt_started, assignment.job)
             event = context.run(self._own_process_runner, assignment)
             self._progress.forget(assignment.job.lease_id)
@@ -363,6 +365,8 @@ class AttemptRunner:
             failure = self._fail_outside_job_function(assignment, error, started_at=started_at)
             job = assignment.job
             message = "job %s: could not set up or clean up its attempt"
+            # The failure has just been reported, with the right level. Marking this line as final,
+            # even if a retry follows, makes the error tracker drop it as a duplicate.
             fields = failure_log_fields(job, pump=self.attempt_logger.pump, is_final=True)
             log_error_without_secrets(message, job.job_id, error=error, job=job, extra=fields)
         except BaseException:  # inspecting the exception raises another one
@@ -379,6 +383,7 @@ class AttemptRunner:
                 stack.enter_context(apply_carried_values(assignment.job.tags))
             except Exception as error:
                 return self._handle_carried_value_error(assignment, error, started_at=started_at)
+            # The scope would close the services only after the tenant has been reset.
             stack.callback(services.close)
             return self._run_in_scope(assignment, services, started_at=started_at)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from typing import Final, TypeAlias
 from uuid import UUID
@@ -314,22 +314,12 @@ class Pump:
             if job_id not in running:
                 jobs_by_consequence.setdefault(_MAY_RUN_AGAIN_MESSAGE, []).append(str(job_id))
         for consequence, names in jobs_by_consequence.items():
-            count = len(names)
-            more = (
-                f" and {count - _MAX_JOBS_PER_LOG_LINE} more"
-                if count > _MAX_JOBS_PER_LOG_LINE
-                else ""
-            )
-            jobs = "1 job" if count == 1 else f"{count} jobs"
+            count = "1 job" if len(names) == 1 else f"{len(names)} jobs"
+            listed = ", ".join(names[:_MAX_JOBS_PER_LOG_LINE])
+            omitted = len(names) - _MAX_JOBS_PER_LOG_LINE
+            more = f" and {omitted} more" if omitted > 0 else ""
             message = "%s: stopped without the results of %s; %s: %s%s"
-            logger.warning(
-                message,
-                self.name,
-                jobs,
-                consequence,
-                ", ".join(names[:_MAX_JOBS_PER_LOG_LINE]),
-                more,
-            )
+            logger.warning(message, self.name, count, consequence, listed, more)
 
     def _halt(self, client: StoreClient, problem: str) -> None:
         """Stop immediately: cancel the jobs, let their leases expire, and record the reason."""
@@ -351,15 +341,12 @@ class Pump:
         status = self.health_tracker.status(
             executing=self._workers.executing, abandoned=self._workers.abandoned
         )
-        is_finishing = self.driver is not None and self.driver.finishing
-        return (
-            replace(status, problem=status.problem or PUMP_FINISHING_MESSAGE)
-            if is_finishing
-            else status
-        )
+        if self.driver is not None and self.driver.finishing:
+            return replace(status, problem=status.problem or PUMP_FINISHING_MESSAGE)
+        return status
 
 
-def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> str:
+def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> str:  # noqa: PLR0911 - one case each
     """Return the log text for what happens to a job that still runs when its pump exits."""
     job = assignment.job
     if assignment.is_withdrawn:
@@ -372,10 +359,11 @@ def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> s
         return "they had been cancelled or superseded"
     if job.deadline is not None and job.deadline <= now:
         return "they are past their deadlines and will be dead-lettered"
-    again = (
-        "they will run again once their leases end" if job.is_exclusive else "they will run again"
-    )
-    return _WILL_BE_DEAD_LETTERED_MESSAGE if job.at_most_once else again
+    if job.at_most_once:
+        return _WILL_BE_DEAD_LETTERED_MESSAGE
+    if job.is_exclusive:
+        return "they will run again once their leases end"
+    return "they will run again"
 
 
 class _PumpLoop:
@@ -413,19 +401,24 @@ class _PumpLoop:
 
     def _wait_for_events(self) -> list[e.Event]:
         """Tell the driver that the inbox is empty, then wait for events or a deadline."""
+        # While short jobs run, the driver wants to hear of several ends at once. Telling it that
+        # the inbox is empty would make it report the outcomes that it has so far.
         if not self._driver.ends_before_report:
             self._process_event(e.InboxEmpty())
-        while self._is_running():
-            seconds = self._seconds_until(self._driver.wake_at)
-            next_check_in = self._workers.lift_limits_if_stalled()
-            is_last_wait = next_check_in is None or next_check_in >= seconds
-            wait = seconds if next_check_in is None else min(seconds, next_check_in)
-            if (
-                self._inbox.sleep(seconds=wait, at_least=self._driver.ends_before_report or 1)
-                or is_last_wait
-            ):
-                return self._inbox.take() or [e.Ticked()]
-        return []
+        if not self._is_running():
+            return []
+        # Held-back jobs must not starve behind a job that turns out to be slow. So while there are
+        # any, the sleep is cut into pieces, and they are checked in between.
+        while True:
+            until_deadline = self._seconds_until(self._driver.wake_at)
+            until_stall_check = self._workers.lift_limits_if_stalled()
+            wanted_events = self._driver.ends_before_report or 1
+            if until_stall_check is None or until_stall_check >= until_deadline:
+                self._inbox.sleep(seconds=until_deadline, at_least=wanted_events)
+                break
+            if self._inbox.sleep(seconds=until_stall_check, at_least=wanted_events):
+                break
+        return self._inbox.take() or [e.Ticked()]
 
     def _is_running(self) -> bool:
         return not self._driver.has_stopped
@@ -445,21 +438,31 @@ class _PumpLoop:
             self._execute_command(self._pending.popleft())
 
     def _step_driver(self, event: e.Event) -> None:
-        """Pass ``event`` to the driver, and put its commands at the front of the queue."""
+        """Pass ``event`` to the driver, and queue the commands that it returns."""
         now = self._clock.now()
         timeout_at = self._driver.timeout_at
-        events = [event]
+        # Any event makes the driver time out its overdue attempts. Some of those began late, or not
+        # at all, so the driver must hear of that first.
         if timeout_at is not None and timeout_at <= now:
             overdue = self._driver.find_overdue_leases(now=now)
-            if checked := self._workers.check_overdue_attempts(overdue, now=now):
-                events.insert(0, checked)
-        for next_event in events:
-            if next_event is not events[0] and self._driver.has_stopped:
-                return
-            if commands := self._recorder.step(next_event, now=now):
-                self._pending.extendleft(reversed(merge_reports_with_claims(commands)))
+            if corrections := self._workers.check_overdue_attempts(overdue, now=now):
+                self._queue_first(self._recorder.step(corrections, now=now))
+                if self._driver.has_stopped:
+                    return
+        if commands := self._recorder.step(event, now=now):
+            self._queue_first(commands)
+
+    def _queue_first(self, commands: Sequence[c.Command]) -> None:
+        """Put ``commands`` at the front of the queue, in their order.
+
+        What follows from an event thus happens before any older work. For example, jobs that were
+        just claimed start before a sweep that has been waiting.
+        """
+        work = merge_reports_with_claims(commands)
+        self._pending.extendleft(reversed(work))  # ``extendleft`` reverses the order again.
 
     def _execute_command(self, command: _PendingWork) -> None:
+        # A run of database calls can take long, and held-back jobs must not wait for its end.
         self._workers.lift_limits_if_stalled()
         # A job may hold the lock that the store waits for, and only its timeout would end that.
         timeout_at = self._driver.timeout_at
@@ -538,7 +541,8 @@ class _PumpLoop:
         """Pass the result of a database call to the pump's ``Driver``.
 
         If the call has failed, drop the pending calls, so that the pump renews its leases first. A
-        pending sweep could end leases that other pumps were unable to renew during the outage.
+        pending sweep could end leases that other pumps were unable to renew during the outage. A
+        pending ``ReportAndClaim`` ends no lease but this pump's own, so it stays.
         """
         if isinstance(event, e.StoreFaulted):
             skipped = [work for work in self._pending if isinstance(work, c.StoreCommand)]

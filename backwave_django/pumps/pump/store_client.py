@@ -231,7 +231,11 @@ class StoreClient:
         self._flush_attempt_counts()
 
     def _outcomes_ready_to_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
-        """Write the deferred values, and return the outcomes that need not wait for theirs."""
+        """Write the deferred values, and return the outcomes that need not wait for theirs.
+
+        An example of such a value is the result of a Celery task. If the outcome were recorded
+        first and the pump died, the job would have succeeded, and its result would be lost.
+        """
         ready = self._deferred_writes.flush(self.store, outcomes)
         return self._add_evidence(self._progress.attach_progress(ready))
 
@@ -390,7 +394,11 @@ class StoreClient:
         return response
 
     def _resync_clock(self) -> None:
-        """Read the database's clock again and follow it, after a suspend or a clock change."""
+        """Read the database's clock again and follow it, after a suspend or a clock change.
+
+        The store has no call that only reads the clock. Registering returns the time, and is safe
+        to repeat. A slow response says little about when the clock was read, so it is tried again.
+        """
         before = self._clock.now()
         for _ in range(_MAX_CLOCK_MEASUREMENTS):
             sent_at = self._clock.monotonic()

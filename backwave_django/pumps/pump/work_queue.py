@@ -18,6 +18,7 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 #: If no held-back item begins for this long, the running ones are not short, so all may begin.
+#: It is three of Python's switch intervals, so that a mere wait for the GIL does not count.
 STALL_SECONDS: Final = 0.015
 
 
@@ -75,14 +76,16 @@ class WorkQueue(Generic[T]):
         thread_id = get_ident()
         self._threads_running_held_back.discard(thread_id)
         while True:
+            # Another thread may take the last item between a check and ``popleft``. So an
+            # ``IndexError`` is the one way to learn that there is nothing for this thread.
             try:
-                if (
-                    self._unrestricted
-                    or len(self._threads_running_held_back) >= self._held_back[0][1]
-                ):
+                if self._unrestricted:
                     item = self._unrestricted.popleft()
                 else:
-                    item, _ = self._held_back.popleft()
+                    _next_item, thread_limit = self._held_back[0]
+                    if len(self._threads_running_held_back) >= thread_limit:
+                        raise IndexError  # noqa: TRY301 - see above
+                    item, _thread_limit = self._held_back.popleft()
                     self._threads_running_held_back.add(thread_id)
                     self._last_progress_at = time.perf_counter()
             except IndexError:
@@ -94,13 +97,13 @@ class WorkQueue(Generic[T]):
             return item
 
     def _has_available_item(self) -> bool:
+        if self._unrestricted:
+            return True
         try:
-            return (
-                bool(self._unrestricted)
-                or len(self._threads_running_held_back) < self._held_back[0][1]
-            )
+            _next_item, thread_limit = self._held_back[0]
         except IndexError:
             return False
+        return len(self._threads_running_held_back) < thread_limit
 
     def _wake_one_thread(self) -> None:
         if not self._wakeup_pending and self._has_available_item():

@@ -141,7 +141,10 @@ class Workers:
             elif not assignment.has_unknown_type:
                 assignment.is_task = self._attempts.runs_on_loop(job)
             self._running[job.lease_id] = assignment
-            (async_assignments if assignment.is_task else thread_assignments).append(assignment)
+            if assignment.is_task:
+                async_assignments.append(assignment)
+            else:
+                thread_assignments.append(assignment)
         self._start_async_attempts(async_assignments)
         self._queue_for_threads(thread_assignments, held_back=command.held_back)
         self._awaiting_timeout_start += command.timed
@@ -204,15 +207,18 @@ class Workers:
     ) -> OverdueAttemptsChecked | None:
         """Return an event if any of these attempts has not had its whole timeout to run.
 
-        Those that have not begun are kept from beginning.
+        The driver counts a timeout from its ``AttemptBegan`` event, so a later event of that kind
+        starts the timeout again. Attempts that have not begun at all are kept from beginning.
         """
         delayed = []
         withdrawn = []
         for lease_id in lease_ids:
             assignment = self._running.get(lease_id)
-            if assignment is None:  # It has ended, and the pump is about to hear how.
+            if assignment is None:
+                # It has ended, and must not time out before the pump has heard how.
                 delayed.append(AttemptBegan(lease_id=lease_id, at=now))
             elif counts_from := assignment.returned_at or assignment.waited_until:
+                # Its cleanup gets a new timeout, and a wait for a transaction does not count.
                 delayed.append(AttemptBegan(lease_id=lease_id, at=min(counts_from, now)))
             elif self._try_withdraw(assignment):
                 withdrawn.append(lease_id)
@@ -239,7 +245,11 @@ class Workers:
         return self._work_queue.lift_limits_if_stalled()
 
     def get_running_job(self, lease_id: UUID) -> LeasedJob | None:
-        """Return the job that runs under a lease, or ``None`` if it has ended."""
+        """Return the job that runs under a lease, or ``None`` if it has ended.
+
+        An atomic job that is committing counts as ended. It deletes its own lease, so a warning
+        that it has lost the lease would be false.
+        """
         assignment = self._find_assignment(lease_id)
         return None if assignment is None or assignment.committing else assignment.job
 
@@ -340,11 +350,18 @@ class Workers:
     def _queue_for_threads(
         self, assignments: Sequence[Assignment], *, held_back: Mapping[UUID, int]
     ) -> None:
-        with_limits = [
-            (assignment, held_back.get(assignment.job.lease_id, 0)) for assignment in assignments
-        ]
-        unrestricted = [assignment for assignment, thread_limit in with_limits if not thread_limit]
-        self._work_queue.put(unrestricted, [pair for pair in with_limits if pair[1]])
+        """Queue jobs for the worker threads, and start more threads if they are needed.
+
+        ``held_back`` has the leases of short jobs, each with how many threads may run such jobs.
+        """
+        unrestricted = []
+        restricted = []
+        for assignment in assignments:
+            if thread_limit := held_back.get(assignment.job.lease_id):
+                restricted.append((assignment, thread_limit))
+            else:
+                unrestricted.append(assignment)
+        self._work_queue.put(unrestricted, restricted)
         while self._needs_more_threads() and self._try_add_worker_thread():
             continue
 
@@ -389,6 +406,8 @@ class Workers:
             self._running.pop(lease_id, None)
             if assignment.replaced:
                 self._replaced.pop(lease_id, None)
+        # The pump warns if a recently ended job turns out to have lost its lease. That is old news
+        # for a job that is known to have lost it, and false for one that has committed itself.
         if not (assignment.has_lost_lease or assignment.committing):
             self._recently_ended.append(assignment.job)
         self._inbox.put_with_batched_wakeup(event)

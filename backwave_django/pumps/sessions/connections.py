@@ -98,7 +98,8 @@ class BorrowedConnection:
             try:
                 type(wrapper).connect(wrapper)
             except (Error, wrapper.Database.Error):
-                if self.guard.is_watched or not self._is_reused():
+                has_timed_out = self.guard.is_watched  # The error may be our own cancellation.
+                if has_timed_out or not self._is_reused():
                     raise
                 self.guard.forget_session()
                 self._churn.note_discard(Obstacle.UNCLEAN, slots=self._slots)
@@ -172,6 +173,7 @@ class BorrowedConnection:
             if session is not None and wrapper.connection is session.raw:
                 obstacle = self._try_release(session, may_be_in_transaction=may_be_in_transaction)
                 if obstacle is not None:
+                    # Attach it again, so that Django closes it in its own way below.
                     wrapper.connection = session.raw
                     self._churn.note_discard(obstacle, slots=self._slots)
             # Even without a raw connection: django-tenants then forgets that it has set its schema.
@@ -182,11 +184,18 @@ class BorrowedConnection:
     def _try_release(
         self, session: ServerSession, *, may_be_in_transaction: bool
     ) -> Obstacle | None:
-        """Return a raw connection to its pool, or else return what prevents that."""
+        """Return a raw connection to its pool, or else return what prevents that.
+
+        Either way, the connection may be left detached from Django's ``wrapper``.
+        """
         wrapper: Any = self.wrapper
+        # A session is watched after a timeout. A request to cancel its statement may still arrive,
+        # and would then hit the next job.
         if session.obstacle or wrapper.errors_occurred or self.guard.is_watched:
             return session.obstacle or Obstacle.UNCLEAN
-        wrapper.connection = wrapper.rollback_exc = None  # That error refers to its cursor.
+        # ``has_other_references`` must not count the wrapper, or the cursor of its last error.
+        wrapper.connection = None
+        wrapper.rollback_exc = None
         try:
             if may_be_in_transaction and session.is_in_transaction(wrapper, may_give_up=True):
                 return Obstacle.UNCLEAN
@@ -261,9 +270,11 @@ def _install_connection_hook() -> bool:
     Django sends no signal when it creates one. Checking all aliases after each attempt would take
     as long as a small job function does.
     """
-    probe: Any = ConnectionHandler({"default": {}})
-    probe.create_connection = lambda _alias: probe
-    if probe["default"] is not probe:
+    # The method is undocumented, so check on a spare handler that Django still calls a replacement.
+    marker = object()
+    spare_handler: Any = ConnectionHandler({"default": {}})
+    spare_handler.create_connection = lambda _alias: marker
+    if spare_handler["default"] is not marker:
         warn_once_of_library_api_change(
             "Django's create_connection", "each attempt opens new connections"
         )

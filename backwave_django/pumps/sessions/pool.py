@@ -88,6 +88,7 @@ class SessionPool:
             except IndexError:
                 break
             if session.parameters != identify_parameters(parameters):
+                # One change discards all idle sessions in a row, which must not count as churn.
                 self._churn.note_discard(Obstacle.PARAMETERS, slots=len(self._idle_sessions))
             elif not session.has_expired():
                 if session.is_healthy():
@@ -101,16 +102,20 @@ class SessionPool:
     def _open(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        attributes = vars(wrapper)
+        """Open a session, and note what the engine sets on ``wrapper`` while it connects.
+
+        An example is the isolation level. The next attempt has a new wrapper, which does not
+        connect, so ``lend`` copies these attributes to it.
+        """
         before = vars(wrapper).copy()
         session = self._open_session(wrapper, connect, parameters)
-        # An async job's connection object may already have the same values from an earlier call.
-        names = self._attribute_names = self._attribute_names.union(
-            name
-            for name in attributes
-            if name not in before or attributes[name] is not before[name]
-        )
-        session.engine_attributes = {name: attributes[name] for name in attributes.keys() & names}
+        after = vars(wrapper)
+        changed = {name for name in after if name not in before or after[name] is not before[name]}
+        # An async job's wrapper may already have the same values from an earlier call, so that
+        # nothing seems to change. The names from earlier connections make up for that.
+        names = self._attribute_names | changed
+        self._attribute_names = names
+        session.engine_attributes = {name: after[name] for name in after.keys() & names}
         return session
 
     def take_back(self, _wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
@@ -183,7 +188,7 @@ def find_configured_obstacle(wrapper: Any, *, mode: str) -> Obstacle | None:
     if mode == "persistent" or _uses_django_pool(wrapper):
         return None
     if driver in _MYSQL_DRIVERS:
-        return Obstacle.MYSQL
+        return Obstacle.MYSQL  # There is no safe way to reset its sessions; see ``sessions.mysql``.
     return Obstacle.ENGINE if is_overridden_by_engine(wrapper, "get_new_connection") else None
 
 

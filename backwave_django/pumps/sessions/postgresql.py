@@ -135,8 +135,12 @@ class PostgresSession(ServerSession):
         """Return whether this connection must close to give a pooler's other clients a turn."""
         if (pooler := self._policy.pooler) is None:
             return False
-        # A session pooler that never resets its sessions looks like a transaction pooler.
-        return pooler.needs_session_back() if self._policy.occupies_session else pooler.is_full()
+        if self._policy.occupies_session:
+            # Others may be waiting for this session, so such connections take turns at closing.
+            return pooler.needs_session_back()
+        # Behind a transaction pooler, an idle connection takes nothing from others. But a session
+        # pooler that never resets its sessions looks the same, so give way once clients must wait.
+        return pooler.is_full()
 
     def prepare_for_reuse(self) -> Obstacle | None:
         """Reset the session if its policy allows that, and return what prevents its reuse."""
