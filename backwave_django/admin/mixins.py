@@ -18,10 +18,10 @@ from django.utils.http import urlencode
 from msgspec import Struct
 
 from backwave_django import monitor
-from backwave_django.admin.base.permissions import APP_LABEL, has_perm
+from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.enqueue.about import format_about_subject
 from backwave_django.models import Job
@@ -38,6 +38,14 @@ class RelatedJobRow(Struct, frozen=True):
     when: object
     reason: str
     behind: int
+    mail_subject: str
+
+
+class _SensitiveTexts(Struct, frozen=True):
+    """The subjects of mails and the errors of jobs that gave up, by job ID."""
+
+    mail_subjects: Mapping[UUID, str] = {}
+    errors: Mapping[UUID, str | None] = {}
 
 
 class BackwaveJobsAdminMixin:
@@ -45,7 +53,8 @@ class BackwaveJobsAdminMixin:
 
     Each job has its state, the reason why it is waiting or failed, and a link. A job is about a row
     if ``about`` names that row, either on the job type or at enqueue time. Users need permission to
-    view jobs.
+    view jobs. Those who may view sensitive job data also see why a job gave up, and the subject of
+    each mail that is not encrypted.
 
     >>> from django.contrib import admin
     >>> from backwave_django.admin import BackwaveJobsAdminMixin
@@ -71,7 +80,10 @@ class BackwaveJobsAdminMixin:
             return response
         page = response.resolve_template(response.template_name)
         section = _jobs_section_context(
-            self.admin_site, reference, pauses=has_perm(request, "view_queue")
+            self.admin_site,
+            reference,
+            pauses=has_perm(request, "view_queue"),
+            sensitive=can_view_sensitive_data(request),
         )
         response.context_data = {
             **(response.context_data or {}),
@@ -81,11 +93,16 @@ class BackwaveJobsAdminMixin:
         return response
 
 
-def _jobs_section_context(site: admin.AdminSite, reference: str, *, pauses: bool) -> dict[str, Any]:
+def _jobs_section_context(
+    site: admin.AdminSite, reference: str, *, pauses: bool, sensitive: bool
+) -> dict[str, Any]:
     clock = monitor.database_clock()
     related_jobs: Sequence[monitor.JobWithStateReason] | None = None
+    texts = _SensitiveTexts()
     with suppress(StatementTimeout), statement_timeout():
         related_jobs = monitor.read_jobs_about_subject(reference, clock=clock, pauses=pauses)
+        if sensitive:
+            texts = _read_sensitive_texts([each.job for each in related_jobs])
     labels = monitor.read_wait_labels(
         [each.job for each in related_jobs or () if each.job.state == JobState.AWAITING],
         clock=clock,
@@ -94,11 +111,21 @@ def _jobs_section_context(site: admin.AdminSite, reference: str, *, pauses: bool
     return {
         "timed_out": related_jobs is None,
         "jobs": [
-            _build_job_row(site, related_job, clock, labels) for related_job in related_jobs or ()
+            _build_job_row(site, related_job, clock, labels, texts)
+            for related_job in related_jobs or ()
         ],
         "every": f"{changelist_url}?{urlencode({'about': reference})}",
         "live": any(related_job.job.terminal_at is None for related_job in related_jobs or ()),
     }
+
+
+def _read_sensitive_texts(jobs: Sequence[Job]) -> _SensitiveTexts:
+    gave_up = [job.pk for job in jobs if job.cause == Cause.GAVE_UP]
+    previews = monitor.read_payload_and_error_previews(gave_up) if gave_up else {}
+    return _SensitiveTexts(
+        mail_subjects=monitor.read_mail_subjects(jobs),
+        errors={pk: error for pk, (_payload, error) in previews.items()},
+    )
 
 
 def _build_job_row(
@@ -106,6 +133,7 @@ def _build_job_row(
     related_job: monitor.JobWithStateReason,
     clock: datetime,
     labels: Mapping[UUID, str],
+    texts: _SensitiveTexts,
 ) -> RelatedJobRow:
     job = related_job.job
     return RelatedJobRow(
@@ -113,8 +141,9 @@ def _build_job_row(
         url=reverse(f"admin:{APP_LABEL}_job_change", args=[job.pk], current_app=site.name),
         badge=cells.job_badge(job, now=clock, waiting=labels.get(job.pk, "")),
         when=cells.relative_time_html(job.terminal_at or job.created_at, now=clock),
-        reason=related_job.reason,
+        reason=monitor.add_give_up_reason(related_job.reason, job, texts.errors.get(job.pk)),
         behind=related_job.behind,
+        mail_subject=texts.mail_subjects.get(job.pk, ""),
     )
 
 

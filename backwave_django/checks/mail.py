@@ -44,6 +44,11 @@ def check_email_backend_settings(config: conf.Config) -> CheckMessages:
             )
 
 
+def is_mail_queued(config: conf.Config) -> bool:
+    """Return whether any setting sends email through jobs."""
+    return any(_iter_mail_backend_settings(config))
+
+
 def _iter_mail_backend_settings(config: conf.Config) -> Iterator[tuple[str, bool, str | None]]:
     """Yield a tuple for each setting that uses Backwave's email backend.
 

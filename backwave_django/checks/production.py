@@ -11,6 +11,7 @@ from django.core import checks
 from django.db import Error, connections
 
 from backwave_django import conf
+from backwave_django.checks.mail import is_mail_queued
 from backwave_django.checks.settings import CHECK_TAG, CheckMessages
 from backwave_django.jobs.declare.registry import registry
 
@@ -123,4 +124,12 @@ def _find_open_points(config: conf.Config) -> CheckMessages:
             "ENVIRONMENT is not set, so a worker on a copy of the database would repeat its jobs.",
             hint='Set BACKWAVE["ENVIRONMENT"] to a different name in each environment.',
             id="backwave.I007",
+        )
+    if is_mail_queued(config) and not config.secret_keys:
+        yield checks.Info(
+            "SECRET_KEYS is not set, so queued email is stored as plain text, including password "
+            "reset links.",
+            hint='Set BACKWAVE["SECRET_KEYS"] to encrypt it. Otherwise, anyone with the '
+            "view_job_sensitive permission or a copy of the database can read it.",
+            id="backwave.I100",
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields
 from enum import StrEnum
 from uuid import UUID
 
@@ -86,6 +86,9 @@ class ActionAnswer:
     ``kept_events`` names the events that the job has already received for waits that lie ahead.
     After a rerun, ``rerun_as`` is the ID of the new job.
 
+    After ``JobHandle.send``, ``accepted`` says whether the job has this event with an equal value,
+    and got it in time, now or earlier. It is false for other actions, and ``==`` ignores it.
+
     With ``with_parts``, ``parts`` has the results for the jobs of its ``ctx.gather`` calls.
     Otherwise, ``parts_left`` has the IDs of those that the action would have included.
 
@@ -103,6 +106,20 @@ class ActionAnswer:
     parts_left: tuple[UUID, ...] = ()
     kept_events: tuple[str, ...] = ()
     rerun_as: UUID | None = None
+    # This must stay behind the older fields. A pickle lists the values in this order, and earlier
+    # releases ignore the ones that they have no field for.
+    accepted: bool = field(default=False, compare=False, repr=False)
+
+
+def _restore_pickled_answer(answer: ActionAnswer, values: list[object]) -> None:
+    """Fill an unpickled answer. The fields that an earlier release lacked get their defaults."""
+    for position, each in enumerate(fields(answer)):
+        value = values[position] if position < len(values) else each.default
+        object.__setattr__(answer, each.name, value)
+
+
+# Before Python 3.11.4, the decorator would replace a method that the class itself defines.
+ActionAnswer.__setstate__ = _restore_pickled_answer  # type: ignore[attr-defined]  # for pickle
 
 
 class ScheduleActionResult(Struct, frozen=True, kw_only=True):

@@ -275,9 +275,11 @@ class ConfigurationError(BackwaveError):
 class WaitTimeout(BackwaveError, TimeoutError):
     """The job did not finish, or the event did not arrive, within the timeout.
 
+    From a handle's ``wait``, the message also says why the job has not finished.
+
     >>> add.options(delay=60).enqueue(1, 2).wait(5)
     Traceback (most recent call last):
-    WaitTimeout: job ... has not finished after 5 s: it is scheduled
+    WaitTimeout: job ... has not finished after 5 s: it is scheduled. The job is due ...
     """
 
 

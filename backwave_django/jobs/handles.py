@@ -300,10 +300,21 @@ class JobHandle(Generic[R_co]):
         """Send the event ``name`` to the job, in your transaction. See ``JobContext.wait_for``.
 
         The event is kept until the job asks for it. ``value`` can be anything that a job can
-        return. The ``result`` of the response is ``done``, ``conflict`` if the event was sent
-        before or its wait has timed out, ``refused`` if the job has succeeded, expired or been
-        cancelled, or ``gone``. A dead-lettered or quarantined job gets the event only if you
-        requeue it, which the response's ``detail`` says.
+        return. Check ``accepted`` on the response. It is true if the job has this event with an
+        equal value, and got it in time, from this call or an earlier one. So a second click on the
+        same button is accepted, even after the job has finished, but another verdict is not.
+
+        The ``result`` of the response says what this call did. It is ``done``, ``conflict`` if the
+        event was sent before or its wait has timed out, ``refused`` if the job has succeeded,
+        expired or been cancelled, or ``gone``. A dead-lettered or quarantined job accepts the
+        event, but gets it only if you requeue the job, which the response's ``detail`` says.
+
+        >>> @backwave.job("review")
+        ... def review(ctx=backwave.context()):
+        ...     return ctx.wait_for("verdict", timeout=3600)
+        >>> handle = review.enqueue()
+        >>> [handle.send("verdict", verdict).accepted for verdict in ("yes", "yes", "no")]
+        [True, True, False]
         """
         app_ports = ports.get_ports()
         answer = app_ports.operations.send_event(
@@ -436,6 +447,9 @@ class JobHandle(Generic[R_co]):
         ``timeout`` is a ``timedelta`` or a number of seconds. Raises ``WaitTimeout`` if the job has
         not finished by then, and ``JobGone`` if it was deleted. Raises ``InsideTransaction`` inside
         ``transaction.atomic()``, because pumps see the job only after the commit.
+
+        The message of ``WaitTimeout`` says why the job has not finished, for example that no worker
+        is running. It has no arguments, keys or error messages. ``explain`` gives all the reasons.
 
         In a test with a ``Harness``, this runs jobs over virtual time, also inside a transaction.
         """
@@ -720,12 +734,26 @@ def _poll_until_finished(handle: JobHandle | WorkflowHandle, timeout: Duration) 
     while not has_finished():
         if remaining_seconds <= 0:
             state = handle.state if isinstance(handle, JobHandle) else handle.status
-            raise WaitTimeout(
-                f"{subject} has not finished after {format_exact_duration(max_wait)}: it is {state}"
-            )
+            waited = format_exact_duration(max_wait)
+            message = f"{subject} has not finished after {waited}: it is {state}"
+            if reasons := _describe_unfinished(handle):
+                message = f"{message}. {reasons}"
+            raise WaitTimeout(message)
         yield min(pause, remaining_seconds)
         remaining_seconds -= pause
         pause = min(pause * 2, _MAX_POLL_SECONDS)
+
+
+def _describe_unfinished(handle: JobHandle | WorkflowHandle) -> str:
+    """Return why a job or a workflow has not finished, or ``""`` if that cannot be read quickly."""
+    app_ports = ports.get_ports()
+    try:
+        if isinstance(handle, JobHandle):
+            return app_ports.monitor.describe_unfinished_job(handle.id, clock=app_ports.now())
+        return app_ports.monitor.describe_unfinished_workflow(handle.id, clock=app_ports.now())
+    except Exception:  # The caller expects WaitTimeout, whatever goes wrong with its explanation.
+        logger.debug("could not read why %s has not finished", handle.id, exc_info=True)
+        return ""
 
 
 def _raise_if_in_transaction(subject: str) -> None:

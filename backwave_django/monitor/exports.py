@@ -57,6 +57,7 @@ from backwave_django.monitor.jobs.details import (
     RelatedJob,
     read_job,
     read_jobs_about_subject,
+    read_payload_and_error_previews,
 )
 from backwave_django.monitor.jobs.explain import (
     blocking_reasons,
@@ -65,6 +66,7 @@ from backwave_django.monitor.jobs.explain import (
     explain_job_state,
 )
 from backwave_django.monitor.jobs.filters import FILTERS
+from backwave_django.monitor.jobs.mail import read_mail_subjects
 from backwave_django.monitor.jobs.parts import count_parts, has_any_parts, read_current_part_ids
 from backwave_django.monitor.jobs.progress import (
     read_workflow_percent,
@@ -87,7 +89,12 @@ from backwave_django.monitor.jobs.selection import (
     find_jobs,
     find_matching_schedules,
 )
+from backwave_django.monitor.jobs.timeouts import (
+    describe_unfinished_job,
+    describe_unfinished_workflow,
+)
 from backwave_django.monitor.labels import (
+    add_give_up_reason,
     cause_label,
     describe_job_overrides,
     outcome_kind_label,

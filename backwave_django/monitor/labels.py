@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from django.utils.formats import number_format
+from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -16,6 +17,9 @@ from backwave_django.core.signals import GiveUp
 from backwave_django.models import Job, Outcome
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.formats import format_duration
+
+#: A summary has only the start of a long reason. The job's attempts have all of it.
+_MAX_REASON_CHARS = 200
 
 CAUSE_LABELS: Final[dict[str, object]] = {
     Cause.SUCCEEDED: gettext_lazy("the job function returned"),
@@ -169,6 +173,18 @@ def describe_last_error(error_class: str) -> str:
     if error_class == f"{GiveUp.__module__}.{GiveUp.__name__}":
         return _("The job gave up.")
     return _("The last attempt raised %(error)s.") % {"error": error_class}
+
+
+def add_give_up_reason(summary: str, job: Job, message: str | None) -> str:
+    """Return ``summary``, followed by the reason if the job gave up with one.
+
+    ``message`` is the masked message of the job's last error. It is sensitive, so pass it only for
+    a user who may see it.
+    """
+    if job.cause != Cause.GAVE_UP or not message or message == str(GiveUp()):
+        return summary
+    reason = Truncator(message).chars(_MAX_REASON_CHARS)
+    return f"{summary} {_('Reason: “%(reason)s”.') % {'reason': reason}}"
 
 
 def _has_run_out_of_time(job: Job) -> bool:

@@ -28,7 +28,12 @@ from backwave_django.core.actions import (
     list_warnings,
 )
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, SKIPPED_STEPS_CHECKPOINT
+from backwave_django.core.lifecycle.checkpoints import (
+    CLEANUP_ADVICE,
+    EVENT_TIMED_OUT,
+    SKIPPED_STEPS_CHECKPOINT,
+    event_key,
+)
 from backwave_django.core.lifecycle.states import (
     TERMINAL_JOB_STATES,
     JobState,
@@ -193,19 +198,37 @@ def send_event(
     reason: str = "",
     now: datetime | None = None,
 ) -> ActionAnswer:
-    """Send an event to a job. The audit log keeps its name, but not its value."""
+    """Send an event to a job. The audit log keeps its name, but not its value.
+
+    The response is that of ``JobHandle.send``.
+    """
     actor = None if actor is None else to_actor(actor, reason)
     now = to_time(now)
     encoded_value = encode_value(value, wire_name=None, where="value")
     if default_store().other_tenants_job_ids(pk=job_id):
         return _reject_other_tenant_job(job_id)
-    answer = default_store().send_event(
-        job_id, check_wait_name(name), encoded_value, actor=actor, now=now
-    )
+    name = check_wait_name(name)
+    answer = default_store().send_event(job_id, name, encoded_value, actor=actor, now=now)
     if answer.result.changed and answer.state in TERMINAL_JOB_STATES:
         answer = replace(answer, detail=_KEPT_FOR_REQUEUE)
         logger.warning("job %s is %s: %s", job_id, answer.state, answer.detail)
-    return answer
+    if answer.result is ActionResult.GONE:
+        return answer
+    return replace(
+        answer, accepted=answer.result.changed or _has_event(job_id, name, encoded_value)
+    )
+
+
+def _has_event(job_id: UUID, name: str, encoded_value: str) -> bool:
+    """Return whether a job has already got the event ``name`` in time, with an equal value."""
+    # The store has waited for the job's lock, so the event of a concurrent sender is committed.
+    for event in default_store().read_checkpoints(job_id=job_id, names=[event_key(name)]):
+        if event.value != EVENT_TIMED_OUT:
+            # The import is late, because every process loads this module, and few need it.
+            from backwave_django.jobs.payload import equality  # noqa: PLC0415
+
+            return equality.are_encoded_values_equal(event.value, encoded_value)
+    return False
 
 
 @releases_pooled_connection

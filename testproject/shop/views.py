@@ -86,7 +86,8 @@ def reply_progress(request: HttpRequest) -> JsonResponse:
 def reply_review(request: HttpRequest) -> HttpResponse:
     """Send the user's verdict to the job."""
     verdict = Verdict.APPROVED if "approve" in request.POST else Verdict.DISCARDED
-    _own_reply(request).send("review", verdict)
+    if not _own_reply(request).send("review", verdict).accepted:
+        return HttpResponse("This reply was decided otherwise, or is no longer open.", status=409)
     return redirect("reply")
 
 

@@ -1,8 +1,10 @@
 import pytest
+from cryptography.fernet import Fernet
 from django.core import checks
 from django.db import connection
 
 import backwave_django as backwave
+from tests.mail.conftest import SMTP_BACKEND, send_through_jobs
 
 
 def checklist(*, deploy=True):
@@ -31,6 +33,20 @@ def test_recommended_settings_close_all_points(settings):
         "ENVIRONMENT": "production",
     }
     assert checklist() == {}
+
+
+def plain_mail_levels(*, deploy=True):
+    messages = checks.run_checks(tags=["backwave"], include_deployment_checks=deploy)
+    return [message.level for message in messages if message.id == "backwave.I100"]
+
+
+def test_queued_mail_without_keys_is_named_on_deploy(settings):
+    assert plain_mail_levels() == []
+    send_through_jobs(settings, SMTP_BACKEND)
+    assert plain_mail_levels() == [checks.INFO]
+    assert plain_mail_levels(deploy=False) == []
+    settings.BACKWAVE = {**settings.BACKWAVE, "SECRET_KEYS": [Fernet.generate_key()]}
+    assert plain_mail_levels() == []
 
 
 def reuse_messages():

@@ -128,6 +128,9 @@ class JobPageBuilder:
             "detail": detail,
             "job": job,
             "badge": cells.job_badge(job, now=clock, waiting=waiting.get(job.pk, "")),
+            "summary": monitor.add_give_up_reason(
+                detail.main_state_reason, job, last_error.message if last_error else None
+            ),
             "more_reasons": [
                 item.text
                 for item in detail.reasons

@@ -220,21 +220,23 @@ def test_fan_out_finishes_once_its_failed_part_is_requeued(run, harness, api):
     assert job.wait(60).output == ["sent", "sent"]
 
 
-def test_approval_for_a_dead_letter_was_not_in_time(run, harness, api):
+def test_dead_letter_accepts_the_approval_for_its_requeue(run, harness, api):
     api.ask_for_approval.side_effect = backwave.GiveUp
     block = SHEET.block("def fulfil").replace("enqueue(42)", "enqueue(42).wait(5)")
-    assert not run(block).was_in_time
+    assert run(block).is_accepted
 
 
 def test_only_the_approved_order_ships(run, harness, api):
     shell = run(SHEET.block("def fulfil"))
     late = shell.fulfil.enqueue(43)
+    assert shell.fulfil.enqueue(44).send("approval", "refused").accepted
     harness.advance(days=5)
-    assert (shell.was_in_time, late.send("approval", "bob").result) == (True, "refused")
+    assert (shell.is_accepted, late.send("approval", "approved").accepted) == (True, False)
     assert api.mock_calls == [
         call.ask_for_approval(42),
         call.ask_for_approval(43),
-        call.ship(42, "ada"),
+        call.ask_for_approval(44),
+        call.ship(42),
     ]
 
 

@@ -2,10 +2,12 @@ import re
 
 from django.contrib import admin
 from django.template import engines
+from django.urls import reverse
 from django.utils import timezone
 
 import backwave_django as backwave
 from testproject.shop.models import Customer, Order
+from tests.admin.conftest import confirm_action
 from tests.system.docs.pages import Guide, assert_shows, manage
 
 GUIDE = Guide("operate/use-the-admin.md")
@@ -42,3 +44,22 @@ def test_index_shows_the_dashboard(failed_mail, rf, admin_user):
     request.user = admin_user
     page = engines["django"].from_string(source).render(admin.site.each_context(request), request)
     assert "SMTPServerDisconnected" in page
+
+
+def test_support_reads_and_requeues_failed_jobs(project, failed_mail, client, django_user_model):
+    project.run(GUIDE.block('name="Support"'))
+    support = project.run(GUIDE.block('name="Support"')).support  # Running it again is harmless.
+    user = django_user_model.objects.create_user("sam", is_staff=True)
+    user.groups.add(support)
+    client.force_login(user)
+    others = {name for name in user.get_all_permissions() if not name.startswith("backwave.view_")}
+    assert others == {"backwave.requeue_job"}
+    failures = client.get(reverse("admin:backwave_failuregroup_changelist"))
+    assert "SMTPServerDisconnected" in failures.text
+    job = failed_mail[0]
+    page = client.get(reverse("admin:backwave_job_change", args=[job.id])).text
+    assert "Traceback" in page
+    assert "Delete job" not in page
+    (requeue_url,) = set(re.findall(r'"(/[^"]*/requeue/[^"]*)"', page))
+    confirm_action(client, requeue_url)
+    assert job.refresh().state == "scheduled"

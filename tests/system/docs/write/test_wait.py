@@ -30,7 +30,40 @@ def test_first_of_two_events_with_a_reminder(jobs, harness, mailoutbox):
 def test_nobody_answers(jobs, harness):
     handles = jobs.fulfil.enqueue(["tea"]), jobs.decide.enqueue()
     harness.advance(days=3)
-    assert [handle.refresh().output for handle in handles] == ["not approved", "no answer"]
+    assert [handle.refresh().output for handle in handles] == ["no answer", "no answer"]
+
+
+@pytest.fixture
+def click(project, harness, rf, admin_user):
+    """Return a function that presses a button of the guide's form, and returns the status code."""
+    view = project.run(GUIDE.block("def review_order")).review_order
+
+    def click(handle, button):
+        request = rf.post("/", {button: ""})
+        request.user = admin_user
+        return view(request, handle.id).status_code
+
+    return click
+
+
+def test_second_click_gets_the_same_response(jobs, click):
+    order = jobs.fulfil.enqueue(["tea"])
+    assert [click(order, name) for name in ("approve", "approve", "refuse")] == [200, 200, 409]
+
+
+def test_refused_order_is_not_packed(jobs, click, harness, mailoutbox):
+    order = jobs.fulfil.enqueue(["tea"])
+    harness.run_until_idle()
+    assert click(order, "refuse") == 200
+    assert order.wait(1).output == "refused"
+    assert [mail.subject for mail in mailoutbox] == ["Please approve", "The order was refused"]
+    assert [click(order, name) for name in ("refuse", "approve")] == [200, 409]
+
+
+def test_late_click_is_turned_down(jobs, click, harness):
+    order = jobs.fulfil.enqueue(["tea"])
+    harness.advance(days=4)
+    assert click(order, "approve") == 409
 
 
 def test_numbered_waits_take_an_event_that_comes_again(harness):
