@@ -86,7 +86,9 @@ class LimitView(NamedTuple):
         A start within a minute counts, so that an autoscaler keeps a worker between two starts.
         """
         is_soon = self.next_start and self.next_start - self.clock <= timedelta(minutes=1)
-        return 1 if is_soon and isinstance(self.cap.rate, Rate) else self.allowed_starts
+        if is_soon and isinstance(self.cap.rate, Rate):
+            return 1
+        return self.allowed_starts
 
     @property
     def cap(self) -> LimitSpec:
@@ -119,6 +121,7 @@ def read_limit_views(
         next_start = capacity.next_start_under_rate()
         hold = holds.get(key)
         rate = capacity.cap.rate
+        starts = None if rate is None else allowed_starts(rate, capacity.bucket, now=clock)
         views[key] = LimitView(
             key=key,
             effective=effective[key],
@@ -127,9 +130,7 @@ def read_limit_views(
             next_start=next_start if next_start > clock else None,
             last_hold=Hold(key=key, until=hold[0], job_id=hold[1]) if hold else None,
             may_be_reserved=key in reserved,
-            allowed_starts=None
-            if rate is None
-            else allowed_starts(rate, capacity.bucket, now=clock),
+            allowed_starts=starts,
             debt=count_debt(rate, capacity.bucket, now=clock) if isinstance(rate, Rate) else 0,
             clock=clock,
         )
@@ -150,9 +151,11 @@ def _find_legacy_limit_job_types(keys: Sequence[str]) -> dict[str, str]:
     """
     config = get_config()
     legacy_types = declared_limits().by_job_type
+    if not legacy_types:
+        return {}
     type_by_key = {}
     waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
-    for key in keys if legacy_types else ():
+    for key in keys:
         first = waiting.filter(limit_key=key).values_list("wire_name", flat=True)[:1]
         if first and first[0] in legacy_types:
             type_by_key[key] = first[0]
@@ -165,39 +168,60 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
     Held keys come first, then queues, patterns and other keys. A key is listed if it has a limit of
     its own, or if it falls under a pattern and has running jobs or debt.
     """
-    alias = get_config().database
-    operator_limits = Limit.objects.using(alias).filter(
-        source__in=(OPERATOR_SOURCE, PATTERN_SOURCE)
-    )
-    running = Lease.objects.using(alias).filter(
-        Q(limit_key__startswith=prefix) | _HAS_MULTIPLE_LIMIT_KEYS
-    )
-    running_keys = (
-        running.order_by().values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]
-    )
-    holds = Hold.objects.using(alias).filter(until__gt=clock, key__startswith=prefix)
-    has_prefix = Q(key__startswith=prefix) | Q(key__startswith=queue_key(prefix))
-    declared = declared_limits().limits.caps
     keys = {
-        *(key for key in declared if (parse_queue_key(key) or key).startswith(prefix)),
-        *operator_limits.filter(has_prefix).values_list("key", flat=True)[: MAX_SHOWN + 1],
-        *(
-            key
-            for joined_keys in running_keys
-            for key in job_limit_keys(joined_keys)
-            if key.startswith(prefix)
-        ),
-        *holds.values_list("key", flat=True)[:MAX_SHOWN],
-    } - {OLD_PUMPS_PATTERN}
+        *_list_declared_keys(prefix),
+        *_list_keys_limited_by_operators(prefix),
+        *_list_keys_of_running_jobs(prefix),
+        *_list_held_keys(prefix, clock=clock),
+    }
+    keys.discard(OLD_PUMPS_PATTERN)
+    # Only its view tells whether a key is in debt, so read those of all keys that may be.
+    candidates = keys.union(_list_keys_with_used_tokens(prefix, clock=clock))
+    views = read_limit_views(sorted(candidates, key=_limit_display_order), clock=clock)
+    shown = []
+    for view in views.values():
+        is_of_interest = view.key in keys or view.debt
+        is_limited = view.cap != UNLIMITED or view.hold
+        if is_of_interest and is_limited:
+            shown.append(view)
+    # The sort is stable, so this moves the held keys to the front and keeps the order otherwise.
+    shown.sort(key=lambda view: view.hold is None)
+    return shown[:MAX_SHOWN]
+
+
+def _list_declared_keys(prefix: str) -> list[str]:
+    declared = declared_limits().limits.caps
+    # The key of a queue's limit matches by the name of that queue.
+    return [key for key in declared if (parse_queue_key(key) or key).startswith(prefix)]
+
+
+def _list_keys_limited_by_operators(prefix: str) -> list[str]:
+    has_prefix = Q(key__startswith=prefix) | Q(key__startswith=queue_key(prefix))
+    limits = Limit.objects.using(get_config().database)
+    matching = limits.filter(source__in=(OPERATOR_SOURCE, PATTERN_SOURCE)).filter(has_prefix)
+    return list(matching.values_list("key", flat=True)[: MAX_SHOWN + 1])
+
+
+def _list_keys_of_running_jobs(prefix: str) -> list[str]:
+    # A job with several limit keys stores them as one string, in which any of them may match.
+    may_match = Q(limit_key__startswith=prefix) | _HAS_MULTIPLE_LIMIT_KEYS
+    leases = Lease.objects.using(get_config().database).filter(may_match)
+    stored = leases.order_by().values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]
+    return [key for joined in stored for key in job_limit_keys(joined) if key.startswith(prefix)]
+
+
+def _list_held_keys(prefix: str, *, clock: datetime) -> list[str]:
+    holds = Hold.objects.using(get_config().database)
+    active = holds.filter(until__gt=clock, key__startswith=prefix)
+    return list(active.values_list("key", flat=True)[:MAX_SHOWN])
+
+
+def _list_keys_with_used_tokens(prefix: str, *, clock: datetime) -> list[str]:
+    """Return the keys whose buckets will take longest to fill up again."""
     # The purge deletes full buckets, so this table has only the keys that are in use.
-    buckets = Bucket.objects.using(alias).filter(
-        key__startswith=prefix, full_at__gt=clock, starts=None
-    )
-    candidates = {*keys, *buckets.order_by("-full_at").values_list("key", flat=True)[:MAX_SHOWN]}
-    all_views = read_limit_views(sorted(candidates, key=_limit_display_order), clock=clock).values()
-    views = (view for view in all_views if view.key in keys or view.debt)
-    limited_views = (view for view in views if view.cap != UNLIMITED or view.hold)
-    return sorted(limited_views, key=lambda view: view.hold is None)[:MAX_SHOWN]
+    buckets = Bucket.objects.using(get_config().database)
+    not_full = buckets.filter(key__startswith=prefix, full_at__gt=clock, starts=None)
+    return list(not_full.order_by("-full_at").values_list("key", flat=True)[:MAX_SHOWN])
 
 
 def normalize_entered_limit_key(text: str, *, undo: bool = False) -> str:
@@ -244,6 +268,7 @@ def find_queues_with_limits() -> set[str]:
 
 
 def _limit_display_order(key: str) -> tuple[bool, bool, str]:
+    """Return a sort key that puts queues first, then patterns, and then all other keys."""
     return parse_queue_key(key) is None, not is_pattern(key), key
 
 
@@ -282,7 +307,9 @@ def describe_limits(view: LimitView) -> list[str]:
         notes.append(f"{text} {_describe_origin(view.key, rate_from, view.declared.rate)}")
     if view.debt:
         notes.append(_describe_debt(view.debt))
-    return [*notes, describe_limit_key_hold(view.hold, clock=view.clock)] if view.hold else notes
+    if view.hold:
+        notes.append(describe_limit_key_hold(view.hold, clock=view.clock))
+    return notes
 
 
 def _describe_debt(debt: int) -> str:
@@ -298,17 +325,15 @@ def unknown_key_warnings(view: LimitView) -> list[str]:
     """Return a warning if an operator limits a key that no job type has, as after a typo."""
     declared = declared_limits()
     key = view.key
-    if (
-        parse_queue_key(key)
-        or view.cap == UNLIMITED
-        or view.declared != UNLIMITED
-        or declared.by_job_type
-    ):
+    if parse_queue_key(key) or view.cap == UNLIMITED or view.declared != UNLIMITED:
         return []
-    is_used = is_pattern(key) and any(
-        declared_key.startswith(key[:-1]) for declared_key in declared.limits.caps
-    )
-    return [] if is_used else [_("No job type has the limit key %s. Check its spelling.") % key]
+    if declared.by_job_type:  # A limit of the deprecated form does not declare its keys.
+        return []
+    if is_pattern(key):
+        prefix = key[:-1]
+        if any(declared_key.startswith(prefix) for declared_key in declared.limits.caps):
+            return []
+    return [_("No job type has the limit key %s. Check its spelling.") % key]
 
 
 def describe_limit_key_hold(hold: Hold, *, clock: datetime) -> str:

@@ -55,18 +55,22 @@ JOB_COLUMNS: Final = {
 }
 #: The columns whose values come from the fields of ``NewJob`` with the same names.
 FIELD_COLUMNS: Final = tuple(name for name in JOB_COLUMNS if name in NewJob.__struct_fields__)
-#: The placeholders for types whose parameter needs a cast.
+#: The placeholders for types whose parameter needs a cast. ``?`` stands for the parameter's name.
 _CAST_PLACEHOLDERS: Final = {"timestamptz": "{instant:?}", "jsonb": "{json:?}"}
 
 
 def parameter_sql(name: str) -> str:
     """Return the SQL for a column's value, which is the parameter of the same name."""
-    value = _CAST_PLACEHOLDERS.get(JOB_COLUMNS[name].sql_type, "%(?)s").replace("?", name)
-    return with_default_sql(name, value)
+    template = _CAST_PLACEHOLDERS.get(JOB_COLUMNS[name].sql_type, "%(?)s")
+    return with_default_sql(name, template.replace("?", name))
 
 
 def with_default_sql(name: str, value: str) -> str:
-    """Return ``value``, or an empty share in place of NULL, which that column does not take."""
+    """Return the SQL ``value``, with the column's default in place of NULL if it needs one.
+
+    A job without a share has ``None`` in its row, so that most inserts can leave the column out.
+    But a debounce, or a batch in which another job has a share, names it, and it cannot be NULL.
+    """
     return f"COALESCE({value}, '')" if name == "share" else value
 
 
@@ -78,14 +82,30 @@ OVERWRITE_COLUMNS_SQL: Final = ", ".join(
 )
 
 _COPIED: Final = ["id", *(name for name, column in JOB_COLUMNS.items() if column.is_copied)]
-#: The select list of what a restart copies from the job ``j``, and the class of its rows.
-COPIED_COLUMNS_SQL: Final = ", ".join(
-    f"{{text:j.{name}}} AS {name}" if JOB_COLUMNS[name].sql_type == "jsonb" else f"j.{name}"
-    for name in _COPIED
-)
-CopiedJobRow: Final = cast("Any", NamedTuple)(
-    "CopiedJobRow", [(name, get_type_hints(NewJob)[name]) for name in _COPIED]
-)
+
+
+def _select_column_sql(name: str) -> str:
+    """Return the SQL that selects a column of the job ``j``. JSON is selected as a string."""
+    if JOB_COLUMNS[name].sql_type == "jsonb":
+        return f"{{text:j.{name}}} AS {name}"
+    return f"j.{name}"
+
+
+def _build_copied_row_class() -> Any:
+    """Return a named tuple with a field for each copied column, typed as in ``NewJob``.
+
+    The class is generated so that a new column needs only its line in ``JOB_COLUMNS``, and cannot
+    be missing from the row. The price is that mypy cannot check its fields.
+    """
+    types = get_type_hints(NewJob)
+    fields = [(name, types[name]) for name in _COPIED]
+    return cast("Any", NamedTuple)("CopiedJobRow", fields)
+
+
+#: The select list of what a restart copies from the job ``j``.
+COPIED_COLUMNS_SQL: Final = ", ".join(map(_select_column_sql, _COPIED))
+#: The class of the rows that this list selects.
+CopiedJobRow: Final = _build_copied_row_class()
 
 #: The fields of ``LeasedJob`` that each way of leasing computes itself. The others are columns.
 _LEASE_FIELDS: Final = (
@@ -96,7 +116,7 @@ _LEASE_FIELDS: Final = (
     "has_progressed",
     "is_exclusive",
 )
-#: The columns of the job ``j`` that a claim returns.
+#: The columns of the job ``j`` that a claim returns. ``RUNS_ALONE_SQL`` needs ``unique_key``.
 LEASED_COLUMNS_SQL: Final = ", ".join(
     f"j.{name}" for name in (*LeasedJob._fields, "unique_key") if name not in _LEASE_FIELDS
 )

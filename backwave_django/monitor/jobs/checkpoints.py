@@ -105,6 +105,8 @@ class SavedSteps(NamedTuple):
 
 
 class _CheckpointPreview(NamedTuple):
+    """A checkpoint with only the ``start`` of its value, whose full length is ``size``."""
+
     name: str
     start: str
     size: int
@@ -124,10 +126,8 @@ def read_saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
     preview_rows = newest.values_list(
         "name", Left("value", MAX_RESULT_PREVIEW_CHARS), Length("value"), "saved_at"
     )
-    rows = {
-        columns[0]: _CheckpointPreview(*columns)
-        for columns in reversed(list(preview_rows[:MAX_STEPS_READ]))
-    }
+    newest_first = [_CheckpointPreview(*columns) for columns in preview_rows[:MAX_STEPS_READ]]
+    rows = {row.name: row for row in reversed(newest_first)}
     is_cut = len(rows) == MAX_STEPS_READ
     open_wait_names = {wait.name for wait in get_open_waits(job)}
     steps = [
@@ -148,15 +148,15 @@ def _repeated_step_warnings(rows: Mapping[str, _CheckpointPreview]) -> list[str]
     later_step = ""
     later_step_by_name = {}
     for row in reversed(list(rows.values())):
-        name = row.name.split(" ", 2)[-1]
-        if not row.name.startswith(RESERVED_NAME_PREFIXES):
+        is_step_result = not row.name.startswith(RESERVED_NAME_PREFIXES)
+        if is_step_result:
             later_step = row.name
-        elif (
-            later_step
-            and row.name.startswith(_RAISED_PREFIX)
-            and row.start == CLEARED_EXCEPTION
-            and name not in rows
-        ):
+            continue
+        # The checkpoint of an exception has two words in front of its step's name.
+        name = row.name.split(" ", 2)[-1]
+        may_be_repeated = row.name.startswith(_RAISED_PREFIX) and row.start == CLEARED_EXCEPTION
+        has_succeeded_since = name in rows
+        if later_step and may_be_repeated and not has_succeeded_since:
             later_step_by_name[name] = later_step
     text = _("A retry repeats step “%(name)s”, although the later step “%(later)s” is saved.")
     pairs = list(later_step_by_name.items())[-_MAX_WARNINGS:]
@@ -195,12 +195,14 @@ def _checkpoint_to_step(
     *,
     is_cut: bool,
 ) -> DurableStepView | None:
+    """Return the step that a checkpoint stands for, or ``None`` if it gets no line of its own."""
     prefix, _space, name = row.name.partition(" ")
     if row.name.startswith(WAIT_PREFIXES):
         return _build_wait_step(
             WaitKind(prefix), name, rows, clock, is_waiting=name in open_wait_names
         )
     if row.name.startswith(EVENT_PREFIX):
+        # An event is shown as part of its wait, which may be among the rows that were left out.
         if is_cut or WaitKind.EVENT.key(name) in rows:
             return None
         status = _("sent before the job waited for it")
@@ -208,11 +210,18 @@ def _checkpoint_to_step(
             name, str(_WAIT_KIND_LABELS[WaitKind.EVENT]), row.saved_at, status, row.start
         )
     if row.name.startswith(_RAISED_PREFIX):
-        class_match = re.search(r'"class":"(?:[^"]*\.)?(\w+)"', row.start)
-        status = _("raised %(error)s") % {"error": class_match[1] if class_match else "?"}
-        status = _("failed, and may be repeated") if row.start == CLEARED_EXCEPTION else status
+        status = _describe_exception(row.start)
         return DurableStepView(name.partition(" ")[2], _("call"), row.saved_at, status)
     return DurableStepView(row.name, _("call"), row.saved_at, _("done"), row.start)
+
+
+def _describe_exception(saved: str) -> str:
+    """Return the status of a step that has raised, from the start of its saved exception."""
+    if saved == CLEARED_EXCEPTION:
+        return _("failed, and may be repeated")
+    # The JSON may be cut off, so it cannot be parsed. This finds the class without its module.
+    class_match = re.search(r'"class":"(?:[^"]*\.)?(\w+)"', saved)
+    return _("raised %(error)s") % {"error": class_match[1] if class_match else "?"}
 
 
 def _build_wait_step(
@@ -223,27 +232,27 @@ def _build_wait_step(
     *,
     is_waiting: bool,
 ) -> DurableStepView:
+    """Return the step for a sleep, a wait for an event, or a gather.
+
+    ``is_waiting`` means that the job has paused at this wait, and has not run since. The wait may
+    be over nonetheless.
+    """
     row = rows[kind.key(name)]
-    event = rows.get(event_key(name))
-    step = DurableStepView(
-        name, str(_WAIT_KIND_LABELS[kind]), row.saved_at, "", is_wait=True, is_open=is_waiting
-    )
+    label = str(_WAIT_KIND_LABELS[kind])
+    step = DurableStepView(name, label, row.saved_at, status="", is_wait=True, is_open=is_waiting)
     if kind is WaitKind.GATHER:
-        count = row.size // _ENCODED_JOB_ID_LENGTH
-        first_id_match = re.match(r'\["([0-9a-f]{32})"', row.start)
-        if is_waiting:
-            text = ngettext("gathering %(count)s job", "gathering %(count)s jobs", count)
-        else:
-            text = ngettext("%(count)s job", "%(count)s jobs", count)
-        return step._replace(
-            status=text % {"count": format_number(count)},
-            part=first_id_match and UUID(first_id_match[1]),
-        )
-    if kind is WaitKind.EVENT and event is not None and event.start != EVENT_TIMED_OUT:
+        status = _describe_gather(row, is_waiting=is_waiting)
+        return step._replace(status=status, part=_find_first_gathered_job(row))
+
+    # The event has a checkpoint of its own, with either its value or the mark of a timeout.
+    event = rows.get(event_key(name)) if kind is WaitKind.EVENT else None
+    if event is not None and event.start != EVENT_TIMED_OUT:
         status = _("received %(time)s") % {"time": format_instant(event.saved_at, now=clock)}
         return step._replace(status=status, result=event.start, is_open=False)
+
+    is_marked_as_timed_out = event is not None
     until = decode_wait_deadline(row.start) or clock
-    if until <= clock or (kind is WaitKind.EVENT and event is not None):
+    if until <= clock or is_marked_as_timed_out:
         text = _("ended %(time)s") if kind is WaitKind.SNOOZE else _("timed out %(time)s")
         step = step._replace(is_open=False)
     elif not is_waiting:
@@ -253,6 +262,22 @@ def _build_wait_step(
     else:
         text = _("waiting, times out %(time)s")
     return step._replace(status=text % {"time": format_instant(until, now=clock)})
+
+
+def _describe_gather(row: _CheckpointPreview, *, is_waiting: bool) -> str:
+    # The value is a JSON list of job IDs, of which only the start was read. All IDs are equally
+    # long, so the length of the value gives their number.
+    count = row.size // _ENCODED_JOB_ID_LENGTH
+    if is_waiting:
+        text = ngettext("gathering %(count)s job", "gathering %(count)s jobs", count)
+    else:
+        text = ngettext("%(count)s job", "%(count)s jobs", count)
+    return text % {"count": format_number(count)}
+
+
+def _find_first_gathered_job(row: _CheckpointPreview) -> UUID | None:
+    first_id = re.match(r'\["([0-9a-f]{32})"', row.start)
+    return UUID(first_id[1]) if first_id else None
 
 
 def get_open_waits(job: Job) -> Sequence[Wait]:
@@ -275,7 +300,8 @@ def read_awaited_events(jobs: Sequence[Job], *, using: str) -> dict[UUID, tuple[
     }
     if not waits:
         return {}
-    job_ids, keys = map(set, zip(*waits, strict=True))
+    job_ids = {job_id for job_id, _key in waits}
+    keys = {key for _job_id, key in waits}
     events = _checkpoint_queryset(using).filter(job_id__in=job_ids, name__in=keys)
     sent = set(events.values_list("job_id", "name"))
     now = ports.get_ports().now()
@@ -292,6 +318,7 @@ def prefetch_open_waits(jobs: Sequence[Job], *, using: str | None = None) -> Non
     This takes one statement.
     """
     values: dict[UUID, dict[str, str]] = {}
+    # Only a job that has run, is waiting again and has not failed can be paused at a wait.
     runs = {
         job.pk: job.run
         for job in jobs
@@ -305,7 +332,7 @@ def prefetch_open_waits(jobs: Sequence[Job], *, using: str | None = None) -> Non
             job_id__in=runs, name__in=[WAITING_CHECKPOINT, ALL_WAITS_CHECKPOINT]
         )
         for job_id, run, name, value in rows.values_list("job_id", "run", "name", "value"):
-            if run == runs[job_id]:
+            if run == runs[job_id]:  # The waits of earlier runs are over.
                 values.setdefault(job_id, {})[name] = value
     for job in jobs:
         vars(job)["waits"] = decode_waits(values.get(job.pk, {}))
@@ -324,10 +351,8 @@ def read_wait_labels(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]
             labels[job.pk] = next(
                 str(text) for kind, text in _WAITING_STATE_LABELS.items() if kind in kinds
             )
-    return (
-        read_line_labels(job for job in jobs if job.state == JobState.AWAITING and job.unique_key)
-        | labels
-    )
+    maybe_in_line = (job for job in jobs if job.state == JobState.AWAITING and job.unique_key)
+    return read_line_labels(maybe_in_line) | labels
 
 
 def read_gather_workflow_ids(steps: Iterable[DurableStepView]) -> dict[UUID, UUID | None]:

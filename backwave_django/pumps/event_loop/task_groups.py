@@ -1,4 +1,9 @@
-"""The tasks of an attempt: the one that runs it, and those that its job function starts."""
+"""The tasks of an attempt: the one that runs it, and those that its job function starts.
+
+Many attempts share one event loop, and a task that a job leaves behind must end with its attempt. A
+context variable says which attempt is running, and the loop's task factory, ``make_task``, adds
+each new task to that attempt.
+"""
 
 import asyncio
 import logging
@@ -145,6 +150,7 @@ def make_task(
     if tasks_of_attempt is not None and _is_started_by_library(tasks_of_attempt.job):
         tasks_of_attempt = None
         if context is None:
+            # The task would inherit our context, and so its own tasks would join the attempt.
             context = copy_context()
             context.run(_attempt_tasks.set, None)
     task = asyncio.Task(coroutine, loop=loop, context=context, **options)
@@ -154,18 +160,21 @@ def make_task(
 
 
 def _is_started_by_library(job: LeasedJob) -> bool:
-    """Return whether an installed library, not the job's package, is creating an asyncio task."""
+    """Return whether an installed library, not the job's package, is creating an asyncio task.
+
+    asyncio does not tell a task factory who wants the task, so this looks at the call stack. That
+    keeps the end of one attempt from cancelling a task that other jobs need, such as a pool's.
+    """
+    # Skip this function and ``make_task``, and then asyncio's own functions, such as ``gather``.
     frame = sys._getframe(2)  # noqa: SLF001 - documented
-    while (
-        frame.f_back is not None
-        and get_top_level_package(frame.f_globals.get("__name__")) == "asyncio"
-    ):
+    package = get_top_level_package(frame.f_globals.get("__name__"))
+    while package == "asyncio" and frame.f_back is not None:
         frame = frame.f_back
+        package = get_top_level_package(frame.f_globals.get("__name__"))
     if not is_library_file(frame.f_code.co_filename):
         return False
+    # Backwave is installed like any other library, and the job's own package may be too.
+    own_package = get_top_level_package(__name__)
     job_type = registry.declared(job.wire_name)
-    non_library_packages = (
-        get_top_level_package(__name__),
-        job_type and get_top_level_package(job_type.module),
-    )
-    return get_top_level_package(frame.f_globals.get("__name__")) not in non_library_packages
+    job_package = get_top_level_package(job_type.module) if job_type else None
+    return package not in {own_package, job_package}

@@ -27,8 +27,10 @@ class _LeaseRow(NamedTuple):
 _SELECT_LEASES_SQL: Final = (
     "SELECT l.id, l.job_id FROM {lease} l WHERE l.job_id {any:jobs} ORDER BY l.id"
 )
-_LOCK_LEASES, _TRY_LOCK_LEASES = (
-    Statement(
+
+
+def _build_lease_lock(lock_mode: str) -> Statement[_LeaseRow]:
+    return Statement(
         f"{_SELECT_LEASES_SQL} {{{lock_mode}:l}}",
         _LeaseRow,
         stepwise=chain_statements(
@@ -37,8 +39,10 @@ _LOCK_LEASES, _TRY_LOCK_LEASES = (
             rows=_LeaseRow,
         ),
     )
-    for lock_mode in ("lock", "skip_locked")
-)
+
+
+_LOCK_LEASES: Final = _build_lease_lock("lock")
+_TRY_LOCK_LEASES: Final = _build_lease_lock("skip_locked")
 _SELECT_CANCEL_REQUEST: Final = Statement(
     "SELECT l.id FROM {lease} l WHERE l.id = %(lease)s AND l.cancel_requested"
 )
@@ -70,10 +74,7 @@ def cancel_and_settle(
     Return the rows that were locked, as they were before, and the IDs of the running jobs.
     """
     ids = list(job_ids)
-    ahead = set[UUID]()
-    # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
-    # lease while we hold jobs would deadlock, because all other transactions lock leases first.
-    # The same goes for an older job ahead in a line, which the next try locks in the order of IDs.
+    ahead = set[UUID]()  # A try that fails adds to this for the next one.
     before, requested = session.run_transaction_with_retries(
         lambda last_try: _try_cancel_jobs(
             session, ids, ahead, cause=cause, now=now, last_try=last_try
@@ -96,30 +97,53 @@ def _try_cancel_jobs(
     now: datetime,
     last_try: bool,
 ) -> tuple[dict[UUID, LockedJob], set[UUID]]:
+    """Make one try at ``cancel_and_settle``, without the dependents, and return the same values.
+
+    To avoid deadlocks, all transactions lock leases before jobs, and jobs in the order of their
+    IDs. If this one finds that it would have to wait for a row out of that order, it raises
+    ``_LockOutOfOrder``, so that it is rolled back and tried again. The last try never does.
+
+    ``ahead`` has the jobs that earlier tries could not lock, and that are ahead of ours in a line.
+    """
     requested = _request_cancel_of_running_jobs(session, job_ids, _LOCK_LEASES)
-    wanted = set(job_ids) - requested
-    rows = lock_jobs(session, wanted | ahead)
-    locked = {job_id: job for job_id, job in rows.items() if job_id in wanted}
+
+    not_running = set(job_ids) - requested
+    rows = lock_jobs(session, not_running | ahead)
+    locked = {job_id: job for job_id, job in rows.items() if job_id in not_running}
+
+    # A pump may have claimed some of these between the two steps above. We hold jobs by now, so we
+    # must not wait for their new leases.
     claimed = {job.id for job in locked.values() if job.state is JobState.LEASED}
     requested |= _request_cancel_of_running_jobs(session, sorted(claimed), _TRY_LOCK_LEASES)
-    if claimed - requested and not last_try:
+    has_missed_a_lease = not claimed.issubset(requested)
+    if has_missed_a_lease and not last_try:
         raise _LockOutOfOrder
+
     waiting = [job.id for job in locked.values() if job.state in CANCELLABLE_STATES]
-    if any(job.state is JobState.AWAITING and job.unique_key for job in locked.values()):
-        try:
-            cancel_and_relink_successors(session, waiting, cause=cause, now=now, may_wait=last_try)
-        except PredecessorsBusy as busy:
-            ahead.update(busy.job_ids)
-            raise _LockOutOfOrder from None
-    else:
+    may_be_in_line = any(
+        job.state is JobState.AWAITING and job.unique_key for job in locked.values()
+    )
+    if not may_be_in_line:
         cancel_locked_jobs(session, waiting, cause=cause, now=now)
+        return locked, requested
+
+    # The job behind a cancelled one must go on waiting for the job ahead, which takes a lock on
+    # that job too. If somebody else has it, the next try locks it together with ours.
+    try:
+        cancel_and_relink_successors(session, waiting, cause=cause, now=now, may_wait=last_try)
+    except PredecessorsBusy as busy:
+        ahead.update(busy.job_ids)
+        raise _LockOutOfOrder from None
     return locked, requested
 
 
 def _request_cancel_of_running_jobs(
     session: Session, job_ids: Sequence[UUID], lock_statement: Statement[_LeaseRow]
 ) -> set[UUID]:
-    locked = session.executor.fetch(lock_statement, {"jobs": list(job_ids)}) if job_ids else []
+    """Ask the jobs whose leases ``lock_statement`` can lock to stop, and return their IDs."""
+    if not job_ids:
+        return set()
+    locked = session.executor.fetch(lock_statement, {"jobs": list(job_ids)})
     if locked:
         session.executor.execute(_SET_CANCEL_REQUESTED, {"leases": [lease.id for lease in locked]})
     return {lease.job_id for lease in locked}

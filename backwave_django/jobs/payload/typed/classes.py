@@ -1,4 +1,9 @@
-"""Which classes a stored value may name, and how they are found again."""
+"""Which classes a stored value may name, and how they are found again.
+
+A stored value names its class by a *path*, such as ``shop.orders:Address``. Importing a module runs
+its code, so a path is imported only from an installed app or from ``VALUE_MODULES``. Any other
+class must be a standard one, or appear in the annotations of a job.
+"""
 
 import re
 import sys
@@ -80,13 +85,18 @@ def is_typed_class(cls: Any) -> bool:
         return True
     # Handles, signatures and the results of tasks have their own rules.
     is_ours = cls.__module__.startswith(("backwave_django.", "django.tasks.", "django_tasks."))
-    return not (is_ours or issubclass(cls, tuple)) and find_layout(cls) is not None
+    if is_ours or issubclass(cls, tuple):
+        return False
+    return find_layout(cls) is not None
 
 
 def iter_item_classes(value: Any) -> Iterator[Any]:
     """Yield the class of a value, or of each item if it is a container, at any depth."""
-    if type(value) in MAPPINGS or type(value) in COLLECTIONS:
-        for item in value.items() if type(value) in MAPPINGS else value:
+    if type(value) in MAPPINGS:
+        for key_and_value in value.items():
+            yield from iter_item_classes(key_and_value)
+    elif type(value) in COLLECTIONS:
+        for item in value:
             yield from iter_item_classes(item)
     else:
         yield type(value)
@@ -140,7 +150,11 @@ class ClassFinder:
         types = tuple(self.find(parameter, expected) for parameter in parameters)
         if cls is UnionType:
             return reduce(or_, types)
-        return cls[types if len(types) > 1 else types[0]] if types else cls
+        if not types:
+            return cls
+        if len(types) == 1:
+            return cls[types[0]]
+        return cls[types]
 
     def _find_once(self, path: str, expected: tuple[type, ...]) -> Any:
         if (path, expected) not in self._found:
@@ -149,16 +163,20 @@ class ClassFinder:
         return self._found[path, expected]
 
     def _iter_candidates(self, path: str, expected: tuple[type, ...]) -> Iterator[Any]:
+        """Yield the classes that ``path`` may mean, best first, and ``None`` for some misses."""
         yield _STANDARD_CLASSES.get(path)
         yield from (cls for cls in (*expected, *self._annotated) if get_path(cls) == path)
         yield _import_class(path)
         # Jobs pass on each other's values, and the sender of an event knows no job type.
         for classes in (add_field_classes(expected), *_iter_classes_of_all_jobs()):
             yield from (cls for cls in classes if get_path(cls) == path)
+        # The class may have moved to another module since the value was stored. Its name is enough
+        # if only one annotated class has it.
         name = re.split("[:.]", path)[-1]
         for classes in (expected, self._annotated):
-            if len(moved := {cls for cls in classes if cls.__name__ == name}) == 1:
-                yield from moved
+            namesakes = {cls for cls in classes if cls.__name__ == name}
+            if len(namesakes) == 1:
+                yield from namesakes
 
 
 def _iter_classes_of_all_jobs() -> Iterator[tuple[type, ...]]:
@@ -176,18 +194,22 @@ def add_field_classes(classes: Sequence[type]) -> tuple[type, ...]:
     found: dict[type, None] = {}
     pending: list[Any] = list(classes)
     while pending:
-        if (cls := pending.pop()) in found:
+        cls = pending.pop()
+        if cls in found:
             continue
         found[cls] = None
         if issubclass(cls, dict):  # a TypedDict
-            pending += (c for each in resolve_annotations(cls).values() for c in iter_classes(each))
+            for annotation in resolve_annotations(cls).values():
+                pending += iter_classes(annotation)
         with suppress(ValueRefused):  # This is reported if such a value is stored.
             if layout := find_layout(cls):
-                pending += (each for field in layout.fields.values() for each in field.classes)
+                for field in layout.fields.values():
+                    pending += field.classes
     return tuple(found)
 
 
 def _is_allowed(path: str) -> bool:
+    """Return whether a stored value may make us import ``path``."""
     if _PYDANTIC_SECRET.fullmatch(path) or _PYDANTIC_URL.fullmatch(path):
         return True
     packages = (*(app.name for app in apps.get_app_configs()), *get_config().value_modules)
@@ -214,13 +236,21 @@ def _import_class(path: str) -> Any:
 
 
 def _may_define(module: str, name: str) -> bool:
-    """Return whether a module's source defines ``name``, so that no other module gets imported."""
+    """Return whether a module seems to define ``name``, without importing that module.
+
+    The module's name comes from stored data, and an app may contain scripts that act as soon as
+    they are imported. Reading the source first keeps a wrong path from running one of them.
+    """
     loader: Any = getattr(find_spec(module), "loader", None)
     if loader is None:
         return False
     source = loader.get_source(module) if hasattr(loader, "get_source") else None
-    definition = rf"(?m)^[ \t]*(class +{name}\b|{name} *[:=])"
-    return source is None or re.search(definition, source) is not None
+    if source is None:  # A compiled module has no source, so only an import can tell.
+        return True
+    class_statement = rf"class +{name}\b"
+    assignment = rf"{name} *[:=]"  # as in ``Colour = Enum(...)`` or ``T = TypeVar(...)``
+    definition = rf"^[ \t]*({class_statement}|{assignment})"
+    return re.search(definition, source, flags=re.MULTILINE) is not None
 
 
 def _build_unknown_class_error(path: str) -> ValueRefused:
@@ -230,7 +260,8 @@ def _build_unknown_class_error(path: str) -> ValueRefused:
             f"a worker could not import the class {dotted}",
             "define it under that name at the top level of a module in an installed app",
         )
-    modules = ", ".join(f'"{name}"' for name in (*get_config().value_modules, dotted.split(".")[0]))
+    package = dotted.split(".")[0]
+    modules = ", ".join(f'"{name}"' for name in (*get_config().value_modules, package))
     return ValueRefused(
         f"the class {dotted} is neither in the job's annotations nor in an installed app",
         f'set BACKWAVE["VALUE_MODULES"] = [{modules}]',
