@@ -48,14 +48,11 @@ def insert_simple_jobs(session: Session, jobs: Sequence[NewJob]) -> list[datetim
     now = session.now_parameter_if_needed()
     if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
         row = build_job_row(jobs[0], now=None)
-        return [
-            session.executor.fetch(
-                _build_single_insert_returning_time(non_null_columns([row])), row
-            )[0].created_at
-        ]
-    created = session.database.insert(
-        session, [build_job_row(job, now=now) for job in jobs], keyed=False
-    )
+        statement = _build_single_insert_returning_time(non_null_columns([row]))
+        inserted = session.executor.fetch(statement, row)
+        return [inserted[0].created_at]
+    rows = [build_job_row(job, now=now) for job in jobs]
+    created = session.database.insert(session, rows, keyed=False)
     return [created[job.id] for job in jobs]
 
 
@@ -101,8 +98,10 @@ def build_job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
     return dict(
         zip(FIELD_COLUMNS, _read_fields(job), strict=True),
         state=JobState.SCHEDULED.value,
+        # Urgent jobs sort first this way, so one ascending index has the order of the claim.
         priority=-job.priority,
         due_at=job.due_at or now,
+        # ``None`` keeps the column out of the INSERT, and its default is the empty share.
         share=job.share or None,
         created_at=now,
         unique_key=None,
@@ -134,11 +133,10 @@ def insert_jobs_one_by_one(
     executor = session.executor
     statement = _build_single_insert(non_null_columns(rows))
     if keyed:
-        return dict(
-            new
-            for row in rows
-            for new in executor.fetch(_insert_skipping_duplicate_keys(statement.text), row)
-        )
+        created: dict[UUID, datetime] = {}
+        for row in rows:
+            created.update(executor.fetch(_insert_skipping_duplicate_keys(statement.text), row))
+        return created
     if len(rows) == 1:
         executor.execute(statement, rows[0])
     else:
@@ -199,7 +197,9 @@ def _insert_job_chunk(
 ) -> dict[UUID, datetime]:
     """Insert jobs in one statement, and return their creation times by ID."""
     columns = {name: [row[name] for row in rows] for name in non_null_columns(rows)}
-    varying = tuple(n for n, values in columns.items() if values.count(values[0]) < len(rows))
+    # A column that has the same value in every row is sent once, instead of as an array.
+    constant = {name for name, values in columns.items() if values.count(values[0]) == len(rows)}
+    varying = tuple(name for name in columns if name not in constant)
     parameters: dict[str, Any] = {
         name: values if name in varying else values[0] for name, values in columns.items()
     }
@@ -239,17 +239,14 @@ def _build_bulk_insert_sql(columns: tuple[str, ...], varying: tuple[str, ...]) -
     """
     types = {name: JOB_COLUMNS[name].sql_type for name in columns}
     arrays = {"id": "string_to_array(%(id)s, ',')::uuid[]"}
-    arrays |= {
-        name: f"%({name})s::{_ARRAY_TYPE_OVERRIDES.get(types[name], types[name])}[]"
-        for name in varying
-        if name != "id"
-    }
-    values = {
-        name: with_default_sql(
-            name, f"n.{name}::{sql_type}" if name in arrays else f"%({name})s::{sql_type}"
-        )
-        for name, sql_type in types.items()
-    }
+    for name in varying:
+        if name != "id":
+            item_type = _ARRAY_TYPE_OVERRIDES.get(types[name], types[name])
+            arrays[name] = f"%({name})s::{item_type}[]"
+    values = {}
+    for name, sql_type in types.items():
+        source = f"n.{name}" if name in arrays else f"%({name})s"
+        values[name] = with_default_sql(name, f"{source}::{sql_type}")
     values.setdefault("pending_parents", "0")
     created_at = values.setdefault("created_at", "statement_timestamp()")
     due_at = values.get("due_at")

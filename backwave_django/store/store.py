@@ -42,8 +42,9 @@ class DatabaseStore(Session):
     """All operations of ``core.contract.Store`` on one connection, for one thread at a time.
 
     ``Store`` states each method's guarantees. Each method is a plain function whose first argument,
-    ``session``, is this store. Every exception of a database comes out as ``StoreUnavailable`` or
-    ``StoreBroken``.
+    ``session``, is this store. ``translate_errors`` turns every exception of a database into
+    ``StoreUnavailable`` or ``StoreBroken``. The three methods without it run no statement through
+    the store: they close it, read its memory, or use the ORM.
     """
 
     enqueue = translate_errors(enqueue.enqueue)

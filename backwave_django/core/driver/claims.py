@@ -85,14 +85,24 @@ class ClaimBuilder:
     """Builds a pump's claim requests, and decides when it stops claiming.
 
     ``open`` is false once it has stopped.
+
+    It also paces *housekeeping*: rewriting waiting jobs so that later claims are cheap. One kind is
+    *rekeying*, which gives a limit key to jobs that were stored before their type had that limit.
+    See ``core.housekeeping``.
     """
 
     def __init__(self, config: DriverConfig) -> None:
         self._config = config
         is_short_lived = config.stop.once or config.stop.max_jobs is not None
-        self._first_turn = crc32(config.pump_id.bytes) / 2**32 if is_short_lived else 0.0
+        #: Shares and limit keys take turns to start jobs. This is how far into that order the pump
+        #: begins, from 0 to 1. Short-lived pumps would otherwise all serve the first few, and end.
+        self._first_turn = 0.0
+        if is_short_lived:
+            self._first_turn = crc32(config.pump_id.bytes) / 2**32
         self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
+        #: The queues and priorities of the hints that the next claim acts on, as an ordered set.
         self._hinted: dict[tuple[str, int], None] = {}
+        #: All those that may have a new job, even if that is no reason to claim.
         self._announced: dict[tuple[str, int], None] = {}
         self._housekeeping = HousekeepingBudget()
         #: The time of the last turn at housekeeping, which has several claims if there are weights.
@@ -145,7 +155,9 @@ class ClaimBuilder:
         self._hinted = {}
         if self._config.stop.once:
             self._max_jobs = self._jobs_claimed + size
-        # Otherwise each short-lived pump could pass over the same jobs, and end without them.
+        # A pump may start jobs out of order while it is still reading a large blocked backlog. One
+        # with ``max_jobs`` does so for only half of its jobs, and keeps the rest for the backlog.
+        # Otherwise each such pump could pass over the same jobs, and end without them.
         in_order = self._max_jobs is not None and 2 * (self._jobs_claimed + size) > self._max_jobs
         housekeeping = self._housekeeping.allowance(now=now)
         if housekeeping is not Housekeeping.NONE:
@@ -181,6 +193,7 @@ class ClaimBuilder:
         """Charge a claim's housekeeping. Return when to claim again for its sake, if at all."""
         budget = self._housekeeping
         if answer.jobs and self._config.runs_in_real_time and not self._config.stop.once:
+            # Housekeeping would delay these jobs, so it slows down while the pump is busy.
             budget.record_start(now=now)
         is_first_need = answer.needs_housekeeping and budget.rests_until is None
         if is_first_need or answer.housekeeping_took is not None:
@@ -202,10 +215,10 @@ class ClaimBuilder:
         is_out_of_work = idle and has_seen_all and not answer.jobs and nothing_due
         has_reached_max_jobs = self._max_jobs is not None and self._jobs_claimed >= self._max_jobs
         is_poll_over = self._config.stop.once and answer.exhausted
+        may_find_more = answer.jobs or not answer.exhausted
+        may_reopen = not (self._is_finished or self._config.stop.once)
         if is_poll_over or has_reached_max_jobs or (self._stops_when_idle and is_out_of_work):
             self.open = False
-        elif (answer.jobs or not answer.exhausted) and not (
-            self._is_finished or self._config.stop.once
-        ):
+        elif may_find_more and may_reopen:
             # With weights, a poll has several claims, and an earlier one may have found nothing.
             self.open = True

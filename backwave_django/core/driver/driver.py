@@ -2,6 +2,10 @@
 
 Sans I/O: the driver never waits, reads no clock and touches no thread. The pump, the simulator
 and the test harness are its callers, and obey the same commands.
+
+A step has three parts: it reacts to the event, acts on the deadlines that have passed, and decides
+what to ask of the store next. The store commands of one step are a *round*. A *drain* is a graceful
+shutdown.
 """
 
 from collections.abc import Iterator, Mapping
@@ -267,21 +271,24 @@ class Driver:
             self._in_flight.has_pending(c.ExpireDeadPumpLeases)
             or self._maintenance.has_dead_pump_expiry_queued()
         )
-        idle = (
+        has_no_work = (
             self._held.is_empty()
             and not is_expiring_dead_pumps
             and not self._maintenance.has_more_due_schedules
         )
         if not result.jobs and self._can_never_become_idle():
             return self._halt_with_error("maintenance keeps failing, so jobs may be left undone")
+        # A sweep can make more jobs due, so a pump that stops when idle must run its sweeps first.
+        is_idle = has_no_work and not result.jobs and not self._pending_sweeps
         if result.jobs:
             self._pending_sweeps.record_jobs_ran()
-        elif idle:
-            idle = not self._pending_sweeps
+        elif has_no_work:
             for sweep in self._pending_sweeps.take():
                 self._maintenance.queue_command(sweep)
-        self._claiming.record_result(result, idle=idle, now=self._now)
+        self._claiming.record_result(result, idle=is_idle, now=self._now)
         jobs = result.jobs
+        # A job that was lost with its last process may kill this one too. It waits in its slot for
+        # a trial; see ``core.lifecycle.trials``.
         if suspects := self._slots.find_suspects(jobs):
             self._trials.add(suspects, result, on_loop=self._config.on_loop, now=self._now)
             jobs = tuple(job for job in jobs if job.lease_id not in self._held.waiting)
@@ -357,6 +364,7 @@ class Driver:
             if row.verdict is ReportStatus.BUSY and outcome is not None:
                 busy[row.lease_id] = outcome
             applied = applied or row.verdict is ReportStatus.APPLIED
+        # A recorded outcome frees its slot. Poll for it, unless a claim is already on its way.
         if applied and not self._in_flight.reserved:
             self._pacing.request_poll(now=self._now)
 
@@ -374,7 +382,9 @@ class Driver:
             elif renewal.cancel_requested:
                 self._held.release_waiting([renewal.lease_id], now=self._now)
                 commands += self._slots.request_cancel(renewal.lease_id, c.CancelReason.OPERATOR)
-        return commands + self._on_drain_requested() if result.drain_requested else commands
+        if result.drain_requested:
+            commands += self._on_drain_requested()
+        return commands
 
     def _on_sweep_returned(self, result: SweepResult) -> None:
         command = self._in_flight.pop_completed(*get_args(c.Sweep))
@@ -434,6 +444,8 @@ class Driver:
         return (c.SignalStopping(max_wait=max_wait),)
 
     def _on_store_faulted(self, event: e.StoreFaulted) -> tuple[c.Command, ...]:
+        # A pump does not exit before its first round of maintenance is over. If the store is
+        # failing, that could take for ever.
         self._maintenance.is_starting = False
         for failed in event.commands[:1]:  # The others were never sent.
             if isinstance(failed, c.MaintenanceCommand):
@@ -481,8 +493,10 @@ class Driver:
         commands = self._slots.enforce_timeouts(now=self._now)
         if commands:
             self._pacing.request_poll(now=self._now)  # a replaced slot is a free slot
+            # A report would end the lease, which an exclusive job keeps while its function runs. So
+            # a heartbeat writes its timeout into the lease, in case this pump ends first.
             if any(each.finished_at == self._now for each in self._held.pending_timeouts()):
-                self._contact.record_hint(now=self._now)  # A heartbeat stores the new timeout.
+                self._contact.record_hint(now=self._now)
         return commands
 
     def _cut_drain_short_if_asked(self, ends_at: datetime) -> tuple[c.Command, ...]:
@@ -500,35 +514,49 @@ class Driver:
         )
 
     def _advance_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
+        """Take the shutdown through its stages, and exit as soon as nothing is left to do.
+
+        Shortly before ``ends_at``, the running jobs are asked to stop. At the release time, their
+        leases are given back. ``EXIT_GRACE`` later, the pump exits even without the store's answer.
+        """
         has_refunds = self._permits.refunds and not self._has_released
         is_drained = self._held.is_empty() and not (self._in_flight or has_refunds)
+        if is_drained:
+            return self._exit_gracefully()
         release_at = self._get_release_time(ends_at)
-        # After a slow round or a suspension, the pump has not had its chance to release yet.
+        is_grace_over = release_at and self._now >= release_at + EXIT_GRACE
+        # After a slow round or a suspension, the pump has not had its chance to release yet. So it
+        # exits only if it has tried, or if the store is not answering.
         is_unanswered = self._in_flight and not self._rounds.must_read_inbox
-        may_release = not (self._has_released or is_unanswered or self._contact.retry_at)
-        if is_drained or (release_at and self._now >= release_at + EXIT_GRACE and not may_release):
+        if is_grace_over and (self._has_released or is_unanswered or self._contact.retry_at):
             return self._exit_gracefully()
         commands: tuple[c.Command, ...] = ()
         if self._now >= ends_at - DRAIN_CANCEL_LEAD_TIME:
             commands += self._slots.request_cancel_all(c.CancelReason.DRAIN)
+        # Releasing a job whose end is still in the inbox would make it run again.
         is_due = release_at and self._now >= release_at and not self._rounds.may_have_missed_ends
         if is_due and self._may_begin_round():
-            self._has_released = True
-            timeouts = self._held.pending_timeouts()
-            self._slots.release_running_attempts(now=self._now)
-            refunds = self._permits.build_last_request(now=self._now)
-            commands += self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))
-            if left := tuple(self._held.left_to_expire):
-                # Unless a heartbeat has recorded the shutdown, these jobs would count as lost.
-                heartbeat = c.Heartbeat(
-                    leases=left, timeouts=timeouts, renews=False, is_stopping=True
-                )
-                commands += self._in_flight.issue((heartbeat,))
+            commands += self._release_leases()
+        return commands
+
+    def _release_leases(self) -> tuple[c.Command, ...]:
+        """Return the last round of a shutdown, which gives up on the jobs that still run."""
+        self._has_released = True
+        timeouts = self._held.pending_timeouts()
+        self._slots.release_running_attempts(now=self._now)
+        refunds = self._permits.build_last_request(now=self._now)
+        commands = self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))
+        if left := tuple(self._held.left_to_expire):
+            # Unless a heartbeat has recorded the shutdown, these jobs would count as lost.
+            heartbeat = c.Heartbeat(leases=left, timeouts=timeouts, renews=False, is_stopping=True)
+            commands += self._in_flight.issue((heartbeat,))
         return commands
 
     def _get_release_time(self, drain_ends_at: datetime) -> datetime | None:
         """Return when to give up on the running jobs, or ``None`` while the process lives on."""
-        return self._may_exit_since and max(drain_ends_at, self._may_exit_since)
+        if self._may_exit_since is None:
+            return None
+        return max(drain_ends_at, self._may_exit_since)
 
     def _exit_gracefully(self) -> tuple[c.Command, ...]:
         self._has_stopped = True
@@ -543,11 +571,12 @@ class Driver:
         if self._drain_ends_at is not None:
             yield from self._iter_drain_deadlines(self._drain_ends_at)
         can_ask = not (self._in_flight or self._contact.retry_at or self._has_released)
-        yield from self._permits.iter_deadlines(can_ask=can_ask) if self._permits else ()
+        if self._permits:
+            yield from self._permits.iter_deadlines(can_ask=can_ask)
         if not (self._in_flight or self._has_released):
             yield from self._iter_round_deadlines()
 
-    def _iter_round_deadlines(self) -> Iterator[datetime]:
+    def _iter_round_deadlines(self) -> Iterator[datetime]:  # noqa: C901 - a flat list of timers
         if self._contact.retry_at is not None:
             yield self._contact.retry_at
             return
@@ -556,10 +585,13 @@ class Driver:
         if self._has_time_for_upkeep():
             maintenance = self._maintenance
             yield self._now if maintenance.has_due_commands() else maintenance.next_check_at
-            yield from filter(None, (self._slots.next_progress_at,))
+            if self._slots.next_progress_at is not None:
+                yield self._slots.next_progress_at
         yield self._contact.next_heartbeat_at
-        yield from (self._trials.check_at,) if self._held.waiting else ()
-        yield from filter(None, (self._busy_retry.at,))
+        if self._held.waiting:
+            yield self._trials.check_at
+        if self._busy_retry.at is not None:
+            yield self._busy_retry.at
         if self._can_claim():
             yield self._pacing.poll_at
             if self._pacing.follow_up_poll_at is not None:
@@ -587,8 +619,10 @@ class Driver:
         self._busy_retry.shift_deadlines(delta)
         self._permits.shift_deadlines(delta)
         self._rounds.shift_deadlines(delta)
-        self._may_exit_since = self._may_exit_since and self._may_exit_since + delta
-        self._drain_ends_at = self._drain_ends_at and self._drain_ends_at + delta
+        if self._may_exit_since is not None:
+            self._may_exit_since += delta
+        if self._drain_ends_at is not None:
+            self._drain_ends_at += delta
 
     # The next store commands
 
@@ -623,6 +657,8 @@ class Driver:
             )
             return self._in_flight.issue((*report, heartbeat))
         if self._contact.recover:
+            # A claim whose answer never arrived may have leased jobs that this pump knows nothing
+            # of.
             return self._in_flight.issue(
                 (c.ReleaseUnknownLeases(held=self._held.all_known_leases()),)
             )
@@ -638,12 +674,16 @@ class Driver:
             self._maintenance.requeue_deferred_commands()
         upkeep: tuple[c.StoreCommand, ...] = ()
         if self._has_time_for_upkeep():
-            upkeep = self._take_maintenance_command() + self._slots.progress_heartbeat_if_due(
+            upkeep = self._take_maintenance_command()
+            upkeep += self._slots.progress_heartbeat_if_due(
                 is_stopping=self.draining, now=self._now
             )
         # A pump reads its inbox only when no command is pending, and a search may take many claims.
-        must_read_inbox = self._pacing.is_searching and isinstance(event, e.StoreResultEvent)
-        claims = () if must_read_inbox else self._build_claim_commands(report)
+        # So the result of one claim does not lead straight to the next.
+        is_between_claims = self._pacing.is_searching and isinstance(event, e.StoreResultEvent)
+        claims = () if is_between_claims else self._build_claim_commands(report)
+        # The commands run in this order. Jobs sit in their slots until their permits arrive, the
+        # report frees the slots that the claims fill, and no job in a slot waits for the upkeep.
         return self._in_flight.issue((*permits, *report, *trials, *claims, *upkeep))
 
     def _has_time_for_upkeep(self) -> bool:
@@ -688,7 +728,9 @@ class Driver:
             for outcome in command.outcomes
         )
         size = self._claiming.claimable_count(self._count_free_slots(leaving=leaving))
-        if not size or not (leaving or self._pacing.poll_at <= self._now):
+        # A report is a round trip anyway, so a claim goes with it even if no poll is due.
+        is_time_to_claim = leaving or self._pacing.poll_at <= self._now
+        if not (size and is_time_to_claim):
             return ()
         self._pacing.record_poll(now=self._now, leaving=leaving > 0)
         return self._claiming.build_claims(size, is_idle=self._held.is_empty(), now=self._now)

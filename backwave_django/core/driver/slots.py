@@ -132,10 +132,10 @@ class HeldLeases:
         down. Up to ``pool_size`` outcomes whose rows another transaction has locked take no slot,
         so a locked row does not stop the pump.
         """
-        unreported = len(self.buffered) - leaving + max(0, len(self.busy) - self._pool_size)
-        return max(
-            0, self._pool_size - len(self.running) - len(self.waiting) - unreported - reserved
-        )
+        busy_in_slots = max(0, len(self.busy) - self._pool_size)
+        unreported = len(self.buffered) - leaving + busy_in_slots
+        taken = len(self.running) + len(self.waiting) + unreported + reserved
+        return max(0, self._pool_size - taken)
 
     def leases_to_renew(self) -> tuple[UUID, ...]:
         """Return the leases to renew: those of the jobs in slots, and of unconfirmed outcomes."""
@@ -203,8 +203,9 @@ class Slots:
     ) -> tuple[c.Execute, ...]:
         """Give each job a slot, and return the command that starts these jobs.
 
-        The jobs whose leases are in ``start_immediately`` are never held back. The suspects in
-        ``without_process`` do not get a process for their losses.
+        Short jobs that mostly compute are *held back*: they have a slot, but wait for one of a few
+        threads; see ``batching``. The jobs whose leases are in ``start_immediately`` never are. The
+        suspects in ``without_process`` do not get a process for their losses.
         """
         if not jobs:
             return ()
@@ -213,7 +214,8 @@ class Slots:
         own_process: list[UUID] = []
         in_process: list[LeasedJob] = []
         for job in jobs:
-            attempt = self._held.running[job.lease_id] = RunningAttempt(job, now)
+            attempt = RunningAttempt(job, now)
+            self._held.running[job.lease_id] = attempt
             may_share = job.lost > 0 and job.lease_id in without_process
             if self._suspect_tracker.needs_own_process(job, may_share=may_share, now=now):
                 attempt.has_own_process = True
@@ -221,11 +223,10 @@ class Slots:
             else:
                 in_process.append(job)
         self.batching.track_at_most_once_jobs(jobs)
-        may_wait = (
-            [job for job in in_process if job.lease_id not in start_immediately]
-            if start_immediately
-            else in_process
-        )
+        may_wait = in_process
+        if start_immediately:
+            may_wait = [job for job in in_process if job.lease_id not in start_immediately]
+        # This maps the lease of each held-back job to the number of threads that it may share.
         held_back = self.batching.choose_thread_limits(may_wait, now=now)
         timed = self._start_or_defer_timeouts(in_process, held_back=held_back, now=now)
         return (
@@ -243,7 +244,8 @@ class Slots:
     ) -> tuple[UUID, ...]:
         """Start the timeouts of the jobs that are not ``held_back``.
 
-        Return the leases of the held-back jobs that have a timeout.
+        A held-back job must not time out while it is only waiting for a thread. Return the leases
+        of those that have a timeout, so that the pump tells the driver when they begin.
         """
         not_started = []
         for job in jobs:
@@ -261,10 +263,10 @@ class Slots:
     def start_timeout(self, lease_id: UUID, *, at: datetime) -> None:
         """Start the timeout of a job function that began at ``at``."""
         attempt = self._held.running.get(lease_id)
-        if (
-            attempt is not None
-            and (timeout := self._config.resolve_timeout(attempt.job)) is not None
-        ):
+        if attempt is None:
+            return
+        timeout = self._config.resolve_timeout(attempt.job)
+        if timeout is not None:
             attempt.unstarted_timeout = None
             attempt.timeout_at = at + timeout
             self._schedule_timeout_check(attempt.timeout_at)
@@ -397,7 +399,8 @@ class Slots:
 
     def request_progress_heartbeat(self, *, now: datetime) -> None:
         """Bring the next progress heartbeat forward, if one is planned."""
-        self.next_progress_at = self.next_progress_at and now
+        if self.next_progress_at is not None:
+            self.next_progress_at = now
 
     def progress_heartbeat_if_due(
         self, *, is_stopping: bool, now: datetime
@@ -420,14 +423,18 @@ class Slots:
 
     def shift_deadlines(self, delta: timedelta) -> None:
         """Shift the stored times after the clock was set back."""
-        self.next_check_at = self.next_check_at and self.next_check_at + delta
-        self.next_progress_at = self.next_progress_at and self.next_progress_at + delta
+        if self.next_check_at is not None:
+            self.next_check_at += delta
+        if self.next_progress_at is not None:
+            self.next_progress_at += delta
         self.batching.until = None
         for withheld in self._held.withheld.values():
             withheld.until += delta
         for attempt in self._held.running.values():
-            attempt.timeout_at = attempt.timeout_at and attempt.timeout_at + delta
-            attempt.replace_at = attempt.replace_at and attempt.replace_at + delta
+            if attempt.timeout_at is not None:
+                attempt.timeout_at += delta
+            if attempt.replace_at is not None:
+                attempt.replace_at += delta
 
     def _time_out_attempt(self, attempt: RunningAttempt, *, now: datetime) -> tuple[c.Command, ...]:
         job = attempt.job
@@ -436,7 +443,7 @@ class Slots:
         commands = self.request_cancel(job.lease_id, c.CancelReason.TIMEOUT)
         timeout = self._config.resolve_timeout(job)
         assert timeout is not None, "without a timeout there is no time for it"
-        if not commands:
+        if not commands:  # Its result is already being discarded, as after a lost lease.
             return ()
         attempt.discarded = True
         if attempt.is_withdrawn:
@@ -452,6 +459,9 @@ class Slots:
             now=now,
         )
         if job.is_exclusive or attempt.has_own_process:
+            # Reporting the timeout ends the lease, and lets the next job start beside this one. But
+            # a function that never returns must not block the others for ever. They wait for one
+            # lease duration, as they would for a pump that had frozen.
             wait = self._config.lease_duration if job.is_exclusive else timedelta(0)
             if attempt.has_own_process:  # It is killed within the grace period.
                 wait = max(wait, TIMEOUT_GRACE_PERIOD)

@@ -37,24 +37,19 @@ def decide_outcome(
     """
     match event:
         case e.AttemptSucceeded():
-            # The hot path: positional, and nothing is computed that success does not need.
+            # This is the hot path, so it computes nothing that a success does not need.
             return Outcome(
-                event.lease_id,
-                job.job_id,
-                OutcomeKind.SUCCEEDED,
-                JobState.SUCCEEDED,
-                event.started_at,
-                event.finished_at,
-                Cause.SUCCEEDED,
-                None,
-                event.output,
-                event.tags,
-                None,
-                None,
-                event.log,
-                None,
-                (),
-                job.scheduled_for is not None,
+                lease_id=event.lease_id,
+                job_id=job.job_id,
+                kind=OutcomeKind.SUCCEEDED,
+                state=JobState.SUCCEEDED,
+                started_at=event.started_at,
+                finished_at=event.finished_at,
+                cause=Cause.SUCCEEDED,
+                output=event.output,
+                tags=event.tags,
+                log=event.log,
+                completes_scheduled_run=job.scheduled_for is not None,
             )
         case e.AttemptOutputRefused():
             return _build_outcome(event, job, OutcomeKind.OUTPUT_REFUSED)._replace(
@@ -177,10 +172,15 @@ def outcome_for_release(
 
     ``ran`` means that the job function may have begun, and ``failure`` is the cause, unless that is
     a shutdown. With either, the release is an interruption. Otherwise the job stays as it was.
+
+    An interruption is *blamed* on the job if the job may have caused it. Far fewer of those in a
+    row dead-letter the job; see ``core.lifecycle.interruptions``.
     """
     next_state = NextState(JobState.SCHEDULED, job.due_at)
     is_interruption = ran or bool(failure)
     must_not_restart = ran and job.at_most_once
+    # A deploy can stop any job just after its start. But a job that is stopped after a long run may
+    # be too long ever to finish between two shutdowns.
     is_early_shutdown = failure is None and now - started_at < BRIEF_RUN
     is_blamed = must_not_restart or (ran and not (is_outage or is_early_shutdown))
     if is_interruption:
@@ -196,9 +196,10 @@ def outcome_for_release(
             deadline=job.deadline,
         )
         next_state, failure = decide_after_interruption(interruption, now=now)
-    return _build_outcome_finishing_now(
+    outcome = _build_outcome_finishing_now(
         job, next_state, started_at, kind=OutcomeKind.RELEASED, now=now
-    )._replace(failure=failure, is_interruption=is_interruption, is_blamed=is_blamed)
+    )
+    return outcome._replace(failure=failure, is_interruption=is_interruption, is_blamed=is_blamed)
 
 
 def outcome_for_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:

@@ -275,10 +275,10 @@ class JobType(Generic[P, R]):
 
     def retries(self, kind: type[BaseException]) -> bool:
         """Return whether an exception of this class allows a retry."""
+        if issubclass(kind, self._declared.give_up_on):
+            return False
         retry_on = self._declared.retry_on
-        return not issubclass(kind, self._declared.give_up_on) and (
-            retry_on is None or issubclass(kind, retry_on)
-        )
+        return retry_on is None or issubclass(kind, retry_on)
 
     def names_group(self, kind: type[BaseException]) -> bool:
         """Return whether the retry options list a matching exception group class.
@@ -391,7 +391,8 @@ class JobType(Generic[P, R]):
         """Upcast a checkpoint's ``position`` from ``version`` to the current version."""
         for from_version in range(version, self.version):
             upcaster = self._position_upcasters.get(from_version)
-            position = position if upcaster is None else upcaster(position)
+            if upcaster is not None:
+                position = upcaster(position)
         return position
 
     def _build_upcaster_decorator(
@@ -427,26 +428,38 @@ class JobType(Generic[P, R]):
         positional_count = len(args) if stores_positional_count else None
         try:
             call = parameters.bind(self.wire_name, args, kwargs)
-            if args and parameters.is_signature_uncertain and parameters.has_shifted_arguments:
-                raise WrongArguments(self.wire_name, "a decorator shifts its arguments")  # noqa: TRY301 - as bind does
         except WrongArguments as error:
-            if not parameters.is_signature_uncertain or parameters.injected.keys() & kwargs.keys():
-                for name in kwargs.keys() - parameters.signature.parameters.keys():
-                    advice = api_suggestions.find_suggestion(
-                        name, api_suggestions.ENQUEUE_OPTION_SUGGESTIONS
-                    )
-                    if advice or name in OptionValues.__annotations__:
-                        suggestion = advice or f"pass {name}="
-                        error.add_note(
-                            f"Pass options to job.options(...).enqueue(...): {suggestion}"
-                        )
-                raise
-            if self.secret and args:
-                error.add_note("If a decorator changes the call, pass the arguments by name.")
-                raise
-            call = Call(args, dict(kwargs))
+            call = self._accept_unbound_call(args, kwargs, or_raise=error)
             positional_count = UNBOUND_CALL_MARKER
+        else:
+            if args and parameters.is_signature_uncertain and parameters.has_shifted_arguments:
+                # The call fits the signature, but ``bind`` may have given its arguments the wrong
+                # names, because the function will receive them in other positions.
+                problem = WrongArguments(self.wire_name, "a decorator shifts its arguments")
+                call = self._accept_unbound_call(args, kwargs, or_raise=problem)
+                positional_count = UNBOUND_CALL_MARKER
         return self._encode_call(call, positional_count)
+
+    def _accept_unbound_call(
+        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, or_raise: WrongArguments
+    ) -> Call:
+        """Return a call whose arguments cannot be matched to parameters, just as it was made.
+
+        Only a decorator can make such a call work, so without one, this raises the given error.
+        """
+        error = or_raise
+        parameters = self.parameters
+        # A stored argument would take the place of the context or service that a worker fills in.
+        passes_injected_parameter = parameters.injected.keys() & kwargs.keys()
+        if not parameters.is_signature_uncertain or passes_injected_parameter:
+            for name in kwargs.keys() - parameters.signature.parameters.keys():
+                _note_misplaced_option(error, name)
+            raise error
+        if self.secret and args:
+            # Without their names, we cannot tell which of these arguments to encrypt.
+            error.add_note("If a decorator changes the call, pass the arguments by name.")
+            raise error
+        return Call(args, dict(kwargs))
 
     def _encode_call(self, call: Call, positional: int | None, *, is_typed: bool = False) -> str:
         try:
@@ -456,6 +469,8 @@ class JobType(Generic[P, R]):
         except UnserializableValue:
             if is_typed or not self._takes_typed_values:
                 raise
+        # The codec has refused a value. Try once more, with dataclasses, enums and models
+        # converted.
         dumped = Call(*get_typed_arguments(self).dump(*call))
         return self._encode_call(dumped, positional, is_typed=True)
 
@@ -492,9 +507,13 @@ class JobType(Generic[P, R]):
         args, kwargs, positional_count = decode_call_with_positional_count(
             payload, tagged_decoder=OBJECT_DECODER
         )
-        if SECRET_TAG in payload:
+        has_secrets = SECRET_TAG in payload
+        if has_secrets:
             args, kwargs = self._decrypt_secret_arguments(args, kwargs)
-        if (SECRET_TAG in payload or '"$object"' in payload) and has_stored_object((args, kwargs)):
+        # Searching the text for the tag of a typed value spares most jobs a walk through their
+        # arguments. But encryption hides the tags inside a secret.
+        may_have_typed_values = has_secrets or '"$object"' in payload
+        if may_have_typed_values and has_stored_object((args, kwargs)):
             args, kwargs = self._restore_typed_arguments(args, kwargs, to_job_type_version(version))
         elif version < self.version and self._upcasters:
             args, kwargs = self._upcast_arguments(args, kwargs, version)
@@ -502,11 +521,9 @@ class JobType(Generic[P, R]):
         if positional_count == UNBOUND_CALL_MARKER and parameters.is_signature_uncertain:
             return Call(args, kwargs)
         call = parameters.bind(self.wire_name, args, kwargs)
-        return (
-            parameters.with_positional_arguments(call, positional_count)
-            if positional_count > 0
-            else call
-        )
+        if positional_count > 0:
+            return parameters.with_positional_arguments(call, positional_count)
+        return call
 
     def _restore_typed_arguments(
         self, args: tuple[object, ...], kwargs: dict[str, object], version: int
@@ -554,6 +571,14 @@ class JobType(Generic[P, R]):
     ) -> object:
         """``invoke`` for async functions, in the event loop of the caller."""
         return await self._function.acall(call.args, call.kwargs, ctx, guard)
+
+
+def _note_misplaced_option(error: WrongArguments, name: str) -> None:
+    """Add advice to ``error`` if the unknown argument ``name`` looks like an enqueue option."""
+    advice = api_suggestions.find_suggestion(name, api_suggestions.ENQUEUE_OPTION_SUGGESTIONS)
+    if advice or name in OptionValues.__annotations__:
+        suggestion = advice or f"pass {name}="
+        error.add_note(f"Pass options to job.options(...).enqueue(...): {suggestion}")
 
 
 def get_typed_arguments(job_type: JobType[Any, Any]) -> TypedArguments:
@@ -606,7 +631,6 @@ def _validate_declaration(declaration: Declaration, job_function: JobFunction) -
         if source is not None:
             job_function.parameters.check_key_source(option, source)
     unique_key = declaration.unique and declaration.unique.key
-    for callback in filter(
-        callable, (unique_key, declaration.tags, *(source for _, source in key_sources))
-    ):
+    possible_callbacks = (unique_key, declaration.tags, *(source for _, source in key_sources))
+    for callback in filter(callable, possible_callbacks):
         job_function.parameters.check_callback_signature(callback)

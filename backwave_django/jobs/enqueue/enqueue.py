@@ -233,10 +233,14 @@ class BoundOptions(Generic[P, R]):
         handle: JobHandle[R] = JobHandle(job.id)
 
         def insert_now() -> None:
-            (enqueued,) = _insert_jobs([replace(job, parents=self._options.parents())])
+            # A parent that was also enqueued on commit may have turned out to be a duplicate. Its
+            # handle then has another ID by now, and the old one would raise ``UnknownParent``.
+            parents = self._options.parents()
+            (enqueued,) = _insert_jobs([replace(job, parents=parents)])
             set_enqueued(handle, enqueued)
 
-        note_enqueue([job])  # In a TestCase, the callback runs only after the attempt.
+        # ``_insert_jobs`` does this too, but in a TestCase, it runs only after the attempt.
+        note_enqueue([job])
         call_on_commit(insert_now)
         return handle
 
@@ -274,10 +278,14 @@ class BoundOptions(Generic[P, R]):
         wire_name = job_type.wire_name
         limits = job_type.limits
         payload = job_type.encode(args, kwargs)
-        limit_key = compute_limit_key(limits, job_type.parameters, args, kwargs) if limits else None
-        source = job_type.share
-        share = "" if source is None else compute_share(source, job_type.parameters, args, kwargs)
+        limit_key = None
+        if limits:
+            limit_key = compute_limit_key(limits, job_type.parameters, args, kwargs)
+        share = ""
+        if (share_source := job_type.share) is not None:
+            share = compute_share(share_source, job_type.parameters, args, kwargs)
         about = options.about or _compute_about_subject(job_type, args, kwargs)
+        # Most jobs have only the tags of their type, which are already encoded.
         tags = job_type.encoded_tags
         has_own_tags = options.tags or job_type.tags_function
         if has_own_tags or carry_hooks.read is not None or causing_observers.get():
@@ -349,13 +357,15 @@ def _read_database_clock() -> datetime:
 
 
 def _insert_jobs(jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
+    # If a job is enqueueing these, tell its context. A durable function is replayed from its start,
+    # and gets a warning if that repeats an enqueue.
     note_enqueue(jobs)
     try:
         insert: InsertJobs = ports.get_ports().enqueue_store.enqueue
         warn_if_in_other_database_transaction(jobs[0].wire_name)
-        return telemetry.insert_in_producer_span(
-            jobs, insert if carry_hooks.guard is None else carry_hooks.with_tenant_key_check(insert)
-        )
+        if carry_hooks.guard is not None:
+            insert = carry_hooks.with_tenant_key_check(insert)
+        return telemetry.insert_in_producer_span(jobs, insert)
     except SynchronousOnlyOperation:
         raise SynchronousOnlyOperation(
             f"enqueueing {jobs[0].wire_name!r} from async code would block the event loop; "
@@ -370,14 +380,17 @@ def warn_if_in_other_database_transaction(wire_name: str) -> None:
         # The blocks of a TestCase are not transactions of the code under test.
         blocks = connections[alias].atomic_blocks
         is_in_transaction = blocks and not getattr(blocks[-1], "_from_testcase", False)
-        if is_in_transaction and not (
-            jobs_alias == DEFAULT_DB_ALIAS and connections[jobs_alias].in_atomic_block
-        ):
-            message = (
-                "%s was enqueued in a transaction on the database %r, which does not store jobs: "
-                "it can start before the commit, and a rollback does not remove it; use on_commit"
-            )
-            warn_once(message, wire_name, alias)
+        if not is_in_transaction:
+            continue
+        # The warning recommends ``on_commit``, which waits for the default database. That would
+        # gain nothing for a job that is already part of the default database's transaction.
+        if jobs_alias == DEFAULT_DB_ALIAS and connections[jobs_alias].in_atomic_block:
+            continue
+        message = (
+            "%s was enqueued in a transaction on the database %r, which does not store jobs: "
+            "it can start before the commit, and a rollback does not remove it; use on_commit"
+        )
+        warn_once(message, wire_name, alias)
 
 
 def _compute_unique_key(
@@ -412,7 +425,9 @@ def _encode_job_tags(
     With ``include_carried_values``, they include the ``CARRY`` values and the observers that caused
     the job.
     """
-    carried = carry_hooks.read() if carry_hooks.read is not None and include_carried_values else {}
+    carried = {}
+    if include_carried_values and carry_hooks.read is not None:
+        carried = carry_hooks.read()
     if include_carried_values and causing_observers.get():
         carried[CAUSING_OBSERVERS_TAG] = causing_observers.get()
     return encode_tags({**declared, **options.tags, **carried})

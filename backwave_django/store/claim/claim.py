@@ -44,9 +44,13 @@ def finish_claim(
 ) -> ClaimResult:
     """Return the result of a claim that has leased ``jobs``, after searching for more if needed.
 
-    A full batch is returned immediately, and so are jobs that a wake-up notification announced.
-    If the pump ``has_freed_slots`` that are reserved for other pumps' jobs, it wakes those pumps.
+    A full batch is returned immediately, and so are any jobs that were found after a hint, which is
+    a wake-up notification. If the pump ``has_freed_slots`` that are reserved for other pumps' jobs,
+    it wakes those pumps.
     """
+    # ``hinted`` has only the hints that the pump is acting on. ``announced`` also has those that it
+    # has left to other pumps, and the levels of its own retries. A partial survey could otherwise
+    # overlook those jobs.
     if request.announced:
         session.get_state(PartialSurveys).note_announcements(session, request, now=now)
     if jobs and (len(jobs) >= request.size or request.hinted):
@@ -57,6 +61,8 @@ def finish_claim(
     memory = session.get_state(ClaimCache)
     search = ClaimSearch(tables, memory, request, tuning=session.tuning, now=now)
     try:
+        # A search runs many statements. Beside a job that computes, it would wait for the GIL after
+        # each of them, while slots are idle and its keys are locked.
         with short_switch_interval:
             result = search.run(jobs)
     except database_errors() as error:
@@ -69,15 +75,17 @@ def finish_claim(
         clock = session.last_clock or now
         return search.build_partial_result([*jobs, *tables.committed], clock=clock)
     if has_freed_slots:
-        announce_due_jobs(
-            session,
-            [
-                (subqueue.queue, -subqueue.priority)
-                for subqueue in search.subqueues_with_freed_slots()
-            ],
-        )
+        # A subqueue has the stored priority, which is negated.
+        levels = [
+            (subqueue.queue, -subqueue.priority) for subqueue in search.subqueues_with_freed_slots()
+        ]
+        announce_due_jobs(session, levels)
     if tables.is_moving_paused_jobs:
+        # More jobs of paused types have to be postponed, or those of resumed types brought back, so
+        # another claim must follow; see ``parking``.
         result = replace(result, next_due=now, needs_housekeeping=True, awaits_operator=False)
         if request.housekeeping is Housekeeping.FULL:
+            # This pump is not busy starting jobs, so it may go on at once. A busy pump rests
+            # between batches instead; see ``core.housekeeping``.
             result = replace(result, exhausted=False)
     return replace(result, housekeeping_took=tables.housekeeping.took)

@@ -40,18 +40,22 @@ class FastPathCache(Struct):
         """Return the plain subqueues of ``queues`` in claim order.
 
         The list is empty if the cache is stale. ``hinted`` has the queues and priorities (high
-        first) from wake-up notifications.
+        first) from wake-up notifications. This records that the pump is no longer idle, and adds
+        the hinted levels to the cache.
         """
         if not self.queues.issuperset(queues) or self.expects_keyed:
             return []
         hinted_levels = {
             (queue, -priority): FIRST_POSITION for queue, priority in hinted if queue in queues
         }
-        if not (hinted_levels if self.idle else now < self.trusted_until):
+        if self.idle:
+            # An idle pump trusts one hint, however old the survey is. It then stops being idle,
+            # because further hints must not delay the next survey.
+            if not hinted_levels:
+                return []
+            self.idle = False
+        elif now >= self.trusted_until:
             return []
-        # An idle pump trusts one hint, however old the survey is. Further hints must not delay the
-        # next survey.
-        self.idle = False
         self.last_claimed = hinted_levels | self.last_claimed
         subqueues = [Subqueue(*level) for level in self.last_claimed if level[0] in queues]
         return sorted(
@@ -69,12 +73,19 @@ class FastPathCache(Struct):
     ) -> None:
         """Cache the levels of a survey, and forget the last claimed jobs.
 
-        They are trusted for ``ttl`` or ``pause``, whichever is longer, unless ``ttl`` is zero.
+        They are trusted for ``ttl``, and a ``ttl`` of zero turns the fast path off. ``pause`` is
+        the rest that the cost of this survey calls for. If it is longer, the levels are trusted for
+        that long instead, so that slow surveys do not take up most of the pump's time.
         """
-        has_keyed = any(level.keyed_until for level in survey.levels) or any(
-            shelf not in {None, PARKED_SHELF} for shelf in survey.last_shelves.values()
-        )
-        self.queues = frozenset(queues if ttl and not (survey.limited or has_keyed) else ())
+        has_due_keyed_jobs = any(level.keyed_until for level in survey.levels)
+        # Blocked keyed jobs are put on shelves, where the levels do not show them. The parked shelf
+        # does not count, because its jobs belong to paused types and cannot start anyway.
+        has_shelved_jobs = not {None, PARKED_SHELF}.issuperset(survey.last_shelves.values())
+        needs_survey_each_time = survey.limited or has_due_keyed_jobs or has_shelved_jobs
+        if ttl and not needs_survey_each_time:
+            self.queues = frozenset(queues)
+        else:
+            self.queues = frozenset()
         self.last_claimed = {
             (level.queue, level.priority): FIRST_POSITION for level in survey.levels
         }
@@ -82,6 +93,8 @@ class FastPathCache(Struct):
         if not self.idle:
             self.expects_keyed = not any(level.has_plain for level in survey.levels)
         self.trusted_until = now + max(ttl, pause)
+        # A job is usually due a moment before its transaction commits. So a keyed job that this
+        # survey could not see yet may have a due time before ``now``.
         self.keyed_after = now - ttl
 
     def last_claimed_position(self, subqueue: Subqueue) -> JobPosition:

@@ -36,12 +36,13 @@ def lease_step_by_step(
     locked: dict[UUID, Subqueue] = {}
     with nullcontext() if executor.in_transaction else executor.transaction():
         for subqueue, count in counts.items():
-            if lock_limit := min(count, limit - len(locked)):
-                statement = LOCK_FIRST_PLAIN_JOBS if subqueue.key is None else LOCK_FIRST_KEYED_JOBS
-                rows = executor.fetch(
-                    statement, {**subqueue._asdict(), **common_parameters, "limit": lock_limit}
-                )
-                locked |= {row.id: subqueue for row in rows}
+            lock_limit = min(count, limit - len(locked))
+            if not lock_limit:
+                continue
+            statement = LOCK_FIRST_PLAIN_JOBS if subqueue.key is None else LOCK_FIRST_KEYED_JOBS
+            parameters = {**subqueue._asdict(), **common_parameters, "limit": lock_limit}
+            rows = executor.fetch(statement, parameters)
+            locked |= {row.id: subqueue for row in rows}
         jobs = _lease_locked_jobs(session, request, list(locked), now=now) if locked else []
     leased: dict[Subqueue, list[LeasedJob]] = {}
     for job in jobs:

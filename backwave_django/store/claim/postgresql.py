@@ -46,6 +46,8 @@ class ClaimedRow(NamedTuple):
     clock: datetime
 
 
+# Each of the two statements that lease jobs has two halves. The first defines ``pick``, the jobs
+# that it has locked. The second is ``_LEASE_PICKED_JOBS_SQL``.
 _PICK_UNLIMITED_JOBS_SQL: Final = """
 WITH asked AS MATERIALIZED (
   SELECT * FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(floors)s::timestamptz[],
@@ -75,6 +77,7 @@ pick AS MATERIALIZED (
 # Keyed jobs are read as in ``SELECT_CLAIMABLE_JOBS``, and locked if they are unchanged. The lock
 # finds them by their address, because a plan made over an empty table may look IDs up in any index.
 # The read goes further than the count, to get past the jobs that other claims have locked.
+# If they have locked more than those 64, this statement merely leases fewer jobs than it could.
 _PICK_JOBS_PER_SUBQUEUE_SQL: Final = """
 WITH pick AS MATERIALIZED (
   SELECT j.id, s.ord
@@ -102,6 +105,12 @@ WITH pick AS MATERIALIZED (
   LIMIT %(size)s),
 """
 # The update is not joined with ``pick``, or a plan could look up the whole batch for each job.
+#
+# A retry policy is stored as "attempts;initial;multiplier;...". ``split_part`` reads the attempts,
+# and ``ltrim`` strips them, so that the lease gets the policy with the job's own number in front.
+#
+# ``run`` reaches the largest integer only if somebody edits the row. Without ``LEAST``, the
+# overflow of that one job would fail the claim of the whole batch.
 _LEASE_PICKED_JOBS_SQL: Final = fill_sql(
     """
 batch AS MATERIALIZED (SELECT array_agg(p.id) AS ids, array_agg(p.ord) AS ords FROM pick p),
@@ -220,9 +229,13 @@ def lease(
 ) -> dict[Subqueue, list[LeasedJob]]:
     """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
     subqueues = list(counts)
-    columns = map(list, zip(*subqueues, strict=True))
+    # The statement takes one array for each field of a subqueue.
+    queues, priorities, shares, keys = map(list, zip(*subqueues, strict=True))
     parameters = {
-        **dict(zip(("queues", "priorities", "shares", "keys"), columns, strict=True)),
+        "queues": queues,
+        "priorities": priorities,
+        "shares": shares,
+        "keys": keys,
         "counts": list(counts.values()),
         **floor_parameters(map(session.get_state(Floors).of_subqueue, subqueues)),
         **_lease_parameters(session, request, limit=limit, now=now),
@@ -274,19 +287,21 @@ def _lease_parameters(
     Empty ones are NULL, which needs no parsing.
     """
     policies = request.retries.own
+    policies_json = None
+    if policies:
+        encoded = tuple((name, policies[name].encode()) for name in policies)
+        policies_json = _retry_policies_to_json(encoded)
+    skipped_types = session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now)
     return {
         **environment_sql_parameters(session),
         "size": limit,
-        "others": session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now)
-        or None,
+        "others": skipped_types or None,
         "paused": session.get_state(PausedJobTypeCache).names or None,
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,
         "retry": request.retries.default.encode(),
-        "own": _retry_policies_to_json(tuple((name, policies[name].encode()) for name in policies))
-        if policies
-        else None,
+        "own": policies_json,
         "once": list(request.retries.at_most_once) or None,
     }
 
@@ -298,6 +313,9 @@ def _retry_policies_to_json(policies: tuple[tuple[str, str], ...]) -> str:
 
 # If another writer commits between this statement's start and its lock, PostgreSQL checks the
 # conditions again on that writer's version of the row.
+#
+# ``{locked:keys}`` tries to take the limit key's advisory lock. A claim holds that lock from
+# reading the bucket until it has written it back, and would overwrite any change in between.
 _REPLACE_BUCKET: Final = Statement(
     f"""
 UPDATE {{bucket}} SET (full_at, rate, taken_at, queue, starts) = ({BUCKET_VALUES_SQL})

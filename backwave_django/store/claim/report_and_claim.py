@@ -29,12 +29,17 @@ def report_and_claim(
 ) -> tuple[ReportResult, ClaimResult]:
     """Record ``outcomes``, and then claim jobs; see ``Store.report_and_claim``."""
     combined = _try_report_and_claim_together(session, outcomes, request, now=now)
-    reported, jobs = combined or (report(session, outcomes, now=now), None)
+    if combined is None:
+        reported = report(session, outcomes, now=now)
+        jobs = None
+    else:
+        reported, jobs = combined
     try:
         if jobs is None:
             return reported, claim(session, request, now=now, has_freed_slots=True)
         return reported, finish_claim(session, request, jobs, now=now, has_freed_slots=True)
     except database_errors() as error:
+        # The outcomes are recorded by now, so the pump must still get that result.
         raise ClaimFailedAfterReport(reported, translate_error(error)) from error
 
 
@@ -49,16 +54,19 @@ def _try_report_and_claim_together(
         not (candidate.unroutable or candidate.holds or candidate.kind is OutcomeKind.SNOOZED)
         for candidate in outcomes
     )
-    if not (outcomes and has_unique_leases and are_simple) or may_trigger_observers(
-        session, outcomes
-    ):
+    if not (outcomes and has_unique_leases and are_simple):
         return None
+    if may_trigger_observers(session, outcomes):
+        return None
+    # If this function gives up below, ``report`` does this again. That is harmless, because a
+    # failure group stores when it was seen, and not how often.
     record_failure_groups(session, outcomes, now=now)
     try:
         combined = session.database.report_and_claim(session, outcomes, request, now=now)
     except Exception as error:
         if not is_invalid_value_error(error):
             raise
+        # ``report`` splits the batch to find the refused value, and records its outcome without it.
         return None
     if combined is None:
         return None

@@ -2,7 +2,8 @@
 
 It reads each index from its end. Claims leave dead entries at the beginning, which are slow to skip
 until the database has cleaned them up. If a level has no job, there is no way around them, except
-for a ``partial_survey``.
+for a ``partial_survey``. That starts at the ``floors``: the positions in the index below which the
+last complete survey saw no job.
 """
 
 from collections.abc import Mapping, Sequence
@@ -114,10 +115,18 @@ def _survey_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[
 def _build_level_ctes(name: str, jobs: str, *, is_keyed: str, null_column: str = "") -> str:
     """Return the common table expressions that list the levels of plain or keyed ``jobs``.
 
+    ``{name}_priority`` finds each queue's priorities, by stepping through them in the index.
+    ``{name}`` adds two times to each: that of its last due job, and that of its next future job.
     They avoid ``max()``, for which a plan made over an empty table reads all rows.
+
+    ``null_column`` is a column of the index that is NULL in all of these jobs. It does not change
+    their order, but PostgreSQL sees that the index has that order only if ORDER BY names it.
     """
-    ascending = f"ORDER BY {{null_column:{null_column}}}" if null_column else "ORDER BY "
-    descending = f"ORDER BY {{null_column:{null_column} DESC}}" if null_column else "ORDER BY "
+    ascending = descending = "ORDER BY "
+    if null_column:
+        # On PostgreSQL, these become "j.shelf, " and "j.shelf DESC, ". Elsewhere they are empty.
+        ascending += "{null_column:" + null_column + "}"
+        descending += "{null_column:" + null_column + " DESC}"
     of_level = f"{jobs} AND j.queue = p.queue AND j.priority = p.priority"
     return f"""
 {name}_priority(queue, priority) AS (  -- step by step, over however many jobs there are
@@ -178,10 +187,10 @@ def survey(
         session, request, expected=expected, now=now
     )
     rows = partial or _read_complete_survey(session, request, now=now)
-    pauses = load_job_type_pauses(
-        session, any_unfinished=bool(rows and rows[-1].any_type_pause), now=now
-    )
+    is_any_type_paused = bool(rows and rows[-1].any_type_pause)
+    pauses = load_job_type_pauses(session, any_unfinished=is_any_type_paused, now=now)
     if restore_jobs_of_ended_pauses(session, pauses, housekeeping, now=now):
+        # The restored jobs have their old due times back, so the rows above are out of date.
         partial = None
         rows = _read_complete_survey(session, request, now=now)
     # Paused queues count too, because the fast path may serve them once they are resumed.
@@ -195,9 +204,9 @@ def survey(
         _merge_rows_into_levels(rows), key=lambda level: (queues.index(level.queue), level.priority)
     )
     last_shelves = {row.name: row.last_shelf for row in rows}
-    has_jobs = {level.queue for level in levels} | {
-        queue for queue, shelf in last_shelves.items() if shelf is not None
-    }
+    has_jobs = {level.queue for level in levels}
+    has_jobs |= {queue for queue, shelf in last_shelves.items() if shelf is not None}
+    # These are the times at which the claim may find more, even if no further job becomes due.
     openings = [closed[queue] for queue in has_jobs & closed.keys()]
     openings += [
         pause.paused_until for pause in pauses if pause.paused_until and pause.is_active(now=now)
@@ -212,9 +221,12 @@ def survey(
         limited,
         clock=session.record_database_time(last.clock),
         opens_at=min(openings, default=None),
+        # Reads that start at a floor can miss a job that was committed late. The search must know
+        # that, or a pump could stop as idle while such a job is due.
         has_floors=bool(session.get_state(Floors).queues),
     )
-    return result, timedelta(0) if partial else measure_cost(rows)
+    cost = timedelta(0) if partial else measure_cost(rows)
+    return result, cost
 
 
 def _read_complete_survey(

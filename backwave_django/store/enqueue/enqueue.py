@@ -32,6 +32,7 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> Results:
     if not any(job.unique_key is not None or job.parents for job in jobs):
         results = _enqueue_simple_jobs(session, jobs)
     elif len(jobs) == 1 and (result := session.database.try_enqueue_in_one_query(session, jobs[0])):
+        # PostgreSQL has a shortcut for one job with a unique key.
         results = (result,)
     else:
         return enqueue_in_transaction(session, jobs)
@@ -59,17 +60,21 @@ def enqueue_in_transaction(
             finish(results)
         return results
 
+    tries = DEFAULT_MAX_TRIES if policies.isdisjoint(LINE_POLICIES) else _MAX_TRIES_IN_LINE
     try:
         results = session.run_transaction_with_retries(
             lambda last_try: try_enqueue(last_try=last_try),
             retry_on=UniqueKeyHoldersChanged,
-            tries=DEFAULT_MAX_TRIES if policies.isdisjoint(LINE_POLICIES) else _MAX_TRIES_IN_LINE,
+            tries=tries,
         )
     except UniqueKeyHoldersChanged as changed:
         raise StoreUnavailable(
             f"the jobs that hold these unique keys keep changing: {changed}"
         ) from changed
-    _announce_new_jobs(session, jobs, results, may_need_sweep=_awaits_stored_parent(jobs, results))
+    # A stored parent may end before the caller commits. Its pump cannot see the new child then, so
+    # the child would wait for the next sweep, a pump's periodic check for finished parents.
+    may_need_sweep = _awaits_stored_parent(jobs, results)
+    _announce_new_jobs(session, jobs, results, may_need_sweep=may_need_sweep)
     return results
 
 
@@ -83,6 +88,7 @@ def _enqueue_simple_jobs(session: Session, jobs: Sequence[NewJob]) -> Results:
 def _announce_new_jobs(
     session: Session, jobs: Sequence[NewJob], results: Results, *, may_need_sweep: bool = False
 ) -> None:
+    """Wake the pumps after the commit. With ``may_need_sweep``, also ask for an early sweep."""
     # A job that is due later wakes pumps only for a sweep. The job of a schedule is always due.
     levels = [
         (job.queue, job.priority)

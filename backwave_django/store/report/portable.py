@@ -1,4 +1,8 @@
-"""A report in plain SQL: a batch of outcomes is applied step by step, in one transaction."""
+"""A report in plain SQL: a batch of outcomes is applied step by step, in one transaction.
+
+``postgresql.py`` does the same in one statement, and explains the placeholders and the counters. A
+change here usually belongs there too.
+"""
 
 import json
 from collections.abc import Collection, Mapping, Sequence
@@ -121,26 +125,30 @@ def apply_outcomes(
         executor.execute(_DELETE_LEASES, {"leases": list(locked)})
         session.update_jobs_in_groups(_UPDATE_JOB_FROM_OUTCOME, list(changes.values()))
         executor.execute_many(INSERT_OUTCOME, list(changes.values()))
-        queued = {
-            lease_id: executor.fetch(_INSERT_SETTLE_ROW, {"parent": locked[lease_id].job_id})[0][0]
-            for lease_id, change in changes.items()
-            if locked[lease_id].is_waited_for and change["terminal_at"] is not None
-        }
+        # If other jobs wait for one that has ended, note it in the same transaction. The sweep then
+        # finds it, even if this pump dies before it has updated them.
+        queued = {}
+        for lease_id, change in changes.items():
+            lease = locked[lease_id]
+            if lease.is_waited_for and change["terminal_at"] is not None:
+                inserted = executor.fetch(_INSERT_SETTLE_ROW, {"parent": lease.job_id})
+                queued[lease_id] = inserted[0][0]
         # A lease that still exists is locked by another transaction, or does not meet the fence.
         missed = [outcome.lease_id for outcome in outcomes if outcome.lease_id not in locked]
-        existing = (
-            {row.id for row in executor.fetch(_SELECT_EXISTING_LEASES, {"leases": missed})}
-            if missed
-            else ()
-        )
-    return [
+        existing: set[UUID] = set()
+        if missed:
+            existing = {
+                row.id for row in executor.fetch(_SELECT_EXISTING_LEASES, {"leases": missed})
+            }
+    results = [
         AppliedOutcome(
             outcome.job_id,
             _build_reported_outcome(outcome.lease_id, changes, existing),
             queued.get(outcome.lease_id),
         )
         for outcome in outcomes
-    ], session.clock()
+    ]
+    return results, session.clock()
 
 
 def _outcome_to_column_values(
@@ -166,6 +174,8 @@ def _outcome_to_column_values(
         next_due=None if has_ended else outcome.due_at or now,
     )
     since = lease.unroutable_since
+    if not fence.keeps_unroutable_since:
+        since = unroutable_since(outcome.kind, since, now=now)
     return outcome_row | {
         "now": now,
         "spends": int(outcome.uses_attempt),
@@ -177,20 +187,14 @@ def _outcome_to_column_values(
         "output": outcome.output,
         "progress": outcome.progress,
         "tags": _merge_tags(lease.tags, outcome.tags),
-        "unroutable_since": (
-            since
-            if fence.keeps_unroutable_since
-            else unroutable_since(outcome.kind, since, now=now)
-        ),
+        "unroutable_since": since,
     }
 
 
 def _merge_tags(tags: str, new_tags: str | None) -> str:
-    return (
-        tags
-        if new_tags is None
-        else json.dumps({**dict_or_empty(json.loads(tags)), **json.loads(new_tags)})
-    )
+    if new_tags is None:
+        return tags
+    return json.dumps({**dict_or_empty(json.loads(tags)), **json.loads(new_tags)})
 
 
 def _build_reported_outcome(

@@ -2,6 +2,8 @@
 
 The server plans the statement once, perhaps while the tables are empty, and keeps that plan. So
 each step allows only one plan: for each input row, look up the table's row by its key.
+
+``portable.py`` does the same for the other databases, so a change here usually belongs there too.
 """
 
 from collections.abc import Sequence
@@ -30,6 +32,16 @@ class ReportRow(NamedTuple):
     clock: datetime
 
 
+# These placeholders are lists of outcome kinds, from ``core.lifecycle.outcomes``:
+#
+# - {spending}: the outcome uses up an attempt, as a failure or a timeout does.
+# - {survived}: the function came to an end of its own, by returning or raising. That resets the
+#   counters of losses, crashes and interruptions, which count only those in a row.
+# - {bodiless}: the function never began.
+# - {failing}: the job shows as failing afterwards.
+#
+# A counter reaches its column's largest value only if somebody edits the row. Without ``LEAST``,
+# the overflow of that one job would fail the whole batch.
 APPLY_OUTCOMES: Final = Statement(
     """
 WITH input AS MATERIALIZED (
@@ -70,6 +82,8 @@ decided AS (
 verdict AS MATERIALIZED (
   SELECT d.*, d.final <> 'scheduled' AS ended,
     CASE WHEN d.final = 'scheduled' THEN COALESCE(d.due_at, %(now)s) END AS next_due_at,
+    -- Only a function that has begun proves that some pump can run the job. None has begun under a
+    -- lease that its pump never knew of, so the sweep for those passes keeps_clock.
     CASE WHEN d.kind = 'unroutable' THEN COALESCE(d.since, %(now)s)
       WHEN %(keeps_clock)s OR d.kind IN {bodiless} THEN d.since END AS unroutable_since
   FROM decided d),
@@ -85,6 +99,8 @@ applied AS (
     interrupted = CASE WHEN v.kind IN {survived} THEN NULL
       WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
       ELSE j.interrupted END,
+    -- Pumps of earlier releases reset only interrupted. If that is not above 0, any blame that is
+    -- left belongs to an earlier series of interruptions.
     blamed = CASE WHEN v.kind IN {survived} THEN NULL
       WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
         + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
@@ -160,6 +176,7 @@ def build_report_query(
 
     The parameters have an array for each field of an outcome.
     """
+    # Turn the list of failures into one list for each of their fields.
     failures = zip(*[outcome.failure or _NO_FAILURE for outcome in outcomes], strict=True)
     classes, messages, tracebacks, fingerprints = map(_list_unless_all_null, failures)
     return APPLY_OUTCOMES, {

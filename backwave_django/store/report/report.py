@@ -64,21 +64,25 @@ def record_outcomes(
     Return the results and the database's time.
     """
     outcomes = decide_unroutable_outcomes(session, outcomes, now=now)
+    # This stores only when each kind of failure was seen, and counts nothing. So it does no harm if
+    # an outcome then turns out to be stale, or is reported again.
     record_failure_groups(session, outcomes, now=now)
+    # A lease that is reported twice ends once: the second outcome is stale. In reverse order, the
+    # first outcome is the one that stays in the dictionary.
     first_by_lease = {outcome.lease_id: outcome for outcome in reversed(outcomes)}
-    # A lease that is reported twice ends once: the second outcome is stale.
     distinct = [outcome for outcome in outcomes if first_by_lease[outcome.lease_id] is outcome]
     rows, clock = _record_or_bisect_batch(session, distinct, fence=fence, now=now)
     wake_pumps_for_unroutable_jobs(session, distinct, now=now)
     if len(distinct) == len(outcomes):
         return rows, clock
-    results = iter(rows)
-    return [
-        next(results)
-        if first_by_lease[outcome.lease_id] is outcome
-        else ReportedOutcome(outcome.lease_id, ReportStatus.STALE)
-        for outcome in outcomes
-    ], clock
+    distinct_rows = iter(rows)
+    all_rows = []
+    for outcome in outcomes:
+        if first_by_lease[outcome.lease_id] is outcome:
+            all_rows.append(next(distinct_rows))
+        else:
+            all_rows.append(ReportedOutcome(outcome.lease_id, ReportStatus.STALE))
+    return all_rows, clock
 
 
 @repair_edited_jobs_and_retry
@@ -99,6 +103,8 @@ def _record_or_bisect_batch(
         if plain != outcomes[0]:
             return _record_or_bisect_batch(session, [plain], fence=fence, now=now)
         return _record_without_output_tags_log(session, outcomes[0], problem, fence=fence, now=now)
+    # The database does not say whose value it has refused. Halving the batch finds that outcome,
+    # and records all the others unchanged.
     middle = len(outcomes) // 2
     left, _ = _record_or_bisect_batch(session, outcomes[:middle], fence=fence, now=now)
     right, clock = _record_or_bisect_batch(session, outcomes[middle:], fence=fence, now=now)
@@ -135,9 +141,10 @@ def _record_outcomes_and_follow_ups(
     Return the results and the time.
     """
     snoozed = [item.job_id for item in outcomes if item.kind is OutcomeKind.SNOOZED]
-    if not (
+    has_follow_ups = (
         snoozed or any(item.holds for item in outcomes) or may_trigger_observers(session, outcomes)
-    ):
+    )
+    if not has_follow_ups:
         return session.database.apply_outcomes(session, outcomes, fence=fence, now=now)
     with session.executor.transaction():
         results, clock = session.database.apply_outcomes(session, outcomes, fence=fence, now=now)

@@ -84,8 +84,8 @@ DRIVER = (
     Mutation(
         "running bodies hold no slots",
         "driver.slots:HeldLeases.count_free_slots",
-        "- len(self.running)",
-        "- 0",
+        "taken = len(self.running)",
+        "taken = 0",
     ),
     Mutation(
         "running leases are not renewed",
@@ -119,7 +119,7 @@ DRIVER = (
     ),
     Mutation(
         "a drain releases nothing",
-        "driver.driver:Driver._advance_drain",
+        "driver.driver:Driver._release_leases",
         "self._slots.release_running_attempts(now=self._now)",
         "self._has_released = True",
     ),
@@ -138,8 +138,8 @@ DRIVER = (
     Mutation(
         "a drain never runs out of patience",
         "driver.driver:Driver._advance_drain",
-        "is_drained or (release_at and self._now >= release_at + EXIT_GRACE and not may_release)",
-        "is_drained",
+        "release_at and self._now >= release_at + EXIT_GRACE",
+        "False",
     ),
     Mutation(
         "orphans are not recovered",
