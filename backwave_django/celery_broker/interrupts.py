@@ -22,9 +22,12 @@ from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.pumps.attempts.interruption import InterruptGuard
 from backwave_django.pumps.attempts.leaked_locks import release_leaked_locks
+from backwave_django.pumps.joblog import interruption_errors
 from backwave_django.store import celery_results as tables
 
 T = TypeVar("T")
+
+interruption_errors.add(SoftTimeLimitExceeded)
 
 
 def run_interruptible_by_revoke(call: Callable[[], T], ctx: JobContext) -> T:

@@ -52,6 +52,9 @@ _GAP_NOTE_CHARS: Final = 40
 LIVE_TAIL_LINES: Final = 10
 #: The filters of this logger apply to every stored line. Nothing is ever logged to it.
 _STORED_LOGS: Final = logging.getLogger("backwave.stored_logs")
+#: Exceptions that are raised in a job from outside, and that must reach the job even if they land
+#: in our code. Celery's soft time limit is one, because it is an ordinary ``Exception``.
+interruption_errors: Final[set[type[Exception]]] = set()
 _stream_creation_lock: Final = threading.Lock()
 
 
@@ -154,11 +157,13 @@ class JobLog:
     def add(self, record: logging.LogRecord) -> None:
         """Add ``record`` to the attempt's log, if ``HISTORY`` keeps details.
 
-        This never raises.
+        This raises no error of its own.
         """
         is_known_mistake = any(record.msg is text for text, _subject in self._mistakes)
         if is_known_mistake or get_config().history != "detail":
             return
+        if self._unfinished_lines and self._stream is not None:
+            self._stream.pass_on_whole_lines()  # They were written before this record.
         line = self._filter_and_format(record)
         if line is None:
             return
@@ -189,14 +194,14 @@ class JobLog:
         prefix = f"{timestamp} {record.levelname} {record.name}: "
         try:
             message = record.getMessage()
-            if record.exc_text:  # No formatter has seen the record yet, so a filter has set this.
-                message += f"\n{record.exc_text}"
-            elif isinstance(record.exc_info, tuple) and record.exc_info[1] is not None:
-                message += f"\n{describe_exception(record.exc_info[1])}"
+            if exception := _describe_logged_exception(record):
+                message += f"\n{exception}"
             message = self.secrets.mask_for_storage(
                 message, max_chars=_MAX_LINE_CHARS - len(prefix)
             )
-        except Exception:  # the handlers report it
+        except Exception as error:  # the handlers report it
+            if type(error) in interruption_errors:
+                raise
             message = "<a message that has no text form>"
         return truncate_middle(make_storable(prefix + message), maximum=_MAX_LINE_CHARS)
 
@@ -228,6 +233,19 @@ class JobLog:
         return join_start_and_end(lines, dropped=self._dropped_count) if lines else None
 
 
+def _describe_logged_exception(record: logging.LogRecord) -> str | None:
+    """Return the exception that a record carries, as the filters for stored logs leave it."""
+    text = record.exc_text  # No formatter has seen the record yet, so only a filter has set this.
+    if not text and isinstance(record.exc_info, tuple) and record.exc_info[1] is not None:
+        text = describe_exception(record.exc_info[1])
+    if not (text and _STORED_LOGS.filters):
+        return text
+    # Most filters look only at a record's message, so they get this text as a message too.
+    as_message = logging.LogRecord(record.name, record.levelno, "", 0, text, None, None)
+    filtered = _apply_filters(_STORED_LOGS, as_message)
+    return None if filtered is None else filtered.getMessage()
+
+
 def _apply_filters(logger: logging.Logger, record: logging.LogRecord) -> logging.LogRecord | None:
     """Return ``record`` as the filters of ``logger`` leave it, or ``None`` if they drop it.
 
@@ -236,6 +254,8 @@ def _apply_filters(logger: logging.Logger, record: logging.LogRecord) -> logging
     try:
         result: object = logger.filter(record)
     except Exception as error:
+        if type(error) in interruption_errors:
+            raise
         note = f"<withheld, because a filter raised {type(error).__name__}>"
         return logging.LogRecord(record.name, record.levelno, "", 0, note, None, None)
     if isinstance(result, logging.LogRecord):  # From Python 3.12, a filter may return a new one.

@@ -2,31 +2,42 @@
 
 An exception that is raised from outside can land between a library's ``acquire()`` and its ``try``.
 The lock then stays taken, and every other thread hangs at its next import, log line or call of
-``gettext``. These locks are all reentrant, so only the thread that holds one can release it.
+``gettext``. Most of these locks are reentrant, so only the thread that holds one can release it,
+and it is safe to try them all.
 """
 
 import _imp
-import gc
 import logging
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import lru_cache
+from traceback import walk_tb
+from types import ModuleType
 from typing import Any, Final
 
 from asgiref.local import Local
+from django.utils.connection import BaseConnectionHandler
 
 _RLOCK_CLASS: Final = type(threading.RLock())
 #: In newer versions of asgiref, this is a subclass of ``Local``.
 _LOCAL_CLASS: Final = type(Local())
+#: When many jobs time out together, only the first has to search.
+_search_lock: Final = threading.Lock()
 
 
 def release_leaked_locks() -> None:
     """Release the shared locks that this thread still holds after an interruption.
 
-    Call it only where none of the callers can be holding one of them.
+    Call it while the exception is being handled, unless the job has caught it, and only where none
+    of the callers can be holding one of these locks.
     """
     _release_completely(_imp.release_lock)
-    for lock in (*_find_locks_of_logging(), *_find_locks_of_locals()):
+    _release_interrupted_condition(sys.exception())
+    with _search_lock:
+        locks_of_locals = _find_locks_of_locals(module_count=len(sys.modules))
+    for lock in (*_find_locks_of_logging(), *locks_of_locals):
         if isinstance(lock, _RLOCK_CLASS):
             _release_completely(lock.release)
 
@@ -37,18 +48,49 @@ def _release_completely(release: Callable[[], None]) -> None:
             release()
 
 
+def _release_interrupted_condition(error: BaseException | None) -> None:
+    """Release a ``Condition`` if ``error`` has come between its lock and its ``with`` block.
+
+    Queues and events are built on one, such as the queue of logging's ``QueueHandler``. Their locks
+    have no owner, so only the traceback can tell that this thread holds one.
+    """
+    frames = list(walk_tb(error.__traceback__)) if error else []
+    if not frames:
+        return
+    frame, line = frames[-1]
+    # Each of the two methods has one statement. The exception comes either before it or after it.
+    has_run = line != frame.f_code.co_firstlineno
+    was_acquired = frame.f_code is threading.Condition.__enter__.__code__ and has_run
+    was_not_released = frame.f_code is threading.Condition.__exit__.__code__ and not has_run
+    if was_acquired or was_not_released:
+        with suppress(RuntimeError):
+            frame.f_locals["self"].release()
+
+
 def _find_locks_of_logging() -> Iterator[Any]:
     yield logging._lock  # type: ignore[attr-defined]  # noqa: SLF001 - it has no public name
     for reference in tuple(logging._handlerList):  # type: ignore[attr-defined]  # noqa: SLF001 - likewise
         yield getattr(reference(), "lock", None)
 
 
-def _find_locks_of_locals() -> Iterator[Any]:
-    """Yield the attributes of each ``Local``, in which Django keeps the language and much else.
+@lru_cache(maxsize=1)
+def _find_locks_of_locals(*, module_count: int) -> list[Any]:  # noqa: ARG001 - An import renews the cache.
+    """Return the attributes of each ``Local``, in which Django keeps the language and much else.
 
-    Other libraries have such objects too, and only the garbage collector knows them all. The search
-    reads the whole heap, which is acceptable once per interruption.
+    Other libraries have such objects too. The garbage collector could list them, but it would stall
+    all threads on a large heap, and it misses whatever ``gc.freeze()`` has set aside.
     """
-    for referrer in gc.get_referrers(_LOCAL_CLASS):
-        if type(referrer) is _LOCAL_CLASS:
-            yield from tuple(vars(referrer).values())
+    found = [value for value in _iter_global_objects() if type(value) is _LOCAL_CLASS]
+    return [attribute for local in found for attribute in vars(local).values()]
+
+
+def _iter_global_objects() -> Iterator[object]:
+    """Yield the globals of all modules, and the attributes of classes and handlers among them."""
+    # ``isinstance`` would load lazy objects, and ``vars`` would load lazy modules.
+    for module in tuple(sys.modules.values()):
+        if not issubclass(type(module), ModuleType):
+            continue
+        for value in tuple(object.__getattribute__(module, "__dict__").values()):
+            yield value
+            if issubclass(type(value), type | BaseConnectionHandler):
+                yield from tuple(vars(value).values())

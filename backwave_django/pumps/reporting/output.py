@@ -69,6 +69,13 @@ class LineStream(TextIOBase):
                 self._keep_only_current_line()
             self._show_lines(self._split(self._pending[-_MAX_SHOWN_CHARS:]))
 
+    def pass_on_whole_lines(self) -> None:
+        """Pass on the whole lines that are held back, and show the rest."""
+        with self._lock:
+            if "\n" in self._pending:
+                self._pass_on(self._pending.rfind("\n") + 1)
+                self.flush()
+
     def _keep_only_current_line(self) -> None:
         """Pass on the whole lines, and drop the earlier states of a bar."""
         self._pass_on(self._pending.rfind("\n") + 1)

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 SCRIPT = """
-import logging, os, sys, threading, time
+import gc, logging.handlers, os, queue, sys, threading, time
 import django
 from asgiref.local import Local
 from django.conf import settings
@@ -22,8 +22,11 @@ django.setup()
 urlpatterns = [path("", print, name="home")]
 logging.basicConfig(filename=os.devnull)
 of_a_library = Local()
+queued = logging.Logger("queued")
+queued.addHandler(logging.handlers.QueueHandler(queue.Queue()))
 use = lambda: eval(sys.argv[1])
 use()
+gc.freeze()  # as Celery's prefork pool does
 
 
 def job():
@@ -31,7 +34,9 @@ def job():
         while True:
             use()
     except BaseException:
-        pass  # Celery's tasks catch their soft time limit.
+        if "queued" in sys.argv[1]:
+            raise
+        # Celery's tasks catch their soft time limit.
 
 
 sys.setswitchinterval(0.0001)
@@ -64,6 +69,7 @@ print("done")
         "translation.gettext('yes'), reverse('home'), timezone.localtime(), caches['default']",
         "getattr(of_a_library, 'user', None)",
         "logging.getLogger('shop').warning('a row')",
+        "queued.warning('a row'), queued.handlers[0].queue.get()",
     ],
 )
 def test_other_threads_can_still_use_the_library(use):

@@ -6,6 +6,7 @@ import re
 import pytest
 
 import backwave_django as backwave
+from backwave_django.celery_broker import interrupts
 from backwave_django.pumps.joblog import MAX_LOG_CHARS, install_job_log_capture
 from tests.support.pumps.attempts import AttemptHarness, call_on_new_thread, temporary_job_type
 
@@ -171,3 +172,34 @@ def test_stream_of_an_ended_attempt_gives_heartbeats_nothing_to_store():
         return harness.progress.take_logs()
 
     assert call_on_new_thread(run) == ()
+
+
+def test_filter_for_stored_logs_applies_to_a_logged_exception(monkeypatch):
+    def job():
+        logger.error("not sent", exc_info=ValueError("no mailbox ann@example.com"))
+
+    monkeypatch.setattr(logging.getLogger("backwave.stored_logs"), "filters", [redact])
+    assert log_of(job).endswith("not sent\nValueError: no mailbox <email>")
+
+
+def test_flushed_line_comes_before_later_lines():
+    def job():
+        backwave.current().stdout.write("Synced 6\nSyncing 7")
+        logger.warning("slow")
+        backwave.current().stdout.write("... done\n")
+
+    assert messages(log_of(job)) == ["Synced 6", "slow", "Syncing 7... done"]
+
+
+def test_soft_time_limit_that_lands_in_our_code_reaches_the_task():
+    class Slow:
+        def __str__(self):
+            raise interrupts.SoftTimeLimitExceeded
+
+    def job():
+        try:
+            logger.info("%s", Slow())
+        except interrupts.SoftTimeLimitExceeded:
+            logger.warning("cleaning up")
+
+    assert messages(log_of(job)) == ["cleaning up"]
