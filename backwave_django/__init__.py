@@ -10,7 +10,7 @@ common needs, and their traps. In a checkout, it is in ``docs/reference/``.
 import sys
 from typing import TYPE_CHECKING
 
-from backwave_django.core import api_suggestions as _suggestions
+from backwave_django import api_suggestions as _suggestions
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import (
     BackwaveError,

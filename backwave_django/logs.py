@@ -7,15 +7,12 @@ from attaching our variables, which hold the arguments of jobs.
 import logging
 import sys
 import traceback
-from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, cached_property, lru_cache
 from typing import Any, Final
-from uuid import UUID
 
-from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
 from backwave_django.core.strings import escape_control_chars
 
 #: The ``JobContext`` of the running job function, for code that must not import that class.
@@ -25,9 +22,6 @@ current_job_log: Final[ContextVar[Any]] = ContextVar("backwave_job_log", default
 #: Each of these gets the message of every ``warn_of_mistake``. A test ``Harness`` adds one.
 mistake_listeners: Final[list[Callable[[str], object]]] = []
 _logged_mistakes: Final[set[tuple[str, str]]] = set()
-_known_failures: Final[OrderedDict[UUID, None]] = OrderedDict()
-_MAX_KNOWN_FAILURES: Final = 50_000
-_notes_failures: Final = ContextVar("backwave_notes_failures", default=True)
 #: The attribute of a log record about a failed attempt. It is true if the job is not retried.
 IS_FINAL_FAILURE: Final = "_backwave_is_final_failure"
 #: The name of the handler that ``runpumps`` adds if the project has none for Backwave's log.
@@ -132,41 +126,6 @@ def warn_of_mistake(text: str, subject: str, *values: object) -> None:
     if (text, subject) not in _logged_mistakes:
         _logged_mistakes.add((text, subject))
         SafeLogger("backwave.job").warning(text, subject, *values)
-
-
-def note_failures(ids: Iterable[UUID]) -> None:
-    """Note that the program knows that these jobs or workflows may not have succeeded.
-
-    It is then no mistake to read their missing output. A program can learn of a failure from any
-    handle, a search, an action or an event. Only the latest are kept, so a very old one may warn.
-    """
-    if not _notes_failures.get():
-        return
-    for each in ids:
-        _known_failures[each] = None
-        if len(_known_failures) > _MAX_KNOWN_FAILURES:
-            _known_failures.popitem(last=False)
-
-
-@contextmanager
-def without_noting_failures() -> Iterator[None]:
-    """Let Backwave read a public property, which a project may override, for its own use."""
-    token = _notes_failures.set(False)
-    try:
-        yield
-    finally:
-        _notes_failures.reset(token)
-
-
-def note_state(job_id: UUID, state: JobState | None) -> None:
-    """Note that the program has been told a job's state."""
-    if state in REQUEUEABLE_STATES:
-        note_failures([job_id])
-
-
-def is_known_failure(job_or_workflow_id: UUID | None) -> bool:
-    """Return whether the program has been told that a job or a workflow has not succeeded."""
-    return job_or_workflow_id in _known_failures
 
 
 def warn_in_job(text: str, *values: object) -> None:

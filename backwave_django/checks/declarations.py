@@ -13,6 +13,12 @@ from django.utils.module_loading import import_string
 from msgspec.structs import replace
 
 from backwave_django import conf
+from backwave_django.api_suggestions import (
+    find_meant_parameters,
+    find_parameters_meant_by_tag,
+    spell_key_function,
+    spell_key_source,
+)
 from backwave_django.checks.settings import (
     CHECK_TAG,
     CheckMessages,
@@ -21,12 +27,6 @@ from backwave_django.checks.settings import (
 )
 from backwave_django.compat.limits import ConstantKeyFunction
 from backwave_django.conf import get_config
-from backwave_django.core.api_suggestions import (
-    find_meant_parameters,
-    find_parameters_meant_by_tag,
-    spell_key_function,
-    spell_key_source,
-)
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.declare.registry import AnyJobType, registry

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions
 from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.fields import (

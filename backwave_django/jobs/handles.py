@@ -15,8 +15,8 @@ from uuid import UUID
 from asgiref.sync import sync_to_async
 from django.db import connections
 
+from backwave_django import api_suggestions
 from backwave_django.conf import get_config
-from backwave_django.core import api_suggestions
 from backwave_django.core.durations import as_timeout, format_exact_duration
 from backwave_django.core.errors import (
     InsideTransaction,
@@ -30,18 +30,17 @@ from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, Jo
 from backwave_django.core.lifecycle.workflows import RetryScope, workflow_status_from_counts
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import parse_id
+from backwave_django.jobs.known_failures import (
+    is_known_failure,
+    note_failures,
+    note_state,
+    without_noting_failures,
+)
 from backwave_django.jobs.payload.values import decode_value
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.validators import build_actor
-from backwave_django.logs import (
-    SafeLogger,
-    is_known_failure,
-    note_failures,
-    note_state,
-    warn_of_mistake,
-    without_noting_failures,
-)
+from backwave_django.logs import SafeLogger, warn_of_mistake
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator

@@ -12,7 +12,7 @@ from uuid import UUID
 
 from django.db.models import Model
 
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions
 from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
@@ -24,10 +24,10 @@ from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.enqueue.about import format_about_subject, unwrap_enum_member
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import parse_id
+from backwave_django.jobs.known_failures import note_failures
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import build_actor, check_queue, validate_instant
-from backwave_django.logs import note_failures
 
 #: A search for one of these states, or for none, says nothing of a failure.
 _STATES_WITHOUT_FAILURE: Final = (None, "scheduled", "awaiting", "leased", "running", "succeeded")

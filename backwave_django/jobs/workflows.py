@@ -25,8 +25,7 @@ from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 from msgspec.structs import replace
 
-from backwave_django import telemetry
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions, telemetry
 from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClosed
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob

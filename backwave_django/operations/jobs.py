@@ -44,10 +44,11 @@ from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id, parse_id
+from backwave_django.jobs.known_failures import note_state
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.validators import check_key, check_wait_name
-from backwave_django.logs import SafeLogger, note_state, warn_of_mistake
+from backwave_django.logs import SafeLogger, warn_of_mistake
 from backwave_django.models import Checkpoint, Job, Schedule
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,

@@ -11,11 +11,10 @@ from django.core.management import CommandError, call_command
 from django.db import connections, models
 
 import backwave_django as backwave
-from backwave_django import conf
+from backwave_django import api_suggestions, conf
 from backwave_django.checks.databases import check_database_settings
 from backwave_django.checks.declarations import check_likely_job_type_mistakes
 from backwave_django.checks.settings import check_settings
-from backwave_django.core import api_suggestions
 from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import OptionValues

@@ -11,8 +11,7 @@ from asgiref.sync import async_to_sync
 from django.core.management import get_commands, load_command_class
 
 import backwave_django as backwave
-from backwave_django import conf
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions, conf
 from backwave_django.core.lifecycle.checkpoints import WAITING_CHECKPOINT
 from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.enqueue.options import OptionValues

@@ -17,7 +17,7 @@ from zlib import crc32
 
 from msgspec import Struct, field
 
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions
 from backwave_django.core.durations import MIN_POSITIVE_DURATION, format_exact_duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.lifecycle.job import LeasedJob

@@ -23,8 +23,8 @@ from typing import (
 
 from msgspec import Struct
 
+from backwave_django import api_suggestions
 from backwave_django.compat.deprecation import deprecated_property
-from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import (
     InvalidDeclaration,

@@ -10,7 +10,7 @@ from functools import partial
 from pkgutil import resolve_name
 from typing import Any, Final, NamedTuple, TypeAlias, TypedDict
 
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.lifecycle.job import IfDuplicate, IfDuplicateName

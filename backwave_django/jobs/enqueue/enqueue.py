@@ -16,10 +16,9 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from msgspec.structs import replace
 
-from backwave_django import telemetry
+from backwave_django import api_suggestions, telemetry
 from backwave_django.compat.deprecation import deprecated_property
 from backwave_django.conf import get_config
-from backwave_django.core import api_suggestions
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
 from backwave_django.core.lifecycle.job import EnqueueResult, NewJob, to_stored_version
 from backwave_django.jobs import ports

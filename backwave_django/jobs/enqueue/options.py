@@ -12,7 +12,7 @@ from uuid import UUID
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
 from backwave_django.core.durations import MIN_POSITIVE_DURATION, Duration, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption

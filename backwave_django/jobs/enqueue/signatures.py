@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from inspect import currentframe
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol
 
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LINE_POLICIES, NewJob
 from backwave_django.core.schedules.rules import ScheduleRule

@@ -33,8 +33,8 @@ import msgspec
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.jobs.known_failures import note_state
 from backwave_django.jobs.payload.errors import SizeLimitExceeded, ValueRefused
-from backwave_django.logs import note_state
 
 # 617 digits. The interpreter refuses to convert decimal text of more than 4,300 digits, or of as
 # few as 640 where it is configured so; hexadecimal text has no such limit.

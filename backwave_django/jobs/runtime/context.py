@@ -20,8 +20,8 @@ from uuid import UUID
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 
+from backwave_django import api_suggestions
 from backwave_django.compat.deprecation import accept_deprecated_keyword, warn
-from backwave_django.core import api_suggestions
 from backwave_django.core.durations import Duration, as_timeout
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob, NewJob

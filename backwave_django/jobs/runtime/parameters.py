@@ -9,7 +9,7 @@ from itertools import zip_longest
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from backwave_django.core.api_suggestions import find_meant_parameters, spell_key_source
+from backwave_django.api_suggestions import find_meant_parameters, spell_key_source
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.injection import (

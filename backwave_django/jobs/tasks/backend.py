@@ -12,8 +12,7 @@ from typing import Any, ParamSpec, TypeVar
 from django.apps import apps
 from django.core import checks
 
-from backwave_django import conf
-from backwave_django.core import api_suggestions
+from backwave_django import api_suggestions, conf
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.framework import (

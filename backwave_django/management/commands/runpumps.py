@@ -25,10 +25,10 @@ from msgspec.structs import replace
 
 from backwave_django import telemetry
 from backwave_django.alerting import checking_alerts_in_background
+from backwave_django.api_suggestions import append_flag_suggestions
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import format_settings_help
-from backwave_django.core.api_suggestions import append_flag_suggestions
 from backwave_django.core.durations import MIN_POSITIVE_DURATION, as_duration
 from backwave_django.core.errors import ConfigurationError, InvalidOption, StoreError
 from backwave_django.core.groups import PumpStopConditions

@@ -11,7 +11,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.logs import note_failures
+from backwave_django.jobs.known_failures import note_failures
 from backwave_django.models import Checkpoint, Dependency, Job
 
 _MAX_LISTED_PARTS: Final = 10

@@ -28,10 +28,10 @@ from backwave_django.core.lifecycle.progress import (
 )
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import dict_or_empty
+from backwave_django.jobs.known_failures import note_state
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.records import ProgressSummary, WorkflowRecord
 from backwave_django.jobs.runtime.carried import tenant_tags
-from backwave_django.logs import note_state
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.parts import find_part_ids
 from backwave_django.monitor.jobs.superseded import find_obsolete_job_ids

@@ -12,6 +12,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.interruptions import was_interrupted_too_often
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.jobs.known_failures import is_known_failure, note_state
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.records import (
     JobHistory,
@@ -22,7 +23,6 @@ from backwave_django.jobs.records import (
     build_progress,
 )
 from backwave_django.jobs.runtime.context import current_context
-from backwave_django.logs import is_known_failure, note_state
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.monitor.jobs.checkpoints import read_awaited_events
 from backwave_django.store.reads.querysets import ancestor_ids

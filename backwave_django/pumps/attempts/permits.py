@@ -14,7 +14,7 @@ from backwave_django.core.signals import Released
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.function import TimeoutGuard
 from backwave_django.pumps.clock import Clock
-from backwave_django.store.switch_interval import short_switch_interval
+from backwave_django.switch_interval import short_switch_interval
 
 T = TypeVar("T")
 #: When a job function may be called, or ``None`` if its job is to be released.

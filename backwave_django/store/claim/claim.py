@@ -19,7 +19,7 @@ from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.manual_edits import repair_edited_jobs_and_retry
 from backwave_django.store.sql.session import Session
-from backwave_django.store.switch_interval import short_switch_interval
+from backwave_django.switch_interval import short_switch_interval
 
 logger = SafeLogger("backwave.store")
 

@@ -17,7 +17,7 @@ import backwave_django as backwave
 from backwave_django.models import Job, Lease
 from backwave_django.pumps.own_process.client import OwnProcessRunner
 from backwave_django.pumps.pump.workers import Workers
-from backwave_django.store.switch_interval import short_switch_interval
+from backwave_django.switch_interval import short_switch_interval
 from tests.support.pumps.running import RunningNode
 from tests.support.scale import SCALE
 from tests.support.variants import long_except

@@ -38,7 +38,8 @@ def _paths(names: str) -> tuple[str, ...]:
 EVERYDAY = {
     "sqlite": _paths(
         "checks compat conf core jobs management migrations monitor pumps store "
-        "system/conformance test_deletion.py test_operations.py test_operations_api.py"
+        "system/conformance test_api_suggestions.py test_deletion.py test_operations.py "
+        "test_operations_api.py"
     ),
     # PostgreSQL has statements of its own to claim jobs and to report their outcomes.
     "postgresql": _paths(

@@ -22,8 +22,9 @@ from tests.support.pumps.running import RunningNode
 PACKAGE = str(Path(backwave.__file__).parent)
 #: Calls of Backwave's functions on a worker's thread, for one attempt at an empty job.
 CALLS = 57
-#: Backwave's modules after ``django.setup()``, with the admin.
-MODULES = 160
+#: The lines of Backwave's modules after ``django.setup()``, with the admin. This counts lines and
+#: not modules, so that splitting a module is free. It leaves about 5 % of room.
+LINES = 29_000
 #: Only pumps, commands and pages load these.
 NOT_AT_SETUP = (
     "backwave_django.celery",
@@ -51,7 +52,7 @@ settings.configure(
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
 )
 django.setup()
-print(json.dumps(sorted(sys.modules)))
+print(json.dumps({name: getattr(sys.modules[name], "__file__", None) for name in [*sys.modules]}))
 """
 
 
@@ -103,4 +104,5 @@ def test_modules_that_setup_loads():
     done = subprocess.run([sys.executable, "-c", SETUP], capture_output=True, check=True)
     loaded = json.loads(done.stdout)
     assert [name for name in loaded if name.startswith(NOT_AT_SETUP)] == []
-    assert sum(name.startswith("backwave_django") for name in loaded) <= MODULES
+    our_files = [Path(file) for name, file in loaded.items() if name.startswith("backwave_django")]
+    assert sum(len(file.read_bytes().splitlines()) for file in our_files) <= LINES

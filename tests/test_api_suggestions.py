@@ -3,8 +3,8 @@ import pickle
 
 import pytest
 
-from backwave_django.core import api_suggestions
-from backwave_django.core.api_suggestions import find_meant_parameters, spell_key_source
+from backwave_django import api_suggestions
+from backwave_django.api_suggestions import find_meant_parameters, spell_key_source
 from backwave_django.core.errors import UnknownJobType
 from backwave_django.core.lifecycle.retries import Retry
 
