@@ -91,9 +91,9 @@ def book_and_break_the_transaction():
         (lambda: [book(), ctx().remember("inner", str)], "InsideTransaction"),
         (
             lambda: [book(), transaction.set_rollback(True)],
-            "error occurred in the current transaction",
+            "StoreBroken",
         ),
-        (book_and_break_the_transaction, "error occurred in the current transaction"),
+        (book_and_break_the_transaction, "StoreBroken"),
     ],
 )
 @pytest.mark.django_db(transaction=True)
