@@ -378,7 +378,9 @@ def describe_reached_rate_limit(view: LimitView, next_start: datetime, *, clock:
         )
     else:
         text = _("Queue %(name)s is at its rate limit of %(rate)s. The next job can start %(at)s.")
-    return f"{text % params} {_describe_debt(view.debt)}" if view.debt else text % params
+    if view.debt:
+        return f"{text % params} {_describe_debt(view.debt)}"
+    return text % params
 
 
 def describe_invalid_rate(key: str, rate: UnreadableRate) -> str:
@@ -414,21 +416,20 @@ def find_invalid_rates_and_windows() -> Iterator[tuple[str, str]]:
     windows = Queue.objects.using(alias).filter(window__isnull=False)
     # One query for both, because the dashboard has a query budget.
     window_rows = windows.annotate(is_rate=Value(0)).values_list("name", "window", "is_rate")
-    rows = window_rows.union(
-        rates.annotate(is_rate=Value(1)).values_list("key", "rate", "is_rate"), all=True
-    )
-    rows = rows[: 2 * MAX_LIMITS]
-    for key, text in (row[:2] for row in rows if row[2]):
+    rate_rows = rates.annotate(is_rate=Value(1)).values_list("key", "rate", "is_rate")
+    rows = window_rows.union(rate_rows, all=True)[: 2 * MAX_LIMITS]
+    stored_rates = [(key, text) for key, text, is_rate in rows if is_rate]
+    stored_windows = [(queue, text) for queue, text, is_rate in rows if not is_rate]
+    for key, text in stored_rates:
         rate = parse_stored_rate(text)
         if isinstance(rate, UnreadableRate):
             queue = parse_queue_key(key)
-            target = (
-                f"--key {quote_for_shell(key)}"
-                if queue is None
-                else f"--queue {quote_for_shell(queue)}"
-            )
+            if queue is None:
+                target = f"--key {quote_for_shell(key)}"
+            else:
+                target = f"--queue {quote_for_shell(queue)}"
             yield describe_invalid_rate(key, rate), f"backwave_limit {target} --rate RATE"
-    for queue, text in (row[:2] for row in rows if not row[2]):
+    for queue, text in stored_windows:
         window = parse_stored_window(text or "")
         if isinstance(window, UnreadableWindow):
             params = {"queue": queue, "window": window.text, "hint": window.problem}
