@@ -36,7 +36,7 @@ def release_leaked_locks() -> None:
     _release_completely(_imp.release_lock)
     _release_interrupted_condition(sys.exception())
     with _search_lock:
-        locks_of_locals = _find_locks_of_locals(module_count=len(sys.modules))
+        locks_of_locals = _find_locks_of_locals(len(sys.modules))
     for lock in (*_find_locks_of_logging(), *locks_of_locals):
         if isinstance(lock, _RLOCK_CLASS):
             _release_completely(lock.release)
@@ -74,11 +74,12 @@ def _find_locks_of_logging() -> Iterator[Any]:
 
 
 @lru_cache(maxsize=1)
-def _find_locks_of_locals(*, module_count: int) -> list[Any]:  # noqa: ARG001 - An import renews the cache.
+def _find_locks_of_locals(_module_count: int) -> list[Any]:
     """Return the attributes of each ``Local``, in which Django keeps the language and much else.
 
     Other libraries have such objects too. The garbage collector could list them, but it would stall
-    all threads on a large heap, and it misses whatever ``gc.freeze()`` has set aside.
+    all threads on a large heap, and it misses whatever ``gc.freeze()`` has set aside. So this
+    searches the modules, and the argument only makes it search again after an import.
     """
     found = [value for value in _iter_global_objects() if type(value) is _LOCAL_CLASS]
     return [attribute for local in found for attribute in vars(local).values()]

@@ -37,7 +37,7 @@ def test_a_first_and_a_second_enqueue_each_open_one_savepoint(enqueue, counts_on
     for count in counts_on_postgresql:
         with CaptureQueriesContext(connection) as queries:
             enqueue()
-        statements = [query["sql"] for query in queries]
+        statements = [query["sql"].removeprefix("/* writes */ ") for query in queries]
         assert sum(sql.startswith("SAVEPOINT") for sql in statements) == 1
         assert sum(sql.endswith(" AS clock") for sql in statements) <= 1
         if connection.vendor == "postgresql":

@@ -186,7 +186,9 @@ class WaitingFunction:
                     RememberedCalls(checkpoints),
                     wire_name="w",
                     effects=set(),
-                    progress=AttemptProgress(lambda *_: None, wire_name="w", earlier=None),
+                    progress=AttemptProgress(
+                        lambda *_: None, wire_name="w", earlier=None, follows_failure=False
+                    ),
                 )
             )
             execution.kind = "return"
