@@ -1,12 +1,9 @@
-import copy
-import pickle
 
 import pytest
 
 from backwave_django import api_suggestions
 from backwave_django.api_suggestions import find_meant_parameters, spell_key_source
 from backwave_django.core.errors import UnknownJobType
-from backwave_django.core.lifecycle.retries import Retry
 
 
 @api_suggestions.suggest_on_attribute_error({"delay defer": "use enqueue()"}, private=["old"])
@@ -57,13 +54,6 @@ def test_replacement_comes_before_a_similar_name(name, hint):
 def test_each_foreign_flag_gets_a_line(message, lines):
     first, *rest = api_suggestions.append_flag_suggestions(message).splitlines()
     assert (first, [line.partition(":")[0] for line in rest]) == (message, lines)
-
-
-def test_retry_names_its_option_and_can_be_copied():
-    with pytest.raises(TypeError, match="max=3: is not an option; pass max_attempts="):
-        Retry(max=3)
-    policy = Retry(3, jitter=0)
-    assert copy.deepcopy(policy) == pickle.loads(pickle.dumps(policy)) == policy  # noqa: S301 - our own
 
 
 def test_pump_that_lacks_a_job_type_asks_for_a_restart():

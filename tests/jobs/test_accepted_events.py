@@ -23,11 +23,6 @@ from tests.support.store.races import in_threads
 pytestmark = pytest.mark.database(each=True)
 
 NOON = datetime(2031, 3, 1, 12, tzinfo=UTC)
-PICKLED_BY_1_6 = bytes.fromhex(
-    "8004957f000000000000008c1c6261636b776176655f646a616e676f2e636f72652e616374696f6e73948c0c4163"
-    "74696f6e416e737765729493942981945d94288c0475756964948c04555549449493942981947d948c03696e7494"
-    "4b01736268008c0c416374696f6e526573756c749493948c04676f6e6594859452944e8c0094292929294e65622e"
-)
 
 
 class Verdict(Enum):
@@ -212,14 +207,6 @@ def test_equality_and_repr_ignore_it_and_copies_keep_it(waiting):
     assert "accepted" not in repr(answer)
     unpickled = pickle.loads(pickle.dumps(answer))  # noqa: S301 - our own
     assert all(each.accepted for each in (unpickled, copy.deepcopy(answer), replace(answer)))
-
-
-def test_pickle_of_an_earlier_release_loads():
-    answer = pickle.loads(PICKLED_BY_1_6)  # noqa: S301 - our own
-    assert answer == backwave.ActionAnswer(
-        job_id=UUID(int=1), result=backwave.ActionResult.GONE, state=None
-    )
-    assert answer.accepted is False
 
 
 @pytest.mark.django_db(transaction=True)

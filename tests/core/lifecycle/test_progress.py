@@ -7,6 +7,7 @@ from backwave_django.core.lifecycle.progress import (
     choose_job_with_message,
     overall_percent,
     overall_state,
+    percent_from_counts,
 )
 from backwave_django.core.lifecycle.states import JobState
 
@@ -60,3 +61,18 @@ def test_cycle_of_parts_has_no_percentage():
 def test_message_is_a_failed_jobs_or_else_a_running_ones(states, chosen):
     found = choose_job_with_message([job(state, 0, None, state) for state in states])
     assert (found and found.message) == chosen
+
+
+@pytest.mark.parametrize(
+    ("counts", "under_way", "percent"),
+    [
+        ({}, [], 0),
+        ({"succeeded": 4}, [], 100),
+        ({"succeeded": 1, "scheduled": 3}, [], 25),
+        ({"succeeded": 1, "leased": 1, "scheduled": 2}, [job("leased", 1, 2)], 37),
+        ({"succeeded": 1, "leased": 1}, [job("leased", 2, 2)], 99),
+    ],
+)
+def test_percent_from_counts_adds_the_jobs_that_are_under_way(counts, under_way, percent):
+    by_state = {JobState(state): count for state, count in counts.items()}
+    assert percent_from_counts(by_state, under_way, parts={}) == percent

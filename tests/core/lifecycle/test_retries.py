@@ -1,3 +1,5 @@
+import copy
+import pickle
 from datetime import timedelta
 from math import inf
 from typing import Any
@@ -205,3 +207,10 @@ def test_retry_must_fit_into_the_age(fields, failed_after, retry_after, delay, s
         retry_after=retry_after and retry_after * SECOND,
     )
     assert plan == (delay and delay * SECOND, T0 + since * SECOND, T0 + (since + 60) * SECOND)
+
+
+def test_retry_names_its_option_and_can_be_copied():
+    with pytest.raises(TypeError, match="max=3: is not an option; pass max_attempts="):
+        Retry(max=3)
+    policy = Retry(3, jitter=0)
+    assert copy.deepcopy(policy) == pickle.loads(pickle.dumps(policy)) == policy  # noqa: S301 - our own
