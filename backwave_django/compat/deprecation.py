@@ -54,6 +54,7 @@ def accept_deprecated_keyword(old: str, *, new: str) -> Callable[[Callable[P, R]
                 kwargs[new] = kwargs.pop(old)
             return function(*args, **kwargs)
 
+        # The tests that list the public API read this attribute.
         vars(wrapper)["old_keyword"] = old
         return wrapper
 

@@ -58,6 +58,7 @@ def build_deprecated_limit_setter(set_limit: Callable[..., None], name: str) -> 
 
     ``name`` is the name of the function, such as ``rate_queue``.
     """
+    # ``rate_queue`` takes the arguments ``queue`` and ``rate``, by position or by name.
     keyword, _, subject = name.partition("_")
 
     def deprecated_setter(*args: Any, **kwargs: Any) -> None:

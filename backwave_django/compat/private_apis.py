@@ -341,6 +341,7 @@ def has_class_or_instance_attribute(owner: object, name: str) -> bool:
     """
     if hasattr(owner, name):
         return True
+    # ``co_names`` has the names of the attributes that a method's code reads or assigns.
     members = (member for base in getattr(owner, "__mro__", ()) for member in vars(base).values())
     methods = (inspect.unwrap(member) for member in members if inspect.isfunction(member))
     return any(name in member.__code__.co_names for member in methods if inspect.isfunction(member))

@@ -20,6 +20,7 @@ from backwave_django.core.settings.validators import (
 
 def _parse_postgresql_url(value: object, setting_name: str) -> str:
     url = string_validator(maximum=10_000)(value, setting_name)
+    # Refuse a URL with any other scheme. A string that is not a URL is accepted.
     if re.match(r"(?!postgres(ql)?://)[\w+.-]+://", url):
         raise InvalidOption(setting_name, "***", "must begin with postgresql://")
     return url
@@ -54,6 +55,7 @@ class TranslatedSettings(Struct):
     """``BACKWAVE`` with its deprecated keys converted, and a deprecation note for each."""
 
     settings: Any
+    #: The values for those fields of ``Config`` that only deprecated keys can set.
     fields: dict[str, Any] = field(default_factory=dict)
     deprecated: list[tuple[str, str]] = field(default_factory=list)
 
@@ -76,8 +78,8 @@ def translate_deprecated_settings(raw_settings: object) -> TranslatedSettings:
         _translate_schedules(translation.settings.pop("SCHEDULES"), translation)
     if isinstance(groups := raw_settings.get("GROUPS"), Mapping):
         translation.settings["GROUPS"] = {
-            field_name: _translate_group(field_name, group, translation)
-            for field_name, group in groups.items()
+            group_name: _translate_group(group_name, group, translation)
+            for group_name, group in groups.items()
         }
     return translation
 
