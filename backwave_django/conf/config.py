@@ -88,6 +88,7 @@ def _parse_fernet_keys(value: object, name: str) -> tuple[bytes, ...]:
         keys = tuple(
             _RedactedKey(item.strip() if isinstance(item, bytes) else b"") for item in encoded_keys
         )
+        # A Fernet key is 32 bytes in Base64, which makes 43 characters and one ``=``.
         if all(re.fullmatch(rb"[\w+/-]{43}=", key) for key in keys):
             return keys
     raise invalid_value_error(
@@ -113,6 +114,7 @@ def _parse_absent_workers(value: object, name: str) -> bool | tuple[str, ...]:
 
 
 def _absent_workers_problem(config: "Config") -> str:
+    """Describe the valid values if an unknown group is named. Otherwise, return ``""``."""
     groups = config.workers_may_be_absent
     if isinstance(groups, tuple) and not config.groups.keys() >= set(groups):
         return f"names from GROUPS ({', '.join(config.groups)})"

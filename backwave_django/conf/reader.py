@@ -146,7 +146,7 @@ class SettingsParser:
         if isinstance(setting.read, NestedSection):
             default = sibling_values.get(setting.attribute) or setting.default
             assert isinstance(default, SettingsSection)
-            # A default that follows from other values must follow from the new ones.
+            # Derived defaults are not inherited, so that they are computed from the new values.
             inherited = get_inheritable_values(default)
             return self.parse_section(setting.read.section, raw_value, location, defaults=inherited)
         if raw_value is None and setting.is_derived:
@@ -193,6 +193,7 @@ class SettingsParser:
 
     def report_invalid_value(self, error: InvalidOption, location: SettingPath) -> None:
         """Add an invalid value to ``problems``, with the hint of ``error``."""
+        # The hint "must be X" becomes "Set X." Any other hint just becomes a sentence.
         expected = error.hint.removeprefix("must be ")
         advice = (
             f"Set {expected}."

@@ -73,4 +73,5 @@ def _format_default(value: object) -> str:
 
 
 def _strip_markdown(markdown: str) -> str:
+    """Drop backticks and the links in parentheses, and replace other links by their text."""
     return _MARKDOWN_LINK.sub(r"\1", _PARENTHESIZED_LINK.sub("", markdown)).replace("`", "")
