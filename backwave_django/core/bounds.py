@@ -84,7 +84,8 @@ SHORT_DRAIN_GRACE = timedelta(milliseconds=250)
 PROGRESS_INTERVAL = timedelta(milliseconds=750)
 #: A drain still ends if the database is down during its last report.
 EXIT_GRACE = timedelta(seconds=1)
-#: Web processes send one hint, then none for this long; pumps poll once more after it.
+#: After a web process has sent a hint, it sends no other for this long. So pumps poll once more
+#: at the end of that time.
 HINT_THROTTLE_WINDOW = timedelta(milliseconds=10)
 #: When hints cause empty claims, the pump delays the next by this many times the claim's duration.
 EMPTY_HINT_BACKOFF_FACTOR = 5
@@ -112,7 +113,8 @@ MAX_RATE_CLOCK_SKEW = timedelta(seconds=1)
 RESERVE_SLOT_AFTER = timedelta(seconds=1)
 #: After this long, a higher priority in another queue no longer takes a job's reserved slot.
 STARVING_AFTER = timedelta(seconds=5)
-#: Ended holds and reservations explain for this long why jobs have waited, and whose turn it is.
+#: Holds and reservations are kept for this long after their end, because they show why jobs have
+#: waited, and whose turn it is.
 HOLD_AND_RESERVATION_RETENTION = timedelta(days=1)
 MAX_RATE_CHARS = 40
 #: Twice the length of a string with a different window for each day of the week.

@@ -20,6 +20,9 @@ reference. The package ``store`` explains the words. These rules apply to all me
 - A pump is live while it was seen within its lease duration and has not retired.
 - A job's ``pending_parents`` is the number of its unsettled incoming edges, in every state.
 - "Audited" means that the method writes an entry in the audit log.
+
+An *edge* is a ``Dependency`` row. A job is *unroutable* if the pump that claimed it could not run
+its type, version or arguments. A schedule has a ``shape`` only if code saved it at run time.
 """
 
 from __future__ import annotations
@@ -469,7 +472,8 @@ class Store(Protocol):
           the policy ``wait``, the job joins the end of the line. Several join in their old order.
         - Jobs that were cancelled because of a requeued job (cause ``parent``) wait again, to any
           depth. Each is audited, and appears in the ``dependents`` of one result.
-        - Such a dependent stays cancelled if it needs another failed parent, or continues a trial.
+        - Such a dependent stays cancelled if it needs another failed parent, or if it is the
+          job that requeues the rest after a trial requeue (``REQUEUE_REST_JOB_TYPE``).
         - A dependent keeps a due time in the future, here and in ``retry_workflow``.
         """
 

@@ -65,6 +65,7 @@ class _CronField(Struct, frozen=True):
     name: str
     hint: str
     count: int
+    #: A pattern for the field's special items, such as ``L``. The default matches nothing.
     special: str = "(?!)"
     first: int = 0
     names: tuple[str, ...] = ()
@@ -78,10 +79,12 @@ class _CronField(Struct, frozen=True):
             return "*"
         abbreviated = re.sub("[A-Z]+", lambda word: abbreviate_name(word[0], self.names), text)
         if self is _WEEK_DAY:
+            # Both 0 and 7 mean Sunday. A range that begins on Sunday is written with 0.
             abbreviated = re.sub(r"\b7-(?!7)", "0-", abbreviated)
         return ",".join(map(self._split_wrapping_range, abbreviated.split(",")))
 
     def _split_wrapping_range(self, item: str) -> str:
+        # The groups are the range's first value, its last value, and its step, as in ``22-2/2``.
         match = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]?))?", item)
         if match is None:
             return item
@@ -108,6 +111,8 @@ class _CronField(Struct, frozen=True):
         for item in text.split(","):
             if re.fullmatch(self.special, item):
                 continue
+            # An item is ``*``, a value or a range, with an optional step (group 4). Outside the
+            # special items, the letter L may only appear in ``JUL``.
             match = re.fullmatch(r"(\*|[0-9A-Z]+(-[0-9A-Z]+)?)(/([0-9]{1,4}))?", item)
             if match is None or "L" in re.sub("JUL", "", item):
                 return self.invalid_value_message(text)
@@ -182,11 +187,13 @@ class Cron(Struct, frozen=True, dict=True):
 
     def clock_change_skips_run(self, run_at: datetime, next_run_at: datetime) -> bool:
         """Return whether a clock change skips a fixed-hour run between two scheduled times."""
+        # Label the local times as UTC, so that their difference is that of the wall clock.
         begin, end = (
             instant.astimezone(self._zone).replace(tzinfo=UTC) for instant in (run_at, next_run_at)
         )
         if end - begin <= next_run_at - run_at or self.expression.split()[1] == "*":
             return False
+        # These are the runs up to ``end`` on a clock that never changes. One is ``next_run_at``.
         wall_clock_runs = takewhile(end.__ge__, Cron(self.expression).times_after(begin))
         return len(list(islice(wall_clock_runs, 2))) > 1
 
@@ -260,12 +267,14 @@ def normalize_cron_expression(text: str) -> str:
     because pumps of every release can read it. Raises ``InvalidOption``.
     """
     trimmed = strip_invisible(text)
+    # Expand a macro, use capitals and single spaces, and remove the spaces around commas.
     words = re.sub(" ?, ?", ",", " ".join(_MACROS.get(trimmed.lower(), trimmed).upper().split()))
     fields = words.split()
     if len(fields) == len(_FIELDS):
         fields = [
             field.normalize(field_text) for field, field_text in zip(_FIELDS, fields, strict=True)
         ]
+    # Keep the user's spelling if it differs only in letter case and spacing.
     normalized = text if fields == text.upper().split() else " ".join(fields)
     try:
         _validate_cron_fields(normalized)
@@ -288,6 +297,7 @@ def normalize_timezone_name(text: str) -> str:
     name = match_ignoring_case(text, ["UTC"]) or strip_invisible(text)
     # Zones are files, so Windows and macOS also find spellings that Linux would refuse.
     folder, slash, file = name.rpartition("/")
+    # If the name loads with its case swapped, the file system ignores case.
     if not _can_load_timezone(name) or _can_load_timezone(folder + slash + file.swapcase()):
         name = match_ignoring_case(name.replace(" ", "_"), _available_zone_names()) or text
         load_timezone(name)

@@ -143,6 +143,7 @@ def _parse_duration_string(text: str) -> timedelta | None:
     total = ZERO
     start = 0
     while match := _NUMBER_AND_UNIT_PATTERN.match(text, start):
+        # A number without a unit means seconds, but only if it is the whole text.
         unit = parse_time_unit(match[2] or ("s" if match[0] == text else ""))
         if unit is None:
             return None
@@ -152,6 +153,7 @@ def _parse_duration_string(text: str) -> timedelta | None:
 
 
 def _duration_format_hint(text: str) -> str:
+    # The text seems to use months or years, as in ``3M``, ``3 months`` or ``1y``.
     if re.search(r"\d\s*(M\b|(?i:mo|y))", text):
         return "use days for months and years, whose lengths vary, and min for minutes"
     return "use 90 (seconds), 30m, 4h or 1d"

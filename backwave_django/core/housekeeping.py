@@ -1,4 +1,4 @@
-"""The rule by which housekeeping and other optional work yield to jobs.
+"""The rule by which housekeeping and other optional work avoid delaying jobs.
 
 Shelving, parking and rekeying change many rows, so that later claims are cheap. While a pump is
 starting jobs, it does such work in small batches, and rests for nine times as long after each. It
@@ -60,6 +60,7 @@ class HousekeepingBudget:
 
     def record_work(self, took: timedelta, *, now: datetime) -> None:
         """Note a batch that has just ended."""
+        # A short batch does not shorten a rest that has already begun.
         rest = max(_PACE.pause_after(took), (self.rests_until or now) - now)
         self.rests_until = now + min(rest, _PACE.max_pause)
 

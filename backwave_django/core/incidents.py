@@ -127,6 +127,7 @@ def apply_check(
     uninhibited = [problem for problem in confirmed if severe.isdisjoint(problem.causes)]
     current = {fact for problem in uninhibited for fact in problem.implied_facts}
     unreported = (problem for each in incidents.values() for problem in each.unreported)
+    # By rule 4, a new member still gets its report if it has ended in the meantime.
     carried_over = [problem for problem in unreported if problem.fact not in current]
     for key, members in _group_by_incident([*uninhibited, *carried_over]).items():
         if _is_report_due(incidents.get(key), members, now):
@@ -139,6 +140,7 @@ def apply_check(
 
     still_open = []
     for incident in incidents.values():
+        # An incident stays open while some of it is remembered (rule 6), or it is inhibited (7).
         if incident.facts or any(severe.intersection(each.causes) for each in incident.problems):
             still_open.append(incident)
         else:
@@ -273,6 +275,8 @@ def _add_to_outbox(
     reopened = {fact.incident for fact in facts}
 
     def is_outdated(report: Report[AlertT]) -> bool:
+        # "It is over" is outdated if the incident has reopened. Any other report is outdated by a
+        # newer one about the same fact.
         return report.fact.incident in reopened if report.is_resolved else report.fact in facts
 
     return (*(report for report in outbox if not is_outdated(report)), *reports)

@@ -167,6 +167,8 @@ def _parse_delay(value: object, *, maximum: timedelta | None) -> timedelta | dat
         text = strip_invisible(value)
         values = _parse_retry_after_header(text)
         dates = [each for each in values if isinstance(each, datetime)]
+        # Use the header's latest date, or else its longest delay. Text that is no header is parsed
+        # as a duration below, and empty text counts as a missing header.
         value = max(dates or values, default=text or None)
     if isinstance(value, datetime):
         if value.utcoffset() is None:

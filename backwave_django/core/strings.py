@@ -102,6 +102,7 @@ def strings_in_list(value: object) -> list[str]:
 
 def mask_passwords(text: str) -> str:
     """Return a database error message without the passwords in the URLs and options it quotes."""
+    # The first pattern matches ``://user:password@``, and the second ``password=value``.
     text = re.sub(r"(://[^\s:/@]*:)\S*@", r"\1***@", text)
     return re.sub(r"(?i)(password\s*=\s*)('[^']*'|[^\s&\"]+)", r"\1***", text)
 
@@ -129,6 +130,8 @@ def stored_job_name(text: str, known: Container[str]) -> str:
     """
     if not text.startswith(CELERY_JOB_PREFIX) or text in known:
         return text
+    # The text stays as it is if it is a valid stored name, unless its escaped form is known.
+    # Otherwise, it is escaped, and keeps any ``*`` at its end.
     name = text.removesuffix("*")
     escaped = escape_task_name(name.removeprefix(CELERY_JOB_PREFIX))
     return (
@@ -141,4 +144,5 @@ def _unescape_task_name(wire_name: str) -> str | None:
         return None
     escaped = wire_name.removeprefix(CELERY_JOB_PREFIX)
     task_name = re.sub(r":([0-9a-f]{1,5}):", lambda match: chr(int(match[1], 16)), escaped)
+    # A name that ``escape_task_name`` could not have produced is not an escaped name.
     return task_name if escape_task_name(task_name) == wire_name else None

@@ -5,6 +5,10 @@ subqueues, so a full key costs the same however many jobs and other keys wait fo
 
 The view only says where to look. Each claim reads the jobs and the limits that it acts on. If there
 is no room for a subqueue, the view keeps a note of where and when to look for it again.
+
+A subqueue is *ready* unless one of its limit keys is known to be full. A key *opens* when it has
+capacity again. A subqueue is *forgotten* if the pump has dropped it to save memory, although it
+still has due jobs. ``turns`` explains *heads* and owed turns.
 """
 
 from collections.abc import Collection, Mapping
@@ -79,7 +83,8 @@ class LevelBacklog:
     def offset_turns(self, fraction: float) -> None:
         """Begin as if another pump had made this fraction of a round of turns."""
         self.ready.offset_rotations(fraction)
-        # These bits are too low to matter for the rotations.
+        # Two low bits of the fraction serve as coin tosses for the turns that are owed. They are
+        # too low to affect where the rotations begin.
         bits = int(fraction * 2**24)
         self.owed_at_first = OwedTurns(other_key=bool(bits & 1), same_key=bool(bits & 2))
 
@@ -122,9 +127,11 @@ class LevelBacklog:
         key = head.blocked_by
         if key is None:
             forgotten.has_ready = True
+        # Other subqueues still wait for this key, so claims go on watching it.
         elif len(self.blocked[key]) > 1:
             forgotten.keys.add(key)
         else:
+            # This is the last subqueue that waits for the key, so the key is forgotten with it.
             forgotten.keys.discard(key)
             forgotten.has_lost_keys = True
             if opens_at := self.openings.earliest_opening(key, now=now):
@@ -152,6 +159,7 @@ class LevelBacklog:
     def has_run_out_of_remembered(self) -> bool:
         """Return whether forgotten subqueues may be next, given that no remembered one is ready."""
         forgotten = self.forgotten
+        # Either some of them were ready, or they wait for a key that no remembered one waits for.
         return forgotten is not None and (
             forgotten.has_ready or not forgotten.keys <= self.blocked.keys()
         )
@@ -176,6 +184,7 @@ class LevelBacklog:
         full_keys = ledger.full_keys(head.subqueue, head.keys)
         if not full_keys:
             return None
+        # If several keys open at the same time, the subqueue stays behind its current one.
         key = max(full_keys, key=lambda key: (full_keys[key].opens_at(), key == head.blocked_by))
         head.waited_for = head.waited_for.union(full_keys)
         if len(head.waited_for) > 1:
@@ -235,6 +244,7 @@ class BlockingKeyTimers:
             self._opens_at_by_key[key] = opens_at
             if opens_at != previous_opens_at:
                 heappush(self._heap, (opens_at, key))
+            # Rebuild the heap once most of its entries are outdated.
             if len(self._heap) > 2 * len(self._opens_at_by_key):
                 self._heap = [(at, each) for each, at in self._opens_at_by_key.items()]
                 heapify(self._heap)
@@ -260,6 +270,7 @@ class BlockingKeyTimers:
 
     def next_unblock_time(self) -> datetime | None:
         """Return when the next rate or hold lets a job start."""
+        # Drop the outdated entries from the top of the heap.
         while self._heap and self._opens_at_by_key.get(self._heap[0][1]) != self._heap[0][0]:
             heappop(self._heap)
         return self._heap[0][0] if self._heap else None

@@ -29,7 +29,11 @@ class ClaimContext:
 
     @property
     def scan_page_size(self) -> int:
-        """How many jobs the next scan may read. Scans yield to jobs, as housekeeping does."""
+        """How many rows the next page of a scan may have.
+
+        A scan is a pass through a level's due jobs; see ``discovery``. While the pump is busy
+        starting jobs, its pages are shorter, so that scanning does not delay those starts.
+        """
         if self.jobs_scanned >= self.tuning.page:  # Earlier levels have used up this claim's page.
             return self.tuning.small_page
         is_busy = self.request.housekeeping is not Housekeeping.FULL
@@ -42,13 +46,17 @@ class ClaimContext:
 
         A short-lived pump lists more, because it ends before its scans would find them.
         """
+        # Only a pump that ends after a few jobs has a ``turn_offset``. By default, the limits below
+        # grow in the order ``lookahead``, ``page``, ``max_subqueues``.
+        is_short_lived = bool(self.request.turn_offset)
         if one_per_share:
-            limit = self.tuning.max_subqueues if self.request.turn_offset else self.tuning.page
+            limit = self.tuning.max_subqueues if is_short_lived else self.tuning.page
         else:
-            limit = self.tuning.page if self.request.turn_offset else self.tuning.lookahead
+            limit = self.tuning.page if is_short_lived else self.tuning.lookahead
         if (queue, with_shelved, one_per_share) not in self._listed:
             self._listed[queue, with_shelved, one_per_share] = self.tables.list_subqueues(
                 queue, limit=limit + 1, with_shelved=with_shelved, one_per_share=one_per_share
             )
+        # The store returns ``None`` while the jobs of paused types could make its list misleading.
         listed = self._listed[queue, with_shelved, one_per_share]
         return listed or {}, listed is not None and len(listed) <= limit

@@ -9,6 +9,8 @@ A claim that runs out of jobs relies on no earlier read of unshelved jobs. It re
 if they are many, it shelves some, so that the level becomes small. A pump that keeps starting jobs
 leaves that reading to the repeated scan; see ``core.housekeeping``. For the shelved jobs, see
 ``queues``.
+
+In this module, ``firsts`` maps each subqueue that was read to the position of its oldest job.
 """
 
 from collections.abc import Iterable, Mapping
@@ -54,6 +56,7 @@ class SubqueueDiscovery:
         self.scan: Scan | None = None
         self.is_large = False
         self.has_finished_a_scan = False
+        #: In a large level, the next claim reads the jobs that have become due since this time.
         self.arrivals_since = FIRST_POSITION.due_at
         #: When to begin the next scan or, while one is paused, to list the shares again.
         self.next_scan_at = FIRST_POSITION.due_at
@@ -61,6 +64,8 @@ class SubqueueDiscovery:
     def begin_scan(self, *, has_shelves: bool, with_shelved: bool) -> None:
         """Begin a scan from the oldest job."""
         self.scan = Scan(FIRST_POSITION, with_shelved)
+        # Only a scan that reads every job can show that a subqueue is empty, and only such a scan
+        # finds all forgotten subqueues again.
         if with_shelved or not has_shelves:
             self.scan.unseen = {each for each in self.backlog.heads if each.key is not None}
             self.backlog.forgotten = None
@@ -86,12 +91,14 @@ class SubqueueDiscovery:
             self.scan.unseen.difference_update(firsts)
         ready = self.backlog.add(firsts)
         if are_many and not self.backlog.blocked:
+            # Measure an evenly spaced sample first, to learn whether any are blocked at all.
             self._block_those_at_limit(ready[:: len(ready) // _SAMPLE_SIZE + 1], claim.ledger)
         if are_many and self.backlog.blocked:
             self._block_those_at_limit(ready, claim.ledger)
 
     def _block_those_at_limit(self, heads: list[SubqueueHead], ledger: CapacityLedger) -> None:
         # A full first key, such as a quota, spares the lookups of the others.
+        # So the first pass measures only first keys, and the second pass all remaining keys.
         for key_count in (1, None):
             ledger.load_capacities(
                 {key: head.subqueue for head in heads for key in head.keys[:key_count]}
@@ -207,6 +214,7 @@ class LevelReader:
             discovery.arrivals_since = claim.now - claim.tuning.commit_margin
 
     def _record_complete_read(self, firsts: Mapping[Subqueue, JobPosition]) -> None:
+        """Update the backlog after a read that has returned all unshelved jobs of the level."""
         discovery = self._discovery
         backlog = self._backlog
         if not self._has_shelves:
@@ -219,6 +227,7 @@ class LevelReader:
                 backlog.openings.recheck(key)
 
     def _read_arrivals(self, keyed_until: datetime) -> None:
+        """Read the jobs that have become due in a large level since the previous claim."""
         claim = self._claim
         discovery = self._discovery
         if keyed_until >= discovery.arrivals_since:
@@ -277,6 +286,7 @@ class LevelReader:
         discovery.scan = None
         discovery.has_finished_a_scan = True
         # A scan that has only listed subqueues does not know how many jobs they have.
+        # The level becomes small only if a scan of its unshelved jobs has read just a few.
         discovery.is_large &= scan.with_shelved or not 0 < scan.jobs < self._claim.tuning.small_page
         self._schedule_next_scan(jobs=scan.jobs, subqueues=scan.subqueues)
 

@@ -2,6 +2,9 @@
 
 A claim may measure keys without locks, which is enough to skip the full ones. It then locks the
 keys of the jobs that it wants, and measures those: only that count permits a start.
+
+To *measure* a key is to read its limit and its use, which together give its ``Capacity``. A
+*bucket* holds the recent starts under a rate. For *reservations*, see ``core.limits.reservations``.
 """
 
 from collections import Counter
@@ -141,6 +144,8 @@ class CapacityLedger:
                 reservation = self.capacities[key].reservation
                 if reservation and reservation.is_for(subqueue):
                     ended_reservations[key] = self.capacities[key].reservation = None
+                    # The use is recorded both for this key and for the job's whole ``limit_key``,
+                    # which may join several keys.
                     reserved_starts |= {(subqueue.queue, key), (subqueue.queue, subqueue.key or "")}
         for (key, queue), count in counts.items():
             capacity = self.capacities[key]
@@ -177,6 +182,7 @@ class CapacityLedger:
             next_claim_within=next_claim_within,
             now=self._now,
         )
+        # The first plan only shows which keys have to be locked.
         self._lock_keys_returning_busy(plan())
         # Another claim may have changed a reservation before this one had the lock.
         planned = plan()
@@ -187,6 +193,7 @@ class CapacityLedger:
         has_changed = False
         for key, new in changes.items():
             old = self.capacities[key].reservation
+            # Anything but a renewal for the same subqueue is a change.
             has_changed |= not (old and new and old.is_for(new.waiter.subqueue))
             self.capacities[key].reservation = new
         return has_changed

@@ -1,4 +1,10 @@
-"""A claim's search of one level that has keyed jobs."""
+"""A claim's search of one level that has keyed jobs.
+
+The search repeats three steps. It picks the subqueues whose turn is next. It *inspects* them, which
+means reading their first jobs. Then it locks their limit keys, and leases the jobs for which there
+is capacity. A *head* is what the pump knows about one subqueue (see ``turns``), and ``backlog`` has
+the heads of the level. For *reservations*, see ``core.limits.reservations``.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -105,6 +111,7 @@ class LevelSearch:
         """Treat the jobs that can be rekeyed later as locked, if there are any others."""
         if waiting := self.claim.request.awaiting_rekeying:
             heads = self._backlog.heads
+            # These two fields are the level's queue and priority.
             level = self.level[:2]
             passed_over = [heads[each] for each in heads if (*level, each.key) in waiting]
             if len(passed_over) < len(heads):
@@ -146,6 +153,8 @@ class LevelSearch:
         """
         heads = self._select_candidate_subqueues(job_count)
         inspected = [head for head in heads if head.subqueue in self._first_jobs]
+        # Inspect the new candidates, unless there have been many inspections in a row and some
+        # candidates could already start.
         if len(inspected) < len(heads) and not (
             inspected and self._inspections >= _MAX_CONSECUTIVE_INSPECTIONS
         ):
@@ -168,6 +177,7 @@ class LevelSearch:
     def _try_find_more_candidates(self) -> bool:
         # The claim that does the housekeeping reads a large level again anyway.
         is_resting = self.claim.request.housekeeping is Housekeeping.NONE
+        # So a claim that may do none, and has jobs to start, reads no further in a large level.
         is_in_hurry = is_resting and self.leased and self.memory.discovery.is_large
         return (not is_in_hurry and self.reader.try_read_more()) or (
             not self._has_reserved and self._try_reserve_for_starving()
@@ -184,8 +194,10 @@ class LevelSearch:
         self.blockers = dict.fromkeys(keys)
         # A reserved slot must not stand idle for a subqueue that was forgotten.
         forgotten = (each for each in self._iter_reservation_owners() if each not in backlog.heads)
+        # Only those with this level's queue and priority, their first two fields, are added.
         backlog.add({each: FIRST_POSITION for each in forgotten if each[:2] == self.level[:2]})
         free = {key: self.ledger.free_slots_for(blocked[key].next.subqueue, [key]) for key in keys}
+        # These keys have capacity again. Those with the most waiting subqueues come first.
         opened = sorted(filter(free.get, keys), key=lambda key: -len(blocked[key]))
         # Subqueues stay behind a key that is too small for them all, to keep their order there.
         too_small = (key for key in opened if free[key] < len(blocked[key]))
@@ -207,6 +219,7 @@ class LevelSearch:
     def _select_candidate_subqueues(self, job_count: int) -> list[SubqueueHead]:
         """Return the subqueues that may start the next ``job_count`` jobs, as far as is known."""
         heads = self._next_round_robin_subqueues(job_count)
+        # Unlike ``any``, ``sum`` does not stop early, so every subqueue at its limit gets blocked.
         while sum(map(self._block_if_full, heads)):
             # Many more may need the same key.
             for head in self._next_round_robin_subqueues(job_count, self.claim.tuning.lookahead):
@@ -246,6 +259,8 @@ class LevelSearch:
         backlog = self._backlog
         unread = [head for head in heads if head.subqueue not in self._first_jobs]
         size = self.claim.request.size
+        # The subqueues share a budget of rows. Each gets at least two, to show whether it has more
+        # than one job, and at most one more than the claim can lease.
         limit = min(size + 1, max(2, (2 * size + _EXTRA_JOBS_PER_INSPECTION) // len(unread)))
         subqueues = [head.subqueue for head in unread]
         jobs_by_subqueue = self.claim.tables.read_jobs(subqueues, limit=limit)
@@ -291,6 +306,7 @@ class LevelSearch:
                 self.leased.append(job)
                 started.append(start)
             else:
+                # The planned job was not leased, for example because another claim has locked it.
                 self.memory.locked_heads.add(self._backlog.heads[start.subqueue])
                 self._passed_over += 1
         ledger.charge((start.subqueue, (*queue_keys, *start.keys)) for start in started)
@@ -335,6 +351,7 @@ class LevelSearch:
         Among the ready subqueues, a loser's turn would pass while the key is full, every time.
         """
         unserved = [head for head in heads if head.subqueue not in served]
+        # If a loser now waits for a key, the winners that have more jobs line up behind it.
         if sum(map(self._block_if_full, unserved)):
             for head in heads:
                 if head.subqueue in served and head.subqueue in self._backlog.heads:
@@ -372,6 +389,8 @@ class LevelSearch:
                 is_used_by_other_queue = capacity.reservation or capacity.is_used_by_other_queue(
                     self.level.queue
                 )
+                # The next subqueue may starve if it competes with another queue or for several
+                # keys.
                 heads += [head] if is_used_by_other_queue or len(head.waited_for) > 1 else []
         if any(head.subqueue not in self._first_jobs for head in heads):
             self._read_first_jobs(dict.fromkeys(heads), load_capacities=False)

@@ -1,4 +1,8 @@
-"""What a pump remembers between claims, and what it forgets when that is too much."""
+"""What a pump remembers between claims, and what it forgets when that is too much.
+
+``backlog`` explains *ready*, *blocked* and *forgotten* subqueues, and ``turns`` explains *heads*.
+In this module, a *line* is either a level's ready subqueues, or those that wait for one key.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -94,6 +98,8 @@ class ClaimCache:
         ]
         if sum(len(level.backlog.heads) for level in levels) > maximum:
             backlogs = [level.backlog for level in levels if not level.was_cut_short]
+            # Shrink to three quarters, which leaves room for the subqueues that the next claims
+            # find.
             _forget_all_but(max(3 * maximum // 4, 1), backlogs, now=now)
 
 
@@ -117,6 +123,7 @@ def _forget_all_but(count: int, backlogs: Iterable[LevelBacklog], *, now: dateti
     """
     candidates = [each for backlog in backlogs for each in _iter_candidates(backlog, now=now)]
     candidates.sort(key=lambda each: (each.place, each.urgency, each.priority, each.first))
+    # The first ``count // 3`` candidates are kept. The most urgent of the others fill the rest.
     others = sorted(candidates[count // 3 :], key=lambda each: each.urgency)
     for candidate in reversed(others[count - count // 3 :]):
         candidate.backlog.forget(candidate.head, now=now)
@@ -139,9 +146,12 @@ def _in_order_of_turns(order: TurnOrder) -> Iterable[SubqueueHead]:
     ranked = []
     for share in order.shares.values():
         rounds: Counter[str | None] = Counter()
+        # Each entry has the number of older subqueues with the same key, the rank by age, and the
+        # subqueue. So sorting puts the oldest subqueue of each key first, then the second oldest.
         by_round: list[tuple[int, int, SubqueueHead]] = []
         for head in share.by_age:
             by_round.append((rounds[head.round_robin_key], len(by_round), head))
             rounds[head.round_robin_key] += 1
         ranked += [(place, each[2].first, each[2]) for place, each in enumerate(sorted(by_round))]
+    # The first subqueue of each share comes before the second of any share. Age breaks ties.
     return [head for *_rank, head in sorted(ranked, key=lambda each: each[:2])]

@@ -1,4 +1,8 @@
-"""The starts that a claim intends to make, before it has locked anything."""
+"""The starts that a claim intends to make, before it has locked anything.
+
+``turns`` describes the order of starts, and explains *heads* and owed turns. The *ledger* has the
+capacities of the limit keys that the claim has read so far.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -75,6 +79,7 @@ def _build_merged_turn_order(
     backlog: LevelBacklog, heads: list[SubqueueHead], ledger: CapacityLedger
 ) -> TurnOrder:
     """Put copies of ready and blocked subqueues into one order."""
+    # A share or a key can be in several of the backlog's orders. Its latest turn in any counts.
     share_turns: Counter[str] = Counter()
     key_turns: Counter[tuple[str, str | None]] = Counter()
     shares = {
@@ -93,8 +98,11 @@ def _build_merged_turn_order(
     order = TurnOrder(count())
     for head in sorted(heads, key=last_turns):
         if _has_reserved_or_owed_slot(backlog, head, ledger):
+            # The earliest possible position makes this copy the oldest in its share.
             order.add(SubqueueHead(head.subqueue, head.keys, FIRST_POSITION, head.turn))
         else:
+            # This becomes the copy's ``has_more``, because the plan may lack the other subqueues of
+            # its key.
             owes_turn_after_start = shares[head].owes_turn_after_start(head)
             order.add(
                 SubqueueHead(head.subqueue, head.keys, head.first, head.turn, owes_turn_after_start)
@@ -119,4 +127,5 @@ def _has_reserved_or_owed_slot(
     if head.blocked_by is None:
         return False
     share = backlog.turn_order_containing(head).shares[head.subqueue.share]
+    # A subqueue that is next without being the oldest is being given a turn that it is owed.
     return share.next is head and share.by_age[0] is not head

@@ -114,6 +114,7 @@ class QueueSearch:
         self.has_more_to_read |= search.has_run_out and reader.has_more_to_read
         unserved = map(heads.get, reader.unshelved - search.served)
         blocked = sum(head is None or head.blocked_by is not None for head in unserved)
+        # Shelving pays if a large level has nothing to start, or if most subqueues are blocked.
         is_stuck = search.has_run_out and search.memory.discovery.is_large
         if is_stuck or 2 * blocked > len(reader.unshelved):
             self._blocked_counts[search.level] = reader.unshelved_count
@@ -183,11 +184,13 @@ class QueueSearch:
         )
         pause = _REFRESH_PACE.pause_after_reading(memory.shelved_jobs_read)
         is_due = claim.now >= memory.refreshed_at + max(pause, claim.tuning.refresh_every)
+        # Outdated knowledge is refreshed at once. The other reasons wait for a running scan to end.
         if not (is_outdated or (not is_scanning and (is_due or self._has_older_pump_ended()))):
             return
         memory.refreshed_at = claim.now
         memory.shelved_jobs_read = 0
         memory.shelves_read_until = ShelfPosition((self._last_shelf or PARKED_SHELF) + 1)
+        # This pattern matches every key.
         self._recheck_keys(["*"])
         if self._last_shelf is not None:
             claim.tables.unshelve_early_jobs(self._queue, from_shelf=PARKED_SHELF + 1)
@@ -233,6 +236,7 @@ class QueueSearch:
         memory = self._memory
         backlogs = [level.backlog for level in memory.levels.values()]
         forgotten = [each.forgotten for each in backlogs if each.forgotten]
+        # The pump no longer knows which keys block some of these forgotten subqueues.
         lost = [each for each in forgotten if each.has_lost_keys]
         few = claim.tuning.keys_always_measured
         self._measures_all = all(len(each.blocked) <= few for each in backlogs) and (
@@ -252,6 +256,7 @@ class QueueSearch:
                 self._add(claim.tables.find_subqueues(self._queue, key, limit=claim.request.size))
 
     def _recheck_keys(self, keys_and_patterns: Iterable[str]) -> None:
+        """Have the next search measure the blocking keys that match these keys or patterns."""
         keys = set(keys_and_patterns)
         prefixes = tuple(key[:-1] for key in keys if is_pattern(key))
         for level in self._memory.levels.values() if keys else ():

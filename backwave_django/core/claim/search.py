@@ -1,4 +1,8 @@
-"""One claim: it visits queues and priorities in order, and works out when to claim again."""
+"""One claim: it visits queues and priorities in order, and works out when to claim again.
+
+The *ledger* has the capacities of the limit keys that the claim has read. ``memory`` is what the
+pump remembers about keyed jobs from its earlier claims.
+"""
 
 from collections.abc import Iterator, Sequence
 from datetime import datetime
@@ -45,6 +49,7 @@ class ClaimSearch:
         self._jobs: list[LeasedJob] = []
         self._blocking_keys: set[str] = set()
         self._queue_searches: dict[str, QueueSearch] = {}
+        #: This becomes false if a level's search stops early. The claim then leases nothing more.
         self._is_complete = True
         self._is_survey_outdated = self._needs_housekeeping = False
 
@@ -213,6 +218,8 @@ class ClaimSearch:
             self.build_partial_result(self._jobs, clock=survey.clock),
             exhausted=True,
             may_have_overlooked=survey.has_floors,
+            # Jobs under a limit of 0 count as due now, because an operator may raise it at any
+            # time.
             next_due=now if has_zero_limit else earliest and max(earliest, now),
             awaits_operator=has_zero_limit and (earliest is None or earliest > now),
             next_opening=min((start_at for start_at in times if start_at > now), default=None),
@@ -240,6 +247,7 @@ class ClaimSearch:
             for priority, level in of_queue.levels.items()
         }
         for level in survey.levels:
+            # A level's first two fields are its queue and priority.
             memory = remembered.pop(level[:2], None)
             is_current = level.keyed_until or survey.last_shelves[level.queue] is not None
             yield level, memory if is_current else None
@@ -254,6 +262,7 @@ class ClaimSearch:
         yield level.next_due
         capacity = self._ledger.capacities.get(queue_key(level.queue))
         earliest = capacity.opens_at() if capacity else self._now
+        # Due jobs that no limit key is known to block can start once the queue's limit allows.
         if level.has_plain or (level.is_due and not (memory and memory.backlog.blocked)):
             yield earliest
         if memory is None:

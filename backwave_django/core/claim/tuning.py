@@ -4,6 +4,8 @@ None of them decides whether a job starts. So tests choose extreme values, with 
 workloads take the paths that otherwise need millions of jobs. The simulator draws those up to
 ``refresh_every`` for each seed. The others concern SQL, so the start-order tests, the conformance
 suite and the torture set them on PostgreSQL.
+
+A *scan* is a pass through the due jobs of a level, one page per claim; see ``discovery``.
 """
 
 from datetime import timedelta
@@ -39,9 +41,10 @@ class ClaimTuning(Struct, frozen=True, kw_only=True):
     #: If a survey takes the server this long, or has more queues, partial surveys follow it.
     slow_survey: timedelta = timedelta(milliseconds=1)
     queues_always_surveyed: int = 16
-    #: How soon a complete survey may follow a slow one.
+    #: How soon a complete survey may follow a slow one: after 20 times as long as that took.
     survey_pace: Pace = Pace(20)
-    #: A census that takes longer has found so many leases that the usual indexes are cheaper.
+    #: A *census* notes where the live leases are; see ``store.claim.lease_census``. One that takes
+    #: longer than this has found so many leases that the usual indexes are cheaper.
     slow_census: timedelta = timedelta(microseconds=500)
 
     @property

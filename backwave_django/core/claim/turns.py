@@ -91,6 +91,7 @@ class ShareRotation:
         """The subqueue that starts this share's next job."""
         oldest = self.by_age[0]
         key = next(iter(self.by_turn))
+        # A turn that is owed to another key comes first, then one that is owed within the same key.
         if self.owed.other_key and key != oldest.round_robin_key:
             return self.by_turn[key].next
         return self.by_turn[oldest.round_robin_key].next if self.owed.same_key else oldest
@@ -109,6 +110,7 @@ class ShareRotation:
         if not (with_turns or any(self.owed) or any(map(self.owes_turn_after_start, oldest))):
             return oldest
         keys = list(islice(self.by_turn.values(), count))
+        # This division rounds up.
         heads_per_key = -(-count // len(keys))
         keys.append(self.by_turn[self.by_age[0].round_robin_key])
         in_turn = (
@@ -238,6 +240,7 @@ class TurnOrder:
             for name, share in self.shares.items()
             if any(head not in skip for head in share.by_age)
         )
+        # The ``count`` jobs are divided evenly among these shares, rounding up.
         shares = list(islice(usable, count))
         return [
             head

@@ -82,7 +82,6 @@ class ShortJobBatcher:
             self._held_back.intersection_update(running)
         if self.until and (now >= self.until or self.jobs_left_before_report() <= 0):
             self.until = None
-            if (
-                not self._refill_threshold
-            ):  # Otherwise each later batch would wait for one slow job.
+            # Forget the jobs that are still running, or each later batch would wait for a slow one.
+            if not self._refill_threshold:
                 self._held_back.clear()

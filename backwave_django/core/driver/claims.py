@@ -98,6 +98,7 @@ class ClaimBuilder:
         #: begins, from 0 to 1. Short-lived pumps would otherwise all serve the first few, and end.
         self._first_turn = 0.0
         if is_short_lived:
+            # The checksum turns the pump's ID into an arbitrary fraction.
             self._first_turn = crc32(config.pump_id.bytes) / 2**32
         self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
         #: The queues and priorities of the hints that the next claim acts on, as an ordered set.
@@ -112,6 +113,7 @@ class ClaimBuilder:
         #: With ``once``, this becomes the size of the first poll, which may take several claims.
         self._max_jobs = config.stop.max_jobs
         self._stops_when_idle = config.stop.when_idle
+        #: Whether the pump was told to stop claiming. Unlike ``open``, this never changes back.
         self._is_finished = False
         self.open = True
 
@@ -147,6 +149,8 @@ class ClaimBuilder:
     def build_claims(self, size: int, *, is_idle: bool, now: datetime) -> tuple[Claim, ...]:
         """Return the claims that fill ``size`` slots. A pump ``is_idle`` if it holds no jobs."""
         may_be_last = self._config.stop.once or (self._stops_when_idle and is_idle)
+        # A claim may leave hard-to-find jobs to a later poll, but only if there will be one. The
+        # test harness, which does not run in real time, cannot wait for a later poll either.
         must_see_all = may_be_last or not self._config.runs_in_real_time
         overlook_for = timedelta(0) if must_see_all else self._config.poll_interval
         announced = tuple(self._announced)
@@ -195,9 +199,11 @@ class ClaimBuilder:
         if answer.jobs and self._config.runs_in_real_time and not self._config.stop.once:
             # Housekeeping would delay these jobs, so it slows down while the pump is busy.
             budget.record_start(now=now)
+        # The first time that housekeeping is needed, a rest begins even if none has been done yet.
         is_first_need = answer.needs_housekeeping and budget.rests_until is None
         if is_first_need or answer.housekeeping_took is not None:
             self._housekeeping_took += answer.housekeeping_took or timedelta(0)
+            # This sets the end of the rest instead of adding to it, so it takes the turn's total.
             budget.record_work(self._housekeeping_took, now=now)
         if not (answer.needs_housekeeping or self._awaiting_rekeying):
             return None
@@ -205,7 +211,7 @@ class ClaimBuilder:
         return max(budget.rests_until or now, now + HINT_THROTTLE_WINDOW)
 
     def record_result(self, answer: ClaimResult, *, idle: bool, now: datetime) -> None:
-        """Count the claimed jobs, and stop claiming if the pump is done.
+        """Count the claimed jobs, and decide whether the pump goes on claiming (``open``).
 
         ``idle`` is true if the pump holds no jobs.
         """
@@ -214,6 +220,7 @@ class ClaimBuilder:
         has_seen_all = answer.exhausted and not answer.may_have_overlooked
         is_out_of_work = idle and has_seen_all and not answer.jobs and nothing_due
         has_reached_max_jobs = self._max_jobs is not None and self._jobs_claimed >= self._max_jobs
+        # A pump stops claiming for one of three reasons: ``once``, ``max_jobs`` or ``when_idle``.
         is_poll_over = self._config.stop.once and answer.exhausted
         may_find_more = answer.jobs or not answer.exhausted
         may_reopen = not (self._is_finished or self._config.stop.once)

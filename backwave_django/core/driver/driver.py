@@ -6,6 +6,10 @@ and the test harness are its callers, and obey the same commands.
 A step has three parts: it reacts to the event, acts on the deadlines that have passed, and decides
 what to ask of the store next. The store commands of one step are a *round*. A *drain* is a graceful
 shutdown.
+
+The driver's helpers have a module each, except that ``maintenance`` also has the heartbeats.
+``HeldLeases`` in ``slots`` describes the stages of a lease, such as ``running`` and ``buffered``.
+*Upkeep* is the work that no job waits for: maintenance, and heartbeats that only store progress.
 """
 
 from collections.abc import Iterator, Mapping
@@ -57,18 +61,23 @@ class Driver:
     def __init__(self, config: DriverConfig, *, now: datetime) -> None:
         self._config = config
         self._now = now
+        #: Decides when to poll for jobs.
         self._pacing = PollScheduler(
             interval=config.poll_interval,
             ceiling=config.max_poll_interval,
             phase=crc32(config.pump_id.bytes) / 2**32,
             now=now,
         )
+        #: Builds the claims, and decides when to stop claiming.
         self._claiming = ClaimBuilder(config)
+        #: Every lease that the pump holds, by its stage.
         self._held = HeldLeases(pool_size=config.pool_size)
         self._slots = Slots(holdings=self._held, config=config)
         self._trials = TrialScheduler(self._held, now=now)
+        #: Keeps in contact with the store, by heartbeats and by retries after errors.
         self._contact = HeartbeatScheduler(config=config, now=now)
         self._maintenance = MaintenanceQueue(config=config, now=now)
+        #: The sweeps that must still run before the pump may stop for lack of jobs.
         self._pending_sweeps = SweepsBeforeIdleStop(config=config)
         self._in_flight = InFlightCommands()
         self._permits = PermitDesk()
@@ -78,7 +87,10 @@ class Driver:
         self._may_exit_since = None if config.stop.is_embedded else now
         self._rounds = RoundTimer(now=now)
         self._is_drain_cut_short = False
+        #: Whether a sweep has seen the lock that a stopping pump holds to show that it is alive.
+        #: Only then is it worth looking for pumps that were killed during their shutdown.
         self._has_seen_shutdown_locks = False
+        #: Whether the last round of the shutdown, which releases the running jobs, has been sent.
         self._has_released = False
         self._has_stopped = False
 
@@ -239,6 +251,7 @@ class Driver:
                 self._record_attempt_end(event, attempt)
 
     def _record_attempt_end(self, event: e.ReportableAttemptEnd, attempt: RunningAttempt) -> None:
+        # The lease is lost, or a timeout or the shutdown has already decided the outcome.
         if attempt.discarded:
             self._pacing.request_poll(now=self._now)
             return
@@ -374,6 +387,7 @@ class Driver:
         if heartbeat.renews:
             self._contact.record_heartbeat_result(clock=result.clock, now=self._now)
             self._pacing.contention_backoff.peers = result.peers
+        # If the store has leases of this pump that it does not know of, it must release them.
         self._contact.recover = self._contact.recover or bool(result.unlisted)
         commands: tuple[c.Command, ...] = ()
         for renewal in result.renewals:
@@ -447,13 +461,15 @@ class Driver:
         # A pump does not exit before its first round of maintenance is over. If the store is
         # failing, that could take for ever.
         self._maintenance.is_starting = False
-        for failed in event.commands[:1]:  # The others were never sent.
+        # Only the first command counts as failing. The pump may not even have sent the others.
+        for failed in event.commands[:1]:
             if isinstance(failed, c.MaintenanceCommand):
                 self._maintenance.failing.record_store_error(failed, now=self._now)
         for command in event.commands:
             self._in_flight.pop_failed(command)
             if isinstance(command, c.Claim):
                 self._pacing.request_poll(now=self._now)
+            # If the failed command was the last release of a shutdown, it has to be sent again.
             elif isinstance(command, c.Report | c.Release):
                 self._has_released = False
                 self._busy_retry.at = self._now if self._held.busy else None
@@ -480,6 +496,7 @@ class Driver:
             return commands + self._halt_with_error(
                 "more jobs ignored their timeout than there are workers"
             )
+        # Suspects that never got their trial give back what the claim counted against their rates.
         while self._held.never_started:
             self._permits.refund(self._held.never_started.pop(), now=self._now)
         if self._permits:
@@ -495,6 +512,7 @@ class Driver:
             self._pacing.request_poll(now=self._now)  # a replaced slot is a free slot
             # A report would end the lease, which an exclusive job keeps while its function runs. So
             # a heartbeat writes its timeout into the lease, in case this pump ends first.
+            # A timeout that has finished exactly now is one that this step has caused.
             if any(each.finished_at == self._now for each in self._held.pending_timeouts()):
                 self._contact.record_hint(now=self._now)
         return commands
@@ -528,6 +546,7 @@ class Driver:
         # After a slow round or a suspension, the pump has not had its chance to release yet. So it
         # exits only if it has tried, or if the store is not answering.
         is_unanswered = self._in_flight and not self._rounds.must_read_inbox
+        # The store is not answering if a command is pending, or if an error awaits its retry.
         if is_grace_over and (self._has_released or is_unanswered or self._contact.retry_at):
             return self._exit_gracefully()
         commands: tuple[c.Command, ...] = ()
@@ -670,6 +689,8 @@ class Driver:
         report = self._build_report_command(
             flush=bool(trials) or self._should_flush_outcomes(event)
         )
+        # Maintenance that has left work undone continues only after an event from the inbox, so
+        # that a long sweep cannot keep the pump from reading its inbox.
         if not isinstance(event, e.StoreResultEvent) and not self._maintenance.is_starting:
             self._maintenance.requeue_deferred_commands()
         upkeep: tuple[c.StoreCommand, ...] = ()
@@ -691,6 +712,7 @@ class Driver:
         if self._drain_ends_at is None or not self._rounds.is_store_slow:
             return True
         release_at = self._get_release_time(self._drain_ends_at)
+        # ``time_away`` is how long the store has just taken. The next round may take twice that.
         return release_at is None or self._now + 2 * self._rounds.time_away < release_at
 
     def _take_maintenance_command(self) -> tuple[c.StoreCommand, ...]:

@@ -1,6 +1,9 @@
 """The events that a driver receives. Their names are in the past tense.
 
 The instant of an event comes with ``step``, not with the event.
+
+A *hint* is a notification that may be wrong or missing. An *embedded* pump runs inside another
+program, such as a web server.
 """
 
 from __future__ import annotations

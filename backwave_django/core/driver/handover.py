@@ -53,10 +53,12 @@ def build_registered_event(
         if written_at and written_at < now
     ]
     reachable_since = now
+    # Go back in time from write to write, until a gap is longer than heartbeats can explain.
     for written_at in sorted(write_times, reverse=True):
         if reachable_since - written_at > heartbeat_interval * 1.25:
             break
         reachable_since = written_at
+    # This is the second proof of the module's docstring.
     if lease_silence >= heartbeat_interval * 1.5:
         reachable_since = min(reachable_since, now - lease_silence)
     earlier_periods = {

@@ -134,14 +134,14 @@ class HeartbeatScheduler:
 
     def __init__(self, *, config: DriverConfig, now: datetime) -> None:
         self._interval = config.heartbeat_interval
-        # A healthy pump hears from the store once in each interval. After a silence longer than
-        # ``left``, it cannot know whether other pumps were able to renew their leases.
-        lease_slack = config.lease_duration - config.heartbeat_interval
         # If the database's time in a result is further ahead than this, a clock may have been set.
         # Leases that were renewed by the old clock may have expired, so the heartbeat is repeated.
         self._max_clock_lead = config.lease_duration / 4
         self._sent_at = now
         self._repeated = False
+        # A healthy pump hears from the store once in each interval. After a silence longer than
+        # ``_max_silence``, it cannot know whether other pumps were able to renew their leases.
+        lease_slack = config.lease_duration - config.heartbeat_interval
         self._max_silence = max(self._interval * 1.25, min(self._interval * 2, lease_slack))
         # After an outage, a pump sweeps one interval later. By then all other pumps must have
         # noticed that the outage is over, and have renewed their leases.
@@ -156,6 +156,8 @@ class HeartbeatScheduler:
         self._needs_another_heartbeat = False
         self.retry_at: datetime | None = None
         self.next_heartbeat_at = now
+        #: Whether the pump must send ``ReleaseUnknownLeases``, because the store may have leased
+        #: jobs to it in a claim whose answer never arrived.
         self.recover = False
 
     def record_store_error(self, *, now: datetime) -> None:
@@ -180,6 +182,7 @@ class HeartbeatScheduler:
         ):
             # A process that was stopped and continued has been out of contact, too.
             self._in_contact_since = now
+            # A new pump's first contact is not the end of an outage, unless a call has failed.
             self._outage_ended_at = now if last_response_at or has_failed else None
             self._has_renewed_leases = False
         self._last_response_at = now
@@ -203,7 +206,7 @@ class HeartbeatScheduler:
         return (ReleaseKilledPumpLeases(outage_ended_at=self._outage_ended_at, declared=declared),)
 
     def record_hint(self, *, now: datetime) -> None:
-        """Bring the next heartbeat forward, because it may return a cancellation."""
+        """Send a heartbeat as soon as possible, to fetch a cancellation or store a timeout."""
         self.next_heartbeat_at = min(self.next_heartbeat_at, now)
         self._needs_another_heartbeat = True
 
@@ -256,7 +259,9 @@ class SweepsBeforeIdleStop:
         self._stops_when_idle = config.stop.when_idle
         self._needs_expiry_sweep = False
         self._settle_sweeps_left = 0
-        self._has_swept = False
+        #: Whether the last sweep found rows while the pump was idle; see ``take``.
+        self._must_wait_for_poll = False
+        # A new pump owes the same sweeps as one that has just run jobs.
         self.record_jobs_ran()
 
     def __bool__(self) -> bool:
@@ -279,7 +284,7 @@ class SweepsBeforeIdleStop:
         If the last sweep found rows but made no job due, this returns none until the next poll.
         Those rows may be locked, and the pump would otherwise sweep them in a busy loop.
         """
-        must_wait, self._has_swept = self._has_swept, False
+        must_wait, self._must_wait_for_poll = self._must_wait_for_poll, False
         return [] if must_wait else self.pending_commands()
 
     def record_jobs_ran(self) -> None:
@@ -287,9 +292,10 @@ class SweepsBeforeIdleStop:
 
         A sweep must then update their children before the pump stops as idle.
         """
-        # Twice, because the store may answer one sweep from what it saw a moment ago.
-        self._settle_sweeps_left = 2 * self._stops_when_idle
-        self._has_swept = False
+        # Twice, because the store may answer one sweep from what it saw a moment ago. A pump that
+        # does not stop when idle needs none.
+        self._settle_sweeps_left = 2 if self._stops_when_idle else 0
+        self._must_wait_for_poll = False
 
     def record_lost_jobs(self) -> None:
         """Record that leases have expired.
@@ -306,9 +312,11 @@ class SweepsBeforeIdleStop:
             return False
         if command == EXPIRE_LEASES_COMMAND:
             self._needs_expiry_sweep = result.full
+        # If the sweep has changed jobs, or the pump still holds some, more children may become
+        # ready. So the count of settle sweeps starts over, just as it does after jobs have run.
         if result.count or not idle:
             self.record_jobs_ran()
-            self._has_swept = idle
+            self._must_wait_for_poll = idle
         elif command == SETTLE_COMMAND:
             self._settle_sweeps_left -= 1
         return idle
@@ -374,6 +382,7 @@ class MaintenanceQueue:
         self._every = config.maintenance_interval
         self._purges = config.purges
         self._due: deque[StoreCommand] = deque()
+        #: The commands that have left work undone, and wait for ``requeue_deferred_commands``.
         self._repeated: deque[StoreCommand] = deque()
         self.due_at = now
         self._purge_at = now + PURGE_INTERVAL
@@ -382,7 +391,8 @@ class MaintenanceQueue:
         self.failing = MaintenanceBackoff(every=self._every)
         #: The commands that wait for the end of a backoff.
         self._postponed: list[StoreCommand] = []
-        #: Whether the first round is unfinished. Even a pump that runs one job does that round.
+        #: Whether the pump has yet to send some of the maintenance that was due at its start. Even
+        #: a pump that runs only one job sends all of that before it exits.
         self.is_starting = False
         self._now = now
 
@@ -451,9 +461,8 @@ class MaintenanceQueue:
         schedules = self._schedules
         decisions = schedules.decide_runs(result, now=now)
         runs = EnqueueRuns(decisions=decisions)
-        if decisions and not self.failing.should_postpone(
-            runs, now=now
-        ):  # A later read finds them again.
+        # During a backoff, the runs are dropped here. A later read finds them again.
+        if decisions and not self.failing.should_postpone(runs, now=now):
             self.queue_command_first(runs)
         if isinstance(command, LoadDueSchedules):
             reads = schedules.iter_follow_up_reads(command.query, result, now=now)
@@ -495,7 +504,9 @@ class MaintenanceQueue:
             command = self._due.popleft()
             self.is_starting = self.is_starting and bool(self._due)
             if self.failing.should_postpone(command, now=self._now):
-                self.record_store_error(command)  # It was queued before the failure.
+                # The command was queued before another of its kind failed. It is now treated as
+                # if it had failed too, and so waits for the end of the backoff.
+                self.record_store_error(command)
             elif can_expire_leases or not isinstance(command, ExpireLeases):
                 return (command,)
         return ()

@@ -47,6 +47,8 @@ class ContentionBackoff:
 
     def should_leave_to_peers(self, jobs: int) -> bool:
         """Return whether to leave a notification of ``jobs`` new jobs to other idle pumps."""
+        # ``_phase * peers`` estimates how many peers have their turn before this pump. A single job
+        # is always left to them, and several jobs are if there are enough such peers.
         return bool(self) and self._phase * self.peers >= jobs - 1
 
     def staggered_poll_time(self, at: datetime) -> datetime:
@@ -58,6 +60,8 @@ class ContentionBackoff:
             return at
         round_length = min(IDLE_POLL_STAGGER * (self.peers + 1), self._interval)
         midnight = at.replace(hour=0, minute=0, second=0, microsecond=0)
+        # Rounds are counted from midnight, so that all pumps agree on them. This is the first of
+        # this pump's turns at or after ``at``.
         return at + (round_length * self._phase - (at - midnight)) % round_length
 
 
@@ -161,6 +165,7 @@ class PollScheduler:
         if has_jobs:
             self.contention_backoff.record_successful_claim()
         self._throttle_hints(now=now)
+        # Some jobs are due, but a limit or a lock has kept the claim from leasing them.
         withheld = next_due is not None and next_due <= now
         busy = self._has_found_jobs or withheld or not result.exhausted
         if busy:
@@ -188,6 +193,7 @@ class PollScheduler:
             self.defer_hint_to_peers(now=now)
 
     def _poll_again_soon(self, result: ClaimResult, *, limit: int, now: datetime) -> None:
+        # After an empty or a full batch, claim again at once. A partial batch gets time to start.
         if not 0 < len(result.jobs) < limit:
             self.poll_at = now
         elif not result.strict_rates:

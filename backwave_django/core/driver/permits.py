@@ -1,4 +1,7 @@
-"""How a pump gets permits for the jobs that wait to be called; see ``core.limits.permits``."""
+"""How a pump gets permits for the jobs that wait to be called; see ``core.limits.permits``.
+
+A *charge* is a start that a claim has counted against a rate. A *refund* takes a charge back.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime, timedelta
@@ -187,12 +190,14 @@ class PermitDesk:
                 wait.last = permit
                 wait.admitted_at = permit.admitted_at
                 granted.append(AnswerPermit(lease_id=lease_id, window=permit.window))
+            # The rate has no room yet, and the store has said when to ask again.
             elif retry_at := result.retry_at.get(lease_id):
                 wait.ask_at = retry_at
                 if wait.gives_up_at and retry_at >= wait.gives_up_at:
                     # After a refund, the job would be claimed and refused over and over.
                     self._charges.pop(lease_id, None)
             else:
+                # Another transaction was using the rate, so a missed permit was not given back.
                 wait.ask_at = now + LOCKED_ROW_RETRY_DELAY
                 wait.last = application.missed
         return tuple(granted)

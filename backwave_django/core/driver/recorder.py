@@ -3,6 +3,8 @@
 The same events always give the same commands. So a copy of the driver and the events since then
 reproduce whatever it did. A step costs one entry in a list. Nothing is converted before somebody
 asks for the recording.
+
+A *segment* is one such copy with the steps that followed it. The last two segments are kept.
 """
 
 from collections import deque

@@ -12,7 +12,8 @@ from backwave_django.core.driver import events as e
 
 #: How long results may lead to further rounds before the pump must read its inbox.
 MAX_TIME_AWAY_FROM_INBOX: Final = timedelta(milliseconds=250)
-#: Any number of these can come before the ends of attempts.
+#: The inbox may have any number of these events ahead of the ends of attempts. So receiving one
+#: does not prove that the pump has caught up with its inbox.
 _NOTES: Final = (e.AttemptBegan, e.ProgressSaved, e.OverdueAttemptsChecked, e.JobTypesMeasured)
 
 

@@ -205,7 +205,8 @@ class Slots:
 
         Short jobs that mostly compute are *held back*: they have a slot, but wait for one of a few
         threads; see ``batching``. The jobs whose leases are in ``start_immediately`` never are. The
-        suspects in ``without_process`` do not get a process for their losses.
+        suspects in ``without_process`` run in the pump's process, unless they have another reason
+        than their losses to need their own.
         """
         if not jobs:
             return ()
@@ -216,6 +217,8 @@ class Slots:
         for job in jobs:
             attempt = RunningAttempt(job, now)
             self._held.running[job.lease_id] = attempt
+            # A suspect may share the pump's process if no process was left for its trial. Only
+            # suspects have losses, so the first test spares other jobs the lookup.
             may_share = job.lost > 0 and job.lease_id in without_process
             if self._suspect_tracker.needs_own_process(job, may_share=may_share, now=now):
                 attempt.has_own_process = True
@@ -228,6 +231,7 @@ class Slots:
             may_wait = [job for job in in_process if job.lease_id not in start_immediately]
         # This maps the lease of each held-back job to the number of threads that it may share.
         held_back = self.batching.choose_thread_limits(may_wait, now=now)
+        # The timeout of a job with its own process starts later, with the ``AttemptBegan`` event.
         timed = self._start_or_defer_timeouts(in_process, held_back=held_back, now=now)
         return (
             c.Execute(
@@ -323,6 +327,7 @@ class Slots:
         self._held.withheld.pop(lease_id, None)
         self._held.buffered.pop(lease_id, None)
         self._held.busy.pop(lease_id, None)
+        # This returns no command if the attempt is not running, or is already being discarded.
         commands = self.request_cancel(lease_id, c.CancelReason.LEASE_LOST)
         if not commands:
             return ()
@@ -414,6 +419,7 @@ class Slots:
             self.next_progress_at = None
             return ()
         # A start in the future means that the clock was set back.
+        # Otherwise, no heartbeat is needed until the oldest job has run for a whole interval.
         if oldest.started_at <= now < oldest.started_at + interval and not is_stopping:
             self.next_progress_at = oldest.started_at + interval
             return ()

@@ -1,4 +1,9 @@
-"""The suspects that wait in a pump's slots for their trials; see ``core.lifecycle.trials``."""
+"""The suspects that wait in a pump's slots for their trials; see ``core.lifecycle.trials``.
+
+A pump has a fixed *room* for trials, which counts as 1. A trial of a kind of which ``at_once`` may
+run together takes ``1 / at_once`` of it. A suspect is *marked* once its lease says that it is only
+waiting. A *crowd* is more suspects than can be tried one by one.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -164,6 +169,7 @@ class TrialScheduler:
         is_wary = any(suspect.limits == SECOND_TRIAL for suspect in waiting)
         for suspect in sorted(waiting, key=lambda each: (each.job.lost, not each.job.deadline)):
             room -= Fraction(1, suspect.limits.at_once)
+            # In that case, first trials must leave half of the room unused.
             if room < (Fraction(1, 2) if is_wary and suspect.limits == FIRST_TRIAL else 0):
                 break
             chosen.append(suspect)
@@ -172,6 +178,7 @@ class TrialScheduler:
 
     def _find_urgent(self, *, now: datetime) -> list[WaitingSuspect]:
         """Return the suspects that start without room, as they are halfway to their deadlines."""
+        # Nothing starts beside a trial that must run alone, which is one with ``at_once == 1``.
         if 1 in self._count_trials(now=now):
             return []
         return [
@@ -179,6 +186,7 @@ class TrialScheduler:
             for suspect in self._held.waiting.values()
             if (deadline := suspect.job.deadline)
             and suspect.job.lost < LOSSES_BEFORE_RUNNING_ALONE
+            # At the next check, it will have waited for as long as it has left.
             and deadline - self.check_at <= self.check_at - suspect.claimed_at
         ]
 
@@ -211,7 +219,9 @@ class TrialScheduler:
             if is_one_alone or suspect.job.lost >= LOSSES_BEFORE_RUNNING_ALONE
         ]
         self._postpone(postponed, blocked_since=self._last_turn_at, now=now)
-        # They keep the intervals at which they were claimed, which a rate limit may have set.
+        # A suspect that was claimed before the stall starts once it has waited for
+        # ``MAX_TRIAL_WAIT`` itself. So such suspects keep the intervals at which they were claimed,
+        # which a rate limit may have set. Those that were claimed later start at once.
         return [
             suspect
             for suspect in waiting.values()

@@ -90,6 +90,7 @@ def _outcome_for_unsuccessful_end(
             )
             return released._replace(tags=event.tags, log=event.log)
         case _:
+            # This is ``AttemptCancelled``. A job that stopped for its pump's sake runs again.
             if signalled in {CancelReason.DRAIN, CancelReason.HALT}:
                 released = outcome_for_release(job, started_at=event.started_at, ran=True, now=now)
                 return released._replace(output=event.output, tags=event.tags, log=event.log)

@@ -19,8 +19,8 @@ COUNT_PERIOD: Final = timedelta(minutes=5)
 ALL_TIME: Final = datetime(2000, 1, 1, tzinfo=UTC)
 #: Stands for job types that a pump does not know. Their names are data: there may be any number.
 UNKNOWN_TYPE: Final = "(unknown)"
-#: The upper bound of each step, in seconds. The last step has none. Stored counts name steps by
-#: their index in this tuple, so a change needs a migration.
+#: The upper bound of each range of durations, in seconds. The last range has none. Stored counts
+#: name a range by its index in this tuple, called its *step*, so a change needs a migration.
 DURATION_BUCKET_BOUNDS: Final = (
     0.01,
     0.03,
@@ -142,6 +142,7 @@ def estimate_percentile(
             mean = (seconds or {}).get(step, 0) / number
             if step == len(DURATION_BUCKET_BOUNDS):
                 return max(lower, mean)
+            # Narrow the range on one side, so that the known mean lies in its middle.
             if lower < mean <= upper:
                 lower, upper = max(lower, 2 * mean - upper), min(upper, 2 * mean - lower)
             return lower + (upper - lower) * rank / number

@@ -1,4 +1,8 @@
-"""The values that a job saves to continue later: its position, step results and waits."""
+"""The values that a job saves to continue later: its position, step results and waits.
+
+In this module, every such saved value is a *checkpoint*, and its name shows its kind. A *gather* is
+a call of ``ctx.gather()``. Its *snapshot* records how the gathered jobs had ended.
+"""
 
 from __future__ import annotations
 
@@ -87,6 +91,7 @@ class ReplayMarker(StrEnum):
         key = f"{self} {number} {name}"
         if len(key) <= MAX_CHECKPOINT_NAME_CHARS:
             return key
+        # The name is too long for its column. A hash in place of its end keeps it unique.
         digest = sha256(key.encode()).hexdigest()[:16]
         return key[: MAX_CHECKPOINT_NAME_CHARS - len(digest)] + digest
 
@@ -169,6 +174,7 @@ def checkpoints_to_delete_from_step(
     If the step is a wait that timed out, the ID is that of the timeout. Calls, sleeps and gathers
     that began during the wait stay, because they do not depend on that timeout.
     """
+    # Rows with ``run`` 0 come from outside the job, such as events that were sent to it.
     id_by_name = {row.name: row.id for row in saved if row.run}
     first_id = min(id_by_name.get(key, maxsize) for key in checkpoint_names_for_step(name))
     event_wait_prefix = WaitKind.EVENT.key("")
@@ -206,6 +212,7 @@ def find_unused_gather_snapshots(kept: Sequence[StoredCheckpoint]) -> dict[str, 
     prefix = WaitKind.GATHER.key("")
     unused = {}
     for gather in (name for name in by_name if name.startswith(prefix)):
+        # A snapshot is stored in pieces, which are numbered from 1.
         keys = (ReplayMarker.PARTS.key(gather.removeprefix(prefix), number) for number in count(1))
         names = list(takewhile(lambda key: key in by_name, keys))
         if (
@@ -343,7 +350,7 @@ class FailureCountTracker(Struct, frozen=True):
         return replace(self, changed=self.changed | names if differs else self.changed - names)
 
     def counts_to_store(self, written: FailureCountTracker) -> FailureCounts | None:
-        """Return the failure counts to store for the job.
+        """Return the failure counts to store, given the tracker that was last ``written``.
 
         Return ``None`` if they have not changed since ``written``.
         """

@@ -21,7 +21,7 @@ from backwave_django.core.lifecycle.outcomes import LOST_ATTEMPT_FAILURE, Failur
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
 
-#: Losses in a row after which a job is due immediately, because restarts and deploys hit any job.
+#: Up to this many losses in a row, a job is due again at once, because deploys can hit any job.
 MAX_LOSSES_WITHOUT_BACKOFF: Final = 3
 #: Losses in a row that end a job. It may kill its pump even from a process of its own.
 MAX_LOSSES: Final = 10
@@ -122,7 +122,8 @@ class CrashSuspectTracker:
     def needs_trial(self, job: LeasedJob) -> bool:
         """Return whether ``job`` must wait for its turn among the suspects.
 
-        After one loss, only a job that gets an extra process for it does.
+        Most jobs must do so after their first loss. Async jobs, and those whose type always has
+        its own process, must only do so after their second.
         """
         name = job.wire_name
         return job.lost > int(name in self._async_types or name in self._own_process_types)

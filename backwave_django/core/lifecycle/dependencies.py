@@ -2,6 +2,8 @@
 
 Both the reference store and the databases' stores use these functions, so that a dependent's state
 does not depend on where it is kept. ``None`` as a parent's state means that the parent is gone.
+
+An *edge* is the dependency of a child on one parent.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -67,6 +69,7 @@ def resolve_parent_dependencies(
         stored_parent = holders.get(parent, parent)
         if edges.get(stored_parent) is not EdgeMode.ON_SUCCESS:
             edges[stored_parent] = mode
+        # If the parent is a duplicate, and so is not stored, the child inherits its parents.
         for grandparent, grandparent_mode in (
             _deduplicate_parents(batch[parent]).items() if stored_parent != parent else ()
         ):

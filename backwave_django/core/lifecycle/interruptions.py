@@ -21,7 +21,7 @@ from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
 
-#: Interruptions in a row after which a job is due immediately, because deploys hit any job.
+#: Up to this many interruptions in a row, a job is due again at once, because deploys hit any job.
 MAX_INTERRUPTIONS_WITHOUT_BACKOFF: Final = 3
 #: Blamed interruptions that end a job.
 MAX_INTERRUPTIONS: Final = 10
@@ -141,4 +141,5 @@ def was_interrupted_too_often(
         return False
     if at_most_once:  # It reaches a limit only if its function never begins.
         return (interrupted or 0) - (blamed or 0) >= MAX_BLAMELESS_INTERRUPTIONS
+    # A job that has reached either limit has had at least this many interruptions in all.
     return (interrupted or 0) >= MAX_INTERRUPTIONS

@@ -15,7 +15,8 @@ from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import NO_LIMIT_KEY
 
-#: How the JSON of each typed value begins.
+#: How the JSON of each typed value begins. A *typed value* is an instance of a class, such as a
+#: dataclass, that is stored together with the name of that class.
 OBJECT_TAG: Final = '{"$object":{"class":'
 #: A payload with typed values has this key, because encryption may hide their tags.
 TYPED_PAYLOAD_KEY: Final = "$typed"

@@ -1,4 +1,7 @@
-"""Heartbeats: the leases and status that a pump sends, and the store's result."""
+"""Heartbeats: the leases and status that a pump sends, and the store's result.
+
+A pump's *problem* is a phrase in its status that tells operators what is wrong with it.
+"""
 
 import json
 from collections.abc import Mapping

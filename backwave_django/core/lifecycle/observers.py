@@ -108,6 +108,7 @@ def may_end_in_states(outcome: Outcome, states: frozenset[JobState]) -> bool:
     if outcome.state is JobState.SUCCEEDED:
         # If the database refuses the output, the store builds a new outcome and asks again.
         return False
+    # If an operator has asked to cancel the job, any outcome but a success cancels it.
     if JobState.CANCELLED in states:
         return True
     is_unroutable = isinstance(outcome.unroutable, UnroutableReason)

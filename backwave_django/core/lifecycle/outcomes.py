@@ -3,6 +3,9 @@
 A pump reports an ``Outcome``. The driver has chosen the state in it, but the store may override
 that: see ``Store.report``. Two such rules are defined here for every store: a requested
 cancellation wins, and an unroutable job is quarantined after its grace period.
+
+A job is *unroutable* if the pump that claimed it does not know its type or version, or if its
+arguments do not fit. An attempt has *lapsed* if it was lost with its process.
 """
 
 from datetime import datetime, timedelta

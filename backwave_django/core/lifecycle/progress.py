@@ -110,6 +110,7 @@ def choose_job_with_message(jobs: Sequence[JobReport]) -> JobReport | None:
     ignored = () if len(jobs) == 1 else (JobState.SUCCEEDED, JobState.CANCELLED)
     return min(
         (job for job in jobs if job.message and job.state not in ignored),
+        # False sorts first, so failed jobs come first, then running ones. IDs sort by age.
         key=lambda job: (job.state not in FAILED_STATES, job.state is not JobState.LEASED, job.id),
         default=None,
     )

@@ -151,6 +151,7 @@ class Retry(SettingsSection):
         # By logarithms, since the power itself may be more than a float or a timedelta holds.
         elif exponent * log(self.multiplier) < log(seconds / initial_seconds):
             seconds = initial_seconds * self.multiplier**exponent
+        # This lies between -1 and 1.
         jitter_factor = 2 * _jitter_fraction(job_id, attempt) - 1
         jittered = seconds * (1 + self.jitter * jitter_factor)
         return min(timedelta(seconds=jittered), self.maximum)

@@ -56,6 +56,7 @@ class StrandedJob(NamedTuple):
 def may_take_over(job: StrandedJob, *, chosen: LimitTable, declared: DeclaredLimits) -> bool:
     """Return whether a job's lease may end early, given the operators' and the declared limits."""
     keys = job_limit_keys(job.limit_key)
+    # Some job types declare one limit for all their keys, instead of limits by key or pattern.
     job_types = dict.fromkeys(keys, job.wire_name) if job.wire_name in declared.by_job_type else {}
     table = declared.with_job_type_limits(job_types)
     of_queue, *of_keys = (

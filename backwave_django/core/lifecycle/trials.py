@@ -53,6 +53,7 @@ SECOND_TRIAL: Final = TrialLimits(at_once=4, processes=4)
 def choose_trial_limits(job: LeasedJob, *, is_async: bool, suspects: int) -> TrialLimits:
     """Return the limits for a job that is one of so many ``suspects`` with as many losses."""
     must_run_alone = job.lost >= LOSSES_BEFORE_RUNNING_ALONE
+    # There are too many suspects to try one by one, so an eighth of them run at a time.
     if suspects > MAX_SUSPECTS_TRIED_SINGLY and (is_async or must_run_alone):
         return TrialLimits(at_once=suspects // _GROUPS_PER_CROWD, processes=0)
     if not must_run_alone:

@@ -15,7 +15,8 @@ from backwave_django.core.lifecycle.dependencies import is_dependency_failed, so
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 
-#: The job type that requeues the rest of a trial. If a failure cancels it, no requeue revives it.
+#: An operator can requeue a few jobs as a trial. A job of this type then requeues the rest. If a
+#: failure cancels that job, requeuing the failed job does not bring it back.
 REQUEUE_REST_JOB_TYPE: Final = "backwave.requeue_rest"
 #: The job type that publishes the task of an entry in Celery's ``beat_schedule``.
 CELERY_BEAT_JOB_TYPE: Final = "backwave.celery_beat"

@@ -82,6 +82,7 @@ def next_allowed_start(
     if not is_strict(rate):
         return rate.next_token_at(bucket and bucket.full_at, now=now)
     count = 0
+    # Find the newest counter that, with all later ones, fills the rate. It has to expire first.
     for counter in reversed(_unexpired_counters(rate, bucket, now)):
         count += counter.number
         if count >= rate.number:
@@ -163,6 +164,7 @@ def count_in_window(
     recent = _unexpired_counters(rate, bucket, now)
     earlier: tuple[StartCounter, ...] = ()
     kept = _unexpired_counters(longest, bucket, now) if longest != rate else recent
+    # Counters that only the longest rate still needs are merged into that rate's wider counters.
     for counter in kept[: len(kept) - len(recent)]:
         earlier = _add_to_counters(longest, earlier, counter)
     starts = (*earlier, *_add_to_counters(rate, recent, new))
@@ -229,6 +231,7 @@ def adapt_bucket_to_rate(
         bucket = bucket._replace(taken_at=None, starts=())
     if rate.strict:
         return _adapt_to_strict_rate(rate, previous, bucket, now, max_lead)
+    # The rest of this function is for a normal rate, which is a token bucket.
     if _time_in_debt(previous, bucket, now) > MAX_RATE_CLOCK_SKEW:
         return _carry_debt_over(rate, previous, bucket, now)
     full_at = bucket.full_at
@@ -268,12 +271,14 @@ def _refill_time(rate: Rate, previous: Rate, bucket: RateBucket) -> timedelta:
 def _adapt_to_strict_rate(
     rate: Rate, previous: Rate, bucket: RateBucket, now: datetime, max_lead: timedelta
 ) -> tuple[RateBucket, bool]:
+    """Return the bucket as a sliding window for ``rate``, and whether it must be stored."""
     if not bucket.starts:
         # A token bucket does not know when its tokens were taken.
         used = previous.number - previous.available_tokens(bucket.full_at, now=now)
         return _build_sliding_window_bucket(rate, (StartCounter(now, used),), bucket.queue), True
     longest = _longest_strict_rate(rate, previous)
     if bucket.starts[-1].at > now + max_lead:
+        # The clock was set back, so the starts that lie in the future are redated to now.
         future_starts = sum(counter.number for counter in bucket.starts if counter.at >= now)
         past = tuple(counter for counter in bucket.starts if counter.at < now)
         starts = (*past, StartCounter(now, future_starts))
@@ -309,6 +314,7 @@ def _unexpired_counters(
 def _add_to_counters(
     rate: Rate, starts: tuple[StartCounter, ...], new: StartCounter
 ) -> tuple[StartCounter, ...]:
+    """Add ``new`` to the counter for its hundredth of the period, or insert it as a new one."""
     width = rate.period / _COUNTERS_PER_PERIOD
     begins_at = new.at - (new.at - _EPOCH) % width
     index = bisect_left(starts, begins_at, key=attrgetter("at"))

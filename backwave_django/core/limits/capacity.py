@@ -1,4 +1,8 @@
-"""The capacity of a limit key: how many more of its jobs may start, and when."""
+"""The capacity of a limit key: how many more of its jobs may start, and when.
+
+A *bucket* holds the recent starts under a rate; see ``buckets``. For *reservations*, see
+``reservations``.
+"""
 
 from datetime import datetime
 from typing import NamedTuple
@@ -38,6 +42,7 @@ class Reservation(NamedTuple):
     def yields_to(self, subqueue: Subqueue, *, now: datetime) -> bool:
         """Return whether the higher priority of ``subqueue`` lets it take the reserved slot."""
         owner = self.waiter.subqueue
+        # Stored priorities are negated. Against another queue, a starving owner keeps its slot.
         return subqueue.priority < owner.priority and (
             subqueue.queue == owner.queue or not self.waiter.is_starving(now=now)
         )
@@ -67,6 +72,7 @@ class Capacity(Struct):
     def needs_clock(self) -> bool:
         """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""
         rate = self.cap.rate
+        # The second result says whether the bucket had to be given a new time.
         return isinstance(rate, Rate) and self._adapt_bucket(rate, now=self.now)[1]
 
     def _adapt_bucket(self, rate: Rate, *, now: datetime) -> tuple[RateBucket | None, bool]:

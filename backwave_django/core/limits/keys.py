@@ -159,6 +159,7 @@ def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> Effe
             if rate_from is None and cap.rate is not None:
                 rate = cap.rate
                 rate_from = LimitOrigin(name, by_operator)
+            # This rate is overridden, but it makes the overriding rate strict.
             elif is_strict(cap.rate) and isinstance(rate, Rate):
                 rate = replace(rate, strict=True)
                 overridden.append(cap.rate)
@@ -212,6 +213,7 @@ def is_joined_key(stored: str) -> bool:
 @lru_cache(maxsize=4_096)
 def split_keys(stored: str) -> tuple[str, ...]:
     """Return the separate limit keys in a stored string, which may join several of them."""
+    # The slice drops the prefix, the checksum, and the empty string after the last separator.
     return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined_key(stored) else (stored,)
 
 

@@ -16,6 +16,8 @@ One window would not do for both. A late job would have to wait for the jobs tha
 after it, and which will be just as late. But if a call is much later than expected, its admission
 is postponed to match. Otherwise its successor would be admitted too early and would wait in a slot,
 as would that job's successor, and so on.
+
+A job's *admission* is the start that its claim has counted in the first window.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -148,6 +150,7 @@ def grant_permits(
         calls.count(rates, at=counted_at)
         margin = min(buckets.window_margin(each.rate) for each in rates)
         valid_until = counted_at + margin * _VALID_FRACTION_OF_MARGIN
+        # If the call comes later than this after the admission, the admission is postponed.
         usual_delay = 2 * (process_time + request.delivery_time)
         permits[lease_id] = Permit(
             CallWindow(opens_at, valid_until), counted_at, max(admitted_at, opens_at - usual_delay)

@@ -130,10 +130,12 @@ class Rate(Struct, frozen=True):
         This is rounded up to a whole microsecond. So a batch of starts costs the same as single
         starts, and rounding never allows an extra one.
         """
+        # ``-(-a // b)`` divides and rounds up.
         return -(-self.period // (self.number * _MICROSECOND)) * _MICROSECOND
 
     def available_tokens(self, full_at: datetime | None, *, now: datetime) -> int:
         """Return how many jobs may start ``now``, if the bucket is full at ``full_at``."""
+        # Subtract the tokens that are missing, rounded up: a partly refilled token cannot be used.
         return max(0, self.number - -(-self._time_until_full(full_at, now) // self.interval))
 
     def next_token_at(self, full_at: datetime | None, *, now: datetime) -> datetime:
@@ -172,6 +174,7 @@ def _build_integer_rate(number: Fraction, count: Fraction, unit: timedelta) -> R
         )
         raise InvalidOption("rate", number, hint)
     lengths = {name: int(length.total_seconds()) for name, length in _UNIT_LENGTHS.items()}
+    # Use the largest unit that divides the period.
     name = next(name for name in reversed(lengths) if seconds % lengths[name] == 0)
     return Rate(int(starts), seconds // lengths[name], name)
 

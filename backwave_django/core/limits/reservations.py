@@ -56,6 +56,7 @@ def plan_reservations(
         )
         for key in job_limit_keys(waiter.subqueue.key):
             current = changes.get(key, capacities[key].reservation)
+            # The key is not reserved for this waiter, which takes it if it outranks any rival.
             if current is None or not current.is_for(waiter.subqueue):
                 rival = current and current.waiter
                 if rival and rival.subqueue.queue != waiter.subqueue.queue:
@@ -63,8 +64,10 @@ def plan_reservations(
                 if key in keys_to_reserve and (rival is None or _outranks(waiter, rival, now)):
                     changes[key] = Reservation(_inherit_wait_time(waiter, rival), start_at + ttl)
             elif key not in keys_to_reserve:
+                # The waiter has a reservation that it no longer needs.
                 changes[key] = None
             elif current.until <= start_at + ttl * 2 / 3:
+                # A third of the reservation's time has passed, so it is renewed.
                 reset_keys = _keys_that_reset_wait_time(waiter, capacities)
                 holder = _reset_wait_time(current.waiter, reset_keys, last_used)
                 changes[key] = Reservation(_inherit_wait_time(waiter, holder), start_at + ttl)
@@ -106,6 +109,8 @@ def _outranks(waiter: BlockedSubqueue, other: BlockedSubqueue, now: datetime) ->
     subqueue = waiter.subqueue
     other_subqueue = other.subqueue
     is_starving = waiter.is_starving(now=now) or other.is_starving(now=now)
+    # Priority decides within a queue, and between queues unless one side is starving. Otherwise,
+    # the longer wait decides.
     if subqueue.priority != other_subqueue.priority and (
         subqueue.queue == other_subqueue.queue or not is_starving
     ):
@@ -148,6 +153,8 @@ def _keys_to_reserve(
         }
         reserved = reserved & slow_keys
         full = full & slow_keys
+    # Reserve one more key, the narrowest, once all reserved keys have a free slot. The first
+    # reservation is only made after ``RESERVE_SLOT_AFTER``.
     if full and not full & reserved and (reserved or waiter.since <= now - RESERVE_SLOT_AFTER):
         reserved.add(
             min(full, key=lambda key: (capacities[key].cap.number or MAX_CONCURRENCY_LIMIT, key))

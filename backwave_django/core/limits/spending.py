@@ -34,6 +34,7 @@ def apply_expense(
     """
     declared = resolve_limit(expense.key, chosen=LimitTable(), declared=expense.declared)
     limit = resolve_limit(expense.key, chosen=chosen, declared=expense.declared)
+    # If the operator's rate cannot be read, the tokens are counted under the declared one.
     if isinstance(limit.cap.rate, UnreadableRate) and declared.cap.rate is not None:
         limit = declared
     rate = limit.cap.rate

@@ -165,6 +165,7 @@ def _parse_window_cached(text: str) -> Window:
 
 
 def _parse_window(text: str) -> Window:
+    # Use plain hyphens and single spaces, and remove the spaces around commas and hyphens.
     normalized = re.sub(
         " ?([,-]) ?", r"\1", " ".join(strip_invisible(text).replace("\N{EN DASH}", "-").split())
     )
@@ -220,6 +221,7 @@ def _parse_weekdays(day_list: str, window_text: str) -> frozenset[int]:
             hint = f"{word!r} is not a day: use Mon, Tue, Wed, Thu, Fri, Sat, Sun, or Mon-Fri"
             raise InvalidOption("window", window_text, hint)
         begins = _DAY_NAMES.index(first)
+        # A range may wrap around the end of the week, as ``Fri-Mon`` does.
         length = (_DAY_NAMES.index(last) - begins) % 7 if dash else 0
         days.update((begins + step) % 7 for step in range(length + 1))
     return frozenset(days)

@@ -91,6 +91,7 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
             tags = None
         if not isinstance(tags, dict):
             raise InvalidOption("tags", self.tags, 'must be a JSON object like {"team": "billing"}')
+        # This raises if the value is not one of the policies.
         CatchUp(self.catch_up)
         for name in ("payload_version", "priority"):
             # SQLite stores any value in any column.
@@ -227,6 +228,7 @@ def _decide_for_valid_schedule(
     if schedule.cursor is None:
         return _replan_from_cursor(schedule, timetable, cursor=now)
     expected_next_at = timetable.next_after(schedule.cursor)
+    # If the rule gives another next time than the stored one, the row was edited.
     if schedule.next_at != expected_next_at:
         restarts_now = expected_next_at is not None and expected_next_at <= now
         replanned = _replan_from_cursor(
@@ -239,10 +241,12 @@ def _decide_for_valid_schedule(
             if skips_due_run
             else replanned
         )
+    # No run is due. Record a problem if the clock was set back, and otherwise clear any old one.
     if schedule.next_at is None or now < schedule.next_at:
         return _decision_to_record_problem(
             schedule, describe_backward_clock_jump(schedule.cursor, now=now)
         )
+    # This pump does not know the job type, or knows only an older version of it.
     if known is not None and known.get(schedule.spec.wire_name, 0) < to_job_type_version(
         schedule.spec.payload_version
     ):
@@ -263,6 +267,7 @@ def _decide_due_run(
     next_run_at = timetable.next_after(first_due_at)
     missed = 0
     last_skipped_at = None
+    # If several runs are due, all but the latest are skipped.
     if next_run_at is not None and next_run_at <= now:
         run_at = timetable.latest_run_time(now, since=first_due_at) or first_due_at
         next_run_at = timetable.next_after(run_at)

@@ -1,6 +1,9 @@
 """Changes to the row of a schedule.
 
 A store locks the row, calls one of these functions, and writes the result.
+
+A schedule's ``cursor`` is the time up to which its runs have been handled. Its ``owner`` is the
+project whose code has declared or saved it. It is *retired* once that code no longer declares it.
 """
 
 import json
@@ -172,6 +175,7 @@ def sync_declared_schedules(
             undeclared[name] for name in (aliases or {}).get(spec.name, ()) if name in undeclared
         )
         stored = rows.get(spec.name)
+        # Without a usable row under its own name, the schedule looks for one under an old name.
         if stored is None or (stored.owner == owner and stored.retired_at is not None):
             stored = next(aliased_rows, stored)
         updated, result = apply_declaration(stored, spec, owner=owner, now=now)
@@ -269,6 +273,7 @@ def delete_check_result(row: ScheduleRow) -> tuple[ActionResult, str]:
 
     A schedule cannot be deleted while code still declares it.
     """
+    # Only a schedule that code saved at run time has a ``shape``. Such a one may be deleted.
     if row.owner is not None and row.retired_at is None and not row.shape:
         return ActionResult.REFUSED, "the schedule is declared in code: remove it there"
     return ActionResult.DONE, ""
@@ -342,8 +347,10 @@ def _new_dates_keep_next_run(row: ScheduleRow, spec: ScheduleSpec, *, cursor: da
 
 
 def _hash_job_call_signature(spec: ScheduleSpec) -> str:
+    """Return a schedule's *shape*: a hash of its call that ignores the arguments' values."""
     call = json.loads(spec.payload)
     arguments = len(call.get("args", ())), sorted(call.get("kwargs", ()))
+    # These are the classes of the typed values, such as dataclasses and enums, in the payload.
     classes = sorted(set(re.findall(r'"class":"[^"]*","(?:types|member)":"[^"]*"', spec.payload)))
     parts = json.dumps([spec.wire_name, spec.payload_version, spec.queue, arguments, *classes])
     return sha256(parts.encode()).hexdigest()[:16]
@@ -359,6 +366,7 @@ def _with_last_skip(row: ScheduleRow, skipped_at: datetime, reason: SkipReason) 
 
 
 def _comparable_field_value(spec: ScheduleSpec, name: str) -> object:
+    """Return a field's value. Tags are parsed, so that the spelling of their JSON is ignored."""
     value: object = getattr(spec, name)
     if name != "tags":
         return value

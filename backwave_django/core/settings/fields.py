@@ -106,6 +106,7 @@ class SettingsSection:
             for each in declarations
             if each.is_derived and getattr(self, each.attribute) is None
         }
+        # ``get_inheritable_values`` reads this. The dataclass is frozen, so plain assignment fails.
         object.__setattr__(self, "_derived", derived)
         for declaration in declarations:
             value = getattr(self, declaration.attribute)

@@ -70,6 +70,7 @@ def _parse_numeric_string(value: object) -> object:
     match = _NUMBER_PATTERN.fullmatch(strip_invisible(value)) if isinstance(value, str) else None
     if match is None:
         return value
+    # The pattern's only group is the fractional part.
     return (float if match[1] else int)(match[0].replace(",", ""))
 
 
