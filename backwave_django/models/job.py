@@ -78,8 +78,10 @@ class Job(PartiallyIndexedModel):
     unique_key = models.CharField(_("unique key"), max_length=255, null=True)  # noqa: DJ001
     unique_live = models.CharField(max_length=255, null=True)  # noqa: DJ001
     if_duplicate = models.CharField(max_length=24, null=True)  # noqa: DJ001 - or "debounce"
-    key_has_succeeded = models.BooleanField(null=True)  # in a job that has been deleted since
-    kept_until = models.DateTimeField(null=True)  # past its retention, for another job
+    #: Whether another job with this unique key has succeeded, and has been deleted since.
+    key_has_succeeded = models.BooleanField(null=True)
+    #: Until when the purge keeps this job past its retention, because another job needs it.
+    kept_until = models.DateTimeField(null=True)
     limit_key = models.CharField(_("limit key"), max_length=200, null=True)  # noqa: DJ001
     share = models.CharField(_("share"), max_length=200, default="", db_default="")
     shelf = models.BigIntegerField(null=True)  # see ``core.claim.queues``
@@ -136,6 +138,7 @@ class Job(PartiallyIndexedModel):
                 condition=Q(unique_live__isnull=False),
             ),
             PartialUniqueConstraint(
+                # Each scheduled time of a schedule gets at most one job.
                 name="backwave_job_one_tick",
                 fields=["schedule", "scheduled_for"],
                 condition=Q(schedule__isnull=False),
@@ -154,7 +157,7 @@ class Job(PartiallyIndexedModel):
                 fields=["queue", "limit_key", "priority", "due_at", "id"],
                 condition=Q(state="scheduled", limit_key__isnull=False),
             ),
-            # The one before finds a key's jobs in any share, and this one those of one subqueue.
+            # The previous index finds a key's jobs in any share. This one finds a subqueue's jobs.
             models.Index(
                 name="backwave_job_claim_shares",
                 fields=["queue", "share", "limit_key", "priority", "due_at", "id"],

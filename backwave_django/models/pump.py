@@ -30,10 +30,12 @@ class Pump(models.Model):
     health = models.CharField(_("health"), max_length=16)
     problem = models.TextField(_("problem"), default="", blank=True)
     executing = models.IntegerField(_("executing"), default=0)
+    #: How many job functions still run although the pump has given up on them.
     abandoned = models.IntegerField(_("abandoned"), default=0)
     succeeded = models.BigIntegerField(default=0)
     failed = models.BigIntegerField(default=0)
     memory_bytes = models.BigIntegerField(default=0)
+    #: The pump's calls to the store per second, and the part of its time that they take.
     call_rate = models.FloatField(default=0, db_default=0)
     call_share = models.FloatField(default=0, db_default=0)
     hint_rate = models.FloatField(default=0, db_default=0)

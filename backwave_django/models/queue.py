@@ -1,4 +1,8 @@
-"""Operators' pauses and limits, and the state that pumps keep to enforce them."""
+"""Operators' pauses and limits, and the state that pumps keep to enforce them.
+
+A *reservation* keeps the next free slot under a limit key for jobs that might otherwise starve; see
+``core.limits.reservations``.
+"""
 
 from django.db import models
 from django.db.models import Q

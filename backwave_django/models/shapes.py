@@ -28,6 +28,7 @@ class _CoercingJSONField(models.JSONField):
     ) -> Any:
         """Return the stored JSON, or an empty dict or list if it has the wrong type."""
         decoded = super().from_db_value(value, expression, connection)
+        # Only the whole column is coerced. A lookup of one key inside it may have any type.
         return type(self).coerce(decoded) if isinstance(expression, Col) else decoded
 
     def deconstruct(self) -> tuple[str, str, Sequence[Any], dict[str, Any]]:
