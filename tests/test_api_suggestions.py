@@ -1,4 +1,3 @@
-
 import pytest
 
 from backwave_django import api_suggestions

@@ -16,8 +16,10 @@ from inspect import iscoroutine
 from time import perf_counter
 from typing import Any, Final, TypeAlias, TypeVar
 
+from django.db import transaction
 from msgspec import Struct
 
+from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_CHECKPOINT_NAME_CHARS, MAX_OUTPUT_BYTES
 from backwave_django.core.errors import (
     InvalidOption,
@@ -257,6 +259,7 @@ class RememberedCalls:
                         f"the call of {call.name!r} returned a coroutine, but a transaction cannot "
                         "span an await: pass a synchronous function"
                     )
+                _raise_if_transaction_is_broken(call.name)
                 problem = "the call was rolled back, because its result cannot be stored"
                 encoded = self._encode_result(call.name, result, problem=problem)
                 checkpoints.save(Checkpoint(call.name, encoded), differs=True)
@@ -462,6 +465,16 @@ def warn_about_unsaved_result(name: str) -> None:
     The call may therefore run again.
     """
     warn("step %r outlasted its attempt, so its result was dropped; it may run again", name)
+
+
+def _raise_if_transaction_is_broken(name: str) -> None:
+    """Name the job's mistake, which would otherwise show as a failure to save the step."""
+    if transaction.get_rollback(using=get_config().database):
+        raise transaction.TransactionManagementError(
+            f"step {name!r} was rolled back, because its call caught a database error or used "
+            "set_rollback(): put transaction.atomic() around a statement that may fail, or raise "
+            "an exception to roll the step back"
+        )
 
 
 def _is_step_result(row: StoredCheckpoint) -> bool:

@@ -137,14 +137,14 @@ class ProcessStopper:
     def _abort(self, pid: int, now: float) -> None:
         self.has_used_force = True
         self._abort_at = math.inf
+        if self._has_hard_limit:
+            # The fork server kills the process group, but a program may have a group of its own.
+            # Such a program can be found only while its parent is alive.
+            self._programs = find_descendants(pid)
         if not self.has_reached_hard_limit:
             self._send_to_fork_server(ABORT_REQUEST)
             self._kill_at = now + _TRACEBACK_WAIT_SECONDS
-            return
-        # The fork server kills the process group, but a program may have a group of its own. Such
-        # a program can be found only while its parent is alive.
-        self._programs = find_descendants(pid)
-        if self._assignment.timeout_sample is None:
+        elif self._assignment.timeout_sample is None:
             self._send_to_fork_server(ABORT_REQUEST)
             self._kill_at = now + _HARD_LIMIT_TRACEBACK_WAIT_SECONDS
         else:
@@ -152,7 +152,7 @@ class ProcessStopper:
             self._send_to_fork_server(KILL_REQUEST)
 
     def kill_programs(self) -> None:
-        """Kill the programs of a process that its hard limit has ended.
+        """Kill the programs of a job with a hard limit, once its process has been killed.
 
         If they died first, the job might carry on with their partial results.
         """

@@ -91,9 +91,9 @@ def book_and_break_the_transaction():
         (lambda: [book(), ctx().remember("inner", str)], "InsideTransaction"),
         (
             lambda: [book(), transaction.set_rollback(True)],
-            "StoreBroken",
+            "put transaction.atomic() around",
         ),
-        (book_and_break_the_transaction, "StoreBroken"),
+        (book_and_break_the_transaction, "put transaction.atomic() around"),
     ],
 )
 @pytest.mark.django_db(transaction=True)
@@ -214,3 +214,30 @@ def test_step_that_an_async_job_cancels_is_rolled_back():
         return step.cancelled()
 
     assert (run_on_pump(body).output, bookings()) == (True, [])
+
+
+@pytest.mark.django_db(transaction=True)
+def test_job_that_cancels_a_step_too_late_continues_with_its_result():
+    has_committed, may_end = threading.Event(), threading.Event()
+
+    def book_with_a_slow_callback():
+        transaction.on_commit(lambda: [has_committed.set(), may_end.wait(60)])
+        return book()
+
+    async def give_up(deadline):
+        await asyncio.to_thread(has_committed.wait, 60)
+        deadline.reschedule(0)
+        while not deadline.expired():
+            await asyncio.sleep(0)
+        may_end.set()
+
+    async def body():
+        try:
+            async with asyncio.timeout(None) as deadline:
+                watcher = None if may_end.is_set() else asyncio.create_task(give_up(deadline))
+                return await ctx().aremember_atomic("book", book_with_a_slow_callback)
+        except TimeoutError:
+            await watcher
+            return "gave up"
+
+    assert (run_on_pump(body).output, bookings()) == ("booking", ["booking"])

@@ -21,6 +21,7 @@ from functools import partial
 from inspect import isawaitable
 from itertools import count
 from math import inf
+from threading import Event
 from time import perf_counter
 from typing import Any, Final, TypeVar, cast
 
@@ -35,7 +36,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     Checkpoint,
     ReplayMarker,
 )
-from backwave_django.core.signals import CancelReason
+from backwave_django.core.signals import CancelReason, Released
 from backwave_django.jobs.runtime.calls import (
     CallCancelled,
     CallSite,
@@ -129,9 +130,19 @@ class StepScheduler:
 
     async def remember_atomic(self, name: str, make_call: Callable[[], T], site: CallSite) -> Any:
         """Return the saved result of ``name``, or commit ``make_call()`` with it, on a thread."""
+        committed = Event()
+        run = partial(self._run_call_atomically, make_call=make_call, committed=committed)
         with self._cancel_job_if_attempt_ends():
-            run = partial(self._run_call_atomically, make_call=make_call)
-            return await self._replay_or_run_call(name, run, site)
+            try:
+                return await self._replay_or_run_call(name, run, site)
+            except asyncio.CancelledError:
+                # If the job saw its cancellation succeed, it would take a committed step for
+                # undone. A new run sees the step's result instead, as every later run will.
+                is_ending = self._signals.cancel_reason or self._checkpoints.ending_error
+                if committed.is_set() and not is_ending:
+                    restart = Released(f"step {name!r} was cancelled while it was committing")
+                    raise self._checkpoints.record_ending_error(restart) from None
+                raise
 
     async def wait(self, begin: Callable[[], PendingWait]) -> Any:
         """Run a durable wait, such as ``ctx.asnooze``, and return its result.
@@ -219,7 +230,9 @@ class StepScheduler:
         await self._run_database_call(self._calls.save_result, call.name, result)
         return result
 
-    async def _run_call_atomically(self, call: RememberedCall, make_call: Callable[[], T]) -> T:
+    async def _run_call_atomically(
+        self, call: RememberedCall, make_call: Callable[[], T], committed: Event
+    ) -> T:
         task = _get_current_task()
         was_rolled_back = False
 
@@ -233,10 +246,13 @@ class StepScheduler:
                     was_rolled_back = True
                     raise _RollBack
 
+        def run_step() -> T:
+            result = self._calls.run_atomically(call, call_or_roll_back)
+            committed.set()
+            return result
+
         try:
-            return await self._run_database_call(
-                self._calls.run_atomically, call, call_or_roll_back
-            )
+            return await self._run_database_call(run_step)
         except asyncio.CancelledError:
             if was_rolled_back:
                 self._on_call_cancelled(call)

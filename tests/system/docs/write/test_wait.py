@@ -20,11 +20,19 @@ def test_the_guides_own_test_passes(project, harness, mailoutbox):
     project.run(GUIDE.block("def test_approved_order")).test_approved_order(harness, mailoutbox)
 
 
-def test_first_of_two_events_with_a_reminder(jobs, harness, mailoutbox):
+def test_first_verdict_decides_after_a_reminder(jobs, harness, mailoutbox, click):
     handle = jobs.decide.enqueue()
     harness.advance(days=2)
-    handle.send("reject")
-    assert (handle.wait(1).output, len(mailoutbox)) == ("reject", 1)
+    assert [click(handle, name) for name in ("refuse", "approve")] == [200, 409]
+    assert (handle.wait(1).output, len(mailoutbox)) == ("refused", 1)
+
+
+def test_early_verdict_needs_no_reminder(jobs, harness, mailoutbox, click):
+    handle = jobs.decide.enqueue()
+    harness.advance(hours=1)
+    click(handle, "approve")
+    harness.advance(days=2)
+    assert (handle.refresh().output, mailoutbox) == ("approved", [])
 
 
 def test_nobody_answers(jobs, harness):

@@ -42,6 +42,14 @@ def test_each_kind_of_hang_ends_as_an_ordinary_timeout(runner):
     assert not Group.objects.exists()
 
 
+def test_programs_end_with_a_job_that_a_shutdown_kills(runner):
+    jobs.hard.options(timeout=600).enqueue("programs")
+    worker = runner.runpumps(SHUTDOWN_TIMEOUT=2)
+    log = runner.until(lambda: Lease.objects.values_list("log", flat=True).first() or False)
+    runner.stop(worker)
+    runner.until(lambda: not find_living_processes([log]))
+
+
 def test_option_in_the_settings_gives_a_job_its_process(runner):
     jobs.plain.enqueue("C")
     options = {"evidence.plain": {"timeout": 2, "timeout_mode": "kill"}}
