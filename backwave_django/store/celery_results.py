@@ -1,4 +1,9 @@
-"""The results, marks and chords of Celery's tasks, on Django's connection."""
+"""The results, marks and chords of Celery's tasks, on Django's connection.
+
+A *marker* is an empty value whose name records a fact, such as that a task was revoked. A *chord*
+is a group of Celery tasks with a callback that runs when they have all ended. Its *parts* are the
+results of those tasks. A ``prefix`` is the beginning that the job names of Celery's tasks share.
+"""
 
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
@@ -136,6 +141,8 @@ def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
     )
     fields = {"value": value, "has_failed": part.has_failed}
     had_failed = parts.filter(task=part.task).values_list("has_failed", flat=True).first()
+    # The task either ends for the first time, succeeds after a failure, or has nothing new to
+    # report.
     if had_failed is None:
         parts.create(chord_id=name, task=part.task, position=part.position, **fields)
         chord.ended += 1
@@ -146,6 +153,8 @@ def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
     values = None
     if chord.size is not None and chord.ended >= chord.size + chord.added:
         chord.is_done = not parts.filter(has_failed=True).exists()
+        # The results are returned when the chord is first complete, and again once all of its tasks
+        # have succeeded. ``expires_at`` is set from the first completion on.
         if chord.is_done or chord.expires_at is None:
             ordered = parts.order_by(F("position").asc(nulls_last=True), "id")
             values = [
@@ -159,6 +168,7 @@ def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
 
 
 def _lock_chord(name: str) -> CeleryChord:
+    """Lock and return the row of a chord, after creating it if necessary."""
     using = get_config().database
     chords = CeleryChord.objects.using(using).select_for_update()
     for chord in chords.filter(name=name):

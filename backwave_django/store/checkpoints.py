@@ -19,6 +19,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
+# Finds the job IDs of the handles in a checkpoint's encoded value.
 _JOB_HANDLE_PATTERN: Final = re.compile(r'"created":\w+\},"\$uuid":"(\w{8}(?:-\w{4}){3}-\w{12})"')
 _SELECT_CHECKPOINTS_SQL: Final = """
 SELECT c.id, c.name, {value} AS value, length(c.value) AS size, c.version, c.saves, c.run, \
@@ -50,6 +51,9 @@ RETURNING job_id
 # The lease is locked from here until the commit. If the process froze now, no pump could take the
 # job over, so the server ends a session that stays idle. FOR KEY SHARE does not block heartbeats,
 # because they change no key.
+# The conditions on ``s.waits`` and ``s.idles`` are always true. Together with OFFSET 0, they make
+# the server set both timeouts to ``patience`` before it waits for the lease. An existing checkpoint
+# is overwritten only if it has been saved exactly ``saves`` times.
 UPSERT_CHECKPOINT: Final = Statement(
     _INSERT_CHECKPOINT_SQL  # noqa: S608 - constants
     + """
@@ -145,6 +149,7 @@ def save_checkpoint(
         session.executor.execute(
             _UPDATE_FAILURE_COUNTS, {"job": job_id, **failure_counts._asdict()}
         )
+    # Each handle in the value gets a row of its own, which keeps the purge from deleting its job.
     for referenced_id in sorted({*_JOB_HANDLE_PATTERN.findall(checkpoint.value)}) if job_id else ():
         row = {"name": HANDLE_PREFIX + referenced_id, "value": UUID(referenced_id).hex, "saves": 0}
         session.database.save_checkpoint_row(session, values | row, max_wait=max_wait)

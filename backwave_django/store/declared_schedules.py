@@ -1,4 +1,8 @@
-"""Writes the schedules that this process's code declares to the database."""
+"""Writes the schedules that this process's code declares to the database.
+
+A schedule's *owner* names the code that declares it. A *release* is a number that the project
+raises with each deploy, so that older code cannot overwrite the schedules of newer code.
+"""
 
 from datetime import datetime
 

@@ -24,6 +24,7 @@ from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 
+# Returns a stored name, preferably one that differs from ours, and whether the table is loaded.
 _SELECT_ENVIRONMENT: Final = Statement(
     """
 SELECT COALESCE((SELECT min(e.name) FROM {environment} e WHERE e.name <> %(name)s),
@@ -34,7 +35,7 @@ _INSERT_ENVIRONMENT: Final = Statement(
     "INSERT INTO {environment} (name) VALUES (%(name)s) {or_nothing:name}"
 )
 _DELETE_ENVIRONMENT: Final = Statement("DELETE FROM {environment}")
-# These rows were copied. Their pumps run elsewhere.
+# In a copy of a database, the rows of pumps were copied too, but those pumps run elsewhere.
 _MARK_PUMPS_STOPPED: Final = Statement(
     "UPDATE {pump} SET drain_requested = {true}, health = 'stopped', stopped_at = %(now)s"
     " WHERE stopped_at IS NULL"

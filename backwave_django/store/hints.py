@@ -7,6 +7,8 @@ that moment, which covers the suppressed ones.
 
 A hint can also ask for an early settle sweep. That alone is never sent by NOTIFY, because pumps
 before 1.6 would take it for due jobs. It leaves the process only as a field in a new job's hint.
+
+The *settle sweep* schedules or cancels the children of finished jobs.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 
-#: The channel of NOTIFY. A channel belongs to one database, so its name need not.
+#: The channel of NOTIFY. Each database has its own channels, so one name serves all projects.
 CHANNEL: Final = "backwave"
 #: The prefix of the payload that a process sends to itself, to find out whether hints arrive.
 _PROBE_PREFIX: Final = '{"probe": '
@@ -56,7 +58,8 @@ class Hint(NamedTuple):
     settle: Literal["urgent", "soon"] | None = None
 
 
-#: The number of jobs is not known either, so this wakes each pump.
+#: The hint for an unknown queue. The number of jobs is unknown too, so it has the largest one,
+#: which wakes every pump.
 ANY_QUEUE_HINT: Final = Hint(None, jobs=MAX_CONCURRENCY_LIMIT)
 
 
@@ -66,6 +69,7 @@ def encode_hint(hint: Hint) -> str:
         return '{"cancel": true}'
     fields = {"q": hint.queue, "p": hint.priority, "n": hint.jobs}
     payload = json.dumps(fields | {"settle": True} if hint.settle else fields)
+    # ``decode_hint`` reads an empty object as a hint for all queues.
     return payload if len(payload) <= _MAX_PAYLOAD_BYTES else "{}"
 
 

@@ -1,4 +1,8 @@
-"""Values that are too large for a job's arguments, such as the parts of a mail."""
+"""Values that are too large for a job's arguments, such as the parts of a mail.
+
+These *inputs* are stored as checkpoints of the job, with ``run`` 0. Each name consists of a prefix,
+an optional label, and the number of the piece.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -42,4 +46,5 @@ def read_input(job_id: UUID, *, label: str = "") -> list[str]:
         return []
     rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
     parts = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
+    # The name of an input without a label has only its number after the prefix.
     return [value for name, value in sorted(parts) if label or name[len(INPUT_PREFIX) :].isdigit()]

@@ -45,6 +45,8 @@ def insert_simple_jobs(session: Session, jobs: Sequence[NewJob]) -> list[datetim
 
     Return their creation times.
     """
+    # This is ``None`` if the INSERT can read the time itself, as on PostgreSQL. Otherwise the time
+    # is already known, and the shortcut's RETURNING would add nothing.
     now = session.now_parameter_if_needed()
     if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
         row = build_job_row(jobs[0], now=None)
@@ -236,6 +238,9 @@ def _build_bulk_insert_sql(columns: tuple[str, ...], varying: tuple[str, ...]) -
     """Return the INSERT for many jobs.
 
     The ``varying`` columns are passed as arrays, and the others as single values.
+
+    The ORDER BY keeps the order of the arrays, because rows with unique keys must be inserted in
+    sorted order; see ``insert_with_keys_and_parents``.
     """
     types = {name: JOB_COLUMNS[name].sql_type for name in columns}
     arrays = {"id": "string_to_array(%(id)s, ',')::uuid[]"}

@@ -1,4 +1,8 @@
-"""The columns that an insert writes, a debounce overwrites, and a restart or claim reads."""
+"""The columns that an insert writes, a debounce overwrites, and a restart or claim reads.
+
+A *debounce* gives a waiting job the arguments of a newer enqueue with the same unique key. A
+*restart* of a workflow, and a *rerun* of a job, enqueue copies of finished jobs.
+"""
 
 from typing import Any, Final, NamedTuple, cast, get_type_hints
 
@@ -47,6 +51,8 @@ JOB_COLUMNS: Final = {
     "about": _option("text"),
     "created_at": JobColumn("timestamptz"),
     "unique_key": JobColumn("text", is_copied=True),
+    # The unique key again, but only while the job holds it. A copy sets this column and the next
+    # one through its own enqueue.
     "unique_live": JobColumn("text"),
     "if_duplicate": JobColumn("text"),
     "pending_parents": JobColumn("int"),

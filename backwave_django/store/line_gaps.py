@@ -119,6 +119,7 @@ def _find_surviving_predecessors(
     The result maps the last job of each series to that predecessor.
     """
     ahead = {}
+    # Start at each cancelled job that is not ahead of another cancelled one, and walk to the front.
     for job in positions.keys() - {position.before for position in positions.values()}:
         predecessor = job
         while predecessor in positions:

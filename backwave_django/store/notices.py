@@ -2,6 +2,9 @@
 
 All of it is in one row. Versions up to 1.2 use that row only for the election, and keep a row of
 their own for each problem.
+
+The *election* decides which process runs the next check. The *outbox* has the notifications that
+are still to be sent. The one row of the state is the ``Notice`` whose ``cause`` is empty.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -54,6 +57,7 @@ def try_acquire_alert_check(*, late: timedelta, now: datetime) -> Iterator[bool]
     is_due = stored_time is None or stored_time + late <= shifted_now
     unchanged = _query_state_row().filter(next_check_at=stored_time)
     expires_at = shifted_now + MAX_ALERT_CHECK_DURATION
+    # The update succeeds for only one of the callers that have read the same stored time.
     if not (is_due and unchanged.update(seen_at=now, next_check_at=expires_at)):
         yield False
         return
@@ -77,6 +81,7 @@ def update_alert_state(
         stored = _get_or_create_state_row(now).state
         state = change(_decode_state(stored))
         encoded = msgspec.json.encode(state).decode()
+        # The update matches no row if another process has changed the state since it was read.
         if encoded == stored or _query_state_row().filter(state=stored).update(state=encoded):
             return state
 

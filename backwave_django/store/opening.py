@@ -164,6 +164,7 @@ def open_job_transaction(
 
 @contextmanager
 def _with_write_lock(executor: Executor, block: AbstractContextManager[None]) -> Iterator[None]:
+    """Enter ``block``. On SQLite, take the write lock at once if that has begun a transaction."""
     outermost = not connections[executor.using].in_atomic_block
     with block:
         if outermost and executor.database.take_write_lock is not None:

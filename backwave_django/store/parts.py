@@ -64,6 +64,8 @@ def find_parts(session: Session, job_ids: Collection[UUID]) -> list[Part]:
         batch = pending[:MAX_BATCH]
         pending = pending[MAX_BATCH:]
         for row in session.executor.fetch(_SELECT_GATHERED_JOBS, {"jobs": batch}):
+            # A gather puts the jobs that it creates into a workflow whose name begins with the
+            # gatherer's job name. A job that existed before is not in such a workflow.
             is_own = (row.workflow or "").startswith(f"{row.gatherer_type} ") and not row.others
             if row.id in parts or not (row.unique_key is None or is_own):
                 continue

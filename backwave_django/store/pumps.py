@@ -26,6 +26,7 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 #: The protocol number of the pump ``p``; see ``core.protocol``.
+# Pumps of earlier releases store no number, but set a flag for each feature that they have.
 PUMP_PROTOCOL_SQL: Final = (
     "COALESCE(p.protocol,"
     " CASE WHEN p.obeys_schedule_dates THEN 2 WHEN p.enforces_strict_rates THEN 1 ELSE 0 END)"
@@ -49,6 +50,11 @@ VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_n
   started_at = {new:started_at}, seen_at = {new:seen_at}, stopped_at = NULL
 """
 )
+# ``has_died`` means that another process has found the pump dead, and records the stop for it. Such
+# a pump counts as stopped rather than halted if it was on its way out anyway: it was asked to
+# drain, had reported its stop, or was shutting down. A pump that was only finishing its last jobs,
+# which can take hours, was not shutting down. The WHERE clause keeps a report of a death from
+# overwriting a clean stop. In all conditions, ``health`` and ``problem`` are the old values.
 _MARK_PUMP_STOPPED: Final = Statement(
     """
 UPDATE {pump} SET
@@ -148,7 +154,11 @@ def retire(
     status: PumpStatus | None = None,
     now: datetime,
 ) -> None:
-    """Record that a pump has stopped, by an error if there is a ``problem``."""
+    """Record that a pump has stopped, by an error if there is a ``problem``.
+
+    A pump calls this for itself. Whoever finds a pump dead calls it with ``PUMP_DIED_MESSAGE``.
+    Without a ``status``, the pump's counts of jobs stay as they are.
+    """
     health = PumpHealth.HALTED if problem else PumpHealth.STOPPED
     row = {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now}
     counts = {name: getattr(status, name, None) for name in ("executing", "succeeded", "failed")}
@@ -171,7 +181,12 @@ def list_recently_seen_pumps(
 
 
 def measure_time_since_leases_expired(session: Session, *, pump_id: UUID) -> timedelta:
-    """Return for how long other pumps have been seen since the last of all leases expired."""
+    """Return for how long other pumps have been seen since the last of all leases expired.
+
+    This is a lower bound that ignores the current time. It takes the other pumps whose last
+    heartbeat came after that expiry, and measures from the earliest of these heartbeats to the
+    latest.
+    """
     ((first_at, last_at),) = session.executor.fetch(
         _SELECT_HEARTBEATS_AFTER_LAST_LEASE, {"pump": pump_id}
     )

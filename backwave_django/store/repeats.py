@@ -27,6 +27,9 @@ class _AlreadyDoneCandidateRow(NamedTuple):
     tags: str
 
 
+# In these statements, ``j`` is the job in question, and ``s`` is a success with its unique key.
+# ``%s`` is the one of the two whose tags are selected. Jobs in a line (``wait``) never count,
+# because each of them is meant to run. ``key_has_succeeded`` stands in for a purged success.
 _COLUMNS_SQL: Final = """SELECT DISTINCT j.id, j.wire_name, j.if_duplicate, j.key_has_succeeded,
   {text:%s.tags} AS tags FROM """
 # An older job counts if it was requeued and succeeded later, unless it had older arguments.
@@ -65,6 +68,7 @@ class NewerJobRow(NamedTuple):
 
 
 # A job that was cancelled on purpose replaces only another cancelled one.
+# ``v`` is the newest later job with the key of ``j`` that has the same type or replaces other jobs.
 _NEWER_JOBS_SQL: Final = f"""
 SELECT j.id, j.wire_name, j.if_duplicate, {{text:j.tags}} AS tags, j.state, v.id AS newer_id,
   v.state AS newer_state, v.if_duplicate AS newer_if_duplicate, {{text:v.tags}} AS newer_tags,
@@ -99,6 +103,7 @@ def find_outdated_failures(session: Session, job_ids: Collection[UUID]) -> set[U
 
 def _is_outdated(job: NewerJobRow) -> bool:
     is_copy = job.is_same_call and RERUN_OF_TAG in dict_or_empty(json.loads(job.newer_tags))
+    # A rerun with the same arguments does not make a failed job outdated.
     if is_copy and job.state is not JobState.SUCCEEDED:
         return False
     # Earlier releases stored no policy, or "allow" for a rerun.

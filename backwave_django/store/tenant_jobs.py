@@ -1,6 +1,9 @@
 """The jobs that the current tenant of django-tenants may reach.
 
 The public schema reaches all.
+
+A job's tags name its tenant. A *carried* tag is one that the ``CARRY`` setting copies from the code
+that enqueues the job.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,7 +27,8 @@ def other_tenants_job_ids(**lookups: object) -> set[UUID]:
 def select_other_tenants_ids(rows: Iterable[tuple[UUID, dict[str, object]]]) -> set[UUID]:
     """Return ``other_tenants_job_ids`` of jobs whose IDs and tags have already been read."""
     current_tenant = tenant_tags()
-    # Jobs of earlier releases have only the carried tag.
+    # Jobs of earlier releases have only the carried tag, so any other tag that a job lacks is
+    # assumed to match. A job is foreign unless it then has all tags of the current tenant.
     assumed = {
         name: value for name, value in current_tenant.items() if CARRY_TAG_PREFIX not in name
     }
@@ -43,6 +47,8 @@ def extract_tenant_tags(tags: Mapping[str, object]) -> dict[str, object]:
     names, public = (
         ({tenants.TENANT_ID_TAG}, {tenants.public_schema()}) if tenants else (set(), set())
     )
+    # A carried value counts as the tenant if its name or its definition mentions a tenant or a
+    # schema.
     carried = {
         CARRY_TAG_PREFIX + entry[0]: repr(entry).lower() for entry in get_config().carry.items()
     }

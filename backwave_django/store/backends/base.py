@@ -20,7 +20,10 @@ from backwave_django.store.sql.statements import SqlPlaceholder
 from backwave_django.store.sql.transactions import atomic_preserving_exception
 from backwave_django.store.sql.values import ValueConverter
 
-#: The conditions of the indexes ``backwave_job_claim_due`` and ``backwave_job_claim_shelf``.
+#: The conditions of the partial indexes ``backwave_job_claim_due`` and
+#: ``backwave_job_claim_shelf``. ``?`` stands for the table's alias. The last term of each is true
+#: for every job. It is there so that a statement can choose one of the two indexes, by repeating
+#: that term.
 BY_DUE_TIME_SQL: Final = "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.run >= 0"
 BY_SHELF_SQL: Final = "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.spent >= 0"
 #: The SQL placeholders that PostgreSQL and SQLite share.
@@ -42,6 +45,7 @@ COMMON_PLACEHOLDERS: Final = {
     "bigint": "bigint",
     "varchar": "varchar",
     "length": "length",
+    # The next three are for databases without shutdown locks, where no such lock is ever granted.
     "take_shutdown_lock": "0",  # see ``store.maintenance.shutdown_locks``
     "is_shutdown_lock_free": "0",
     "server_run": "''",

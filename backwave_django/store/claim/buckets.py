@@ -3,6 +3,8 @@
 Each claim under a rate updates one, so on PostgreSQL, a long transaction leaves a row with many
 dead versions. Newer versions mostly come later in the index, so these statements read it backwards,
 and stop at the first visible one.
+
+A *bucket* records how much of one limit key's rate is used up; see ``RateBucket``.
 """
 
 from collections.abc import Mapping
@@ -32,6 +34,8 @@ _OR_UPDATE_SQL: Final = """
 BUCKET_VALUES_SQL: Final = (
     "{instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text"
 )
+# PostgreSQL updates the row at the address (``ctid``) that the backward read has found, and inserts
+# one only if there is none. The other databases use a plain upsert.
 _SAVE_BUCKET: Final = Statement(
     f"""
 WITH updated AS (

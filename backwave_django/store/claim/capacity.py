@@ -1,4 +1,9 @@
-"""The limits of keys and their use: running jobs, buckets, holds and reservations."""
+"""The limits of keys and their use: running jobs, buckets, holds and reservations.
+
+A key's *capacity* is its limit together with its current use. A *bucket* records how much of a rate
+is used up. A *reservation* keeps a key's next start for jobs that would otherwise starve. A job
+with several limit keys stores them in one string, which is a *joined* key.
+"""
 
 from collections.abc import Collection, Mapping
 from datetime import datetime
@@ -44,6 +49,10 @@ class _LimitUsageRow(NamedTuple):
     """A fact about a key.
 
     ``kind`` says which, and so what ``number`` and ``at`` mean.
+
+    ``number`` is the concurrency limit of a ``limit``, or the count of running jobs for ``lease``
+    and ``joined``. ``at`` is when a ``hold`` or a ``reservation`` ends, or when a ``bucket`` is
+    full.
     """
 
     kind: str
@@ -148,6 +157,7 @@ class LimitUsage:
 
     def get_last_holds(self) -> dict[str, tuple[datetime, UUID]]:
         """Return the end of each key's last hold, even if it is over, and the job that began it."""
+        # Only the rows of holds have a ``job_id``.
         return {row.key: (row.at, row.job_id) for row in self._rows if row.at and row.job_id}
 
 

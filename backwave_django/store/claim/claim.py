@@ -53,6 +53,7 @@ def finish_claim(
     # overlook those jobs.
     if request.announced:
         session.get_state(PartialSurveys).note_announcements(session, request, now=now)
+    # The result is not ``exhausted``, so the pump knows that more jobs may be due.
     if jobs and (len(jobs) >= request.size or request.hinted):
         return ClaimResult(
             jobs=tuple(jobs), exhausted=False, next_due=now, clock=session.last_clock or now

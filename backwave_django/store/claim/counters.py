@@ -26,8 +26,10 @@ def try_take_next_number(session: Session, name: str, *, now: datetime) -> int |
     """
     executor = session.executor
     locked = executor.fetch(_TRY_LOCK_COUNTER, {"name": name})
+    # No row was locked either because another transaction has it, or because it does not exist yet.
     if not (locked or executor.fetch(_SELECT_COUNTER, {"name": name})):
-        # Beginning at the time keeps the numbers growing even if a row was lost.
+        # A counter begins at the current time in microseconds, so that its numbers keep growing
+        # even if its row was lost.
         executor.execute(_INSERT_COUNTER, {"name": name, "value": int(now.timestamp() * 1e6)})
         locked = executor.fetch(_TRY_LOCK_COUNTER, {"name": name})
     if not locked:

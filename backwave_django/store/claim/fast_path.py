@@ -109,7 +109,9 @@ def get_fast_path_subqueues(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[Subqueue]:
     """Return the plain subqueues to claim from, or none if a survey is needed."""
-    if request.limit < 1 or request.awaiting_rekeying:  # Only a search can pass over jobs.
+    # A request for no jobs has nothing to lease here. And the jobs that await rekeying must be
+    # passed over, which only a search can do.
+    if request.limit < 1 or request.awaiting_rekeying:
         return []
     return session.get_state(FastPathCache).cached_subqueues(
         request.queues, request.hinted, now=now

@@ -49,8 +49,8 @@ class Floors(Struct):
     """A pump's floors. ``queues`` is empty while it does without them."""
 
     queues: dict[str, QueueFloors] = field(default_factory=dict)
-    #: These cover shelved jobs too. They outlast surveys, because the search for subqueues lowers
-    #: them to any job that it comes across.
+    #: The floors of single subqueues, which cover shelved jobs too. They outlast surveys, because
+    #: the search for subqueues lowers them to any job that it comes across.
     subqueues: dict[Subqueue, JobPosition] = field(default_factory=dict)
 
     def clear(self) -> None:
@@ -75,6 +75,7 @@ class Floors(Struct):
             return FIRST_POSITION
         is_keyed = subqueue.key is not None
         own = self.subqueues.get(subqueue, FIRST_POSITION)
+        # A lane's floor says nothing about shelved jobs, so only the subqueue's own floor is safe.
         if is_keyed and queue.has_shelves:
             return own
         return max(own, self.of_lane(Lane(subqueue.queue, subqueue.priority, is_keyed)))
@@ -107,6 +108,7 @@ class SurveyPace(MeasuredCost):
     """What a pump's complete surveys cost the server, and when the next one is due."""
 
     measured_at: datetime = FIRST_POSITION.due_at
+    # When the pause that the last survey's cost calls for is over.
     affordable_at: datetime = FIRST_POSITION.due_at
     next_at: datetime = FIRST_POSITION.due_at
     unmeasured_surveys: int = 0

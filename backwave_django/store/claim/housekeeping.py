@@ -19,6 +19,7 @@ class HousekeepingMeter(Struct):
     @property
     def may_work(self) -> bool:
         """Whether the claim may begin another batch."""
+        # A brief allowance covers one batch, and ``took`` is ``None`` until that batch has run.
         is_turn_unused = self.allowance is Housekeeping.BRIEF and self.took is None
         return is_turn_unused or self.allowance is Housekeeping.FULL
 

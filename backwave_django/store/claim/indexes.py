@@ -56,6 +56,7 @@ class IndexPage(NamedTuple):
         )
 
     def _after_sql(self, *, is_stepwise: bool) -> str:
+        """Return the condition that a job comes after the position in the ``after`` columns."""
         if not is_stepwise:
             columns = ", ".join(f"j.{name}" for name in self.after)
             return f"({columns}) > ({', '.join(f'%({name})s' for name in self.after)})"
@@ -68,6 +69,7 @@ class IndexPage(NamedTuple):
 
 
 _BY_DUE_TIME: Final = ("due_at", "id")
+# The pages that claims read. Each of the ``NEXT`` ones continues after a position, in index order.
 NEXT_PLAIN_JOBS: Final = IndexPage(f"{PLAIN_JOBS} AND {_DUE_IN_LEVEL}", _BY_DUE_TIME, _BY_DUE_TIME)
 NEXT_KEYED_JOBS: Final = IndexPage(
     f"{KEYED_JOBS_BY_DUE_TIME} AND {_DUE_IN_LEVEL}", _BY_DUE_TIME, _BY_DUE_TIME

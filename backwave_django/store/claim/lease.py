@@ -58,7 +58,8 @@ class _JobToLeaseRow(NamedTuple):
     own_attempts: int | None
 
 
-# The lease's columns here are placeholders for the values that are made below.
+# The lease does not exist yet, so ``lease_id``, ``retry`` and ``expires_at`` get dummy values of
+# the right types. ``_lease_locked_jobs`` replaces them.
 _LEASED_JOB_SQL: Final = leased_job_sql(
     lease_id="j.id", run="j.run + 1", retry="''", expires_at="j.due_at"
 )

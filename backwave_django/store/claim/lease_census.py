@@ -35,6 +35,8 @@ _PACE: Final = Pace(400, min_pause=timedelta(milliseconds=250))
 _MAX_SESSIONS: Final = 100
 
 _SESSION_SQL: Final = "pg_backend_pid() || ' ' || date_part('epoch', pg_postmaster_start_time())"
+# Defines ``leases``, the leases in the census's ranges of IDs. In a server session that has not
+# taken a census (``is_session`` is false), one range covers all IDs instead.
 _LEASES_IN_RANGES_SQL: Final = f"""
 WITH known AS (SELECT {_SESSION_SQL} = ANY (%(sessions)s::text[]) AS is_session),
 leases AS MATERIALIZED (
@@ -93,6 +95,8 @@ class _Census(MeasuredCost):
         (row,) = session.executor.fetch(TAKE_CENSUS, self.parameters)
         numbers = {int(each, 16) for each in (row.transactions or "").split()}
         older = sorted(number for number in numbers if number < row.snapshot_xmax)
+        # Each older transaction gets the range of IDs that begin with its number. One last range
+        # covers all transactions from ``snapshot_xmax`` on.
         self.first_ids = [UUID(int=each << _RANDOM_BITS) for each in (*older, row.snapshot_xmax)]
         self.last_ids = [UUID(int=((each + 1) << _RANDOM_BITS) - 1) for each in older]
         self.last_ids.append(_HIGHEST_ID)
@@ -102,7 +106,11 @@ class _Census(MeasuredCost):
 
 
 class LeaseQuery(Generic[R]):
-    """A SELECT in two forms with the same result. Its text calls the table ``{leases}``."""
+    """A SELECT in two forms with the same result. Its text calls the table ``{leases}``.
+
+    ``of_table`` reads the table of leases as usual. ``of_ranges`` reads only the census's ranges of
+    IDs, and falls back on the table in a server session that has not taken a census.
+    """
 
     def __init__(self, text: str, rows: type[R], *, without_lateral: str = "") -> None:
         of_table, of_ranges = (fill_sql(text, leases=name) for name in ("{lease}", "leases"))

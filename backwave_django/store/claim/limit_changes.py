@@ -49,6 +49,7 @@ def read_limit_changes(session: Session, *, after: int, now: datetime) -> tuple[
     """Return the changed keys and patterns; see ``ClaimTables.read_limit_changes``."""
     executor = session.executor
     changes = executor.fetch(SELECT_LIMIT_CHANGES, {"after": after})
+    # Number the new notes, unless another pump is doing so. Then read them again.
     if new := [change.key for change in changes if change.number is None]:
         with executor.transaction():
             number = try_take_next_number(session, "limit changes", now=now)

@@ -20,6 +20,7 @@ def claim_by_fast_path(
         return None
     parameters = {"queues": list(request.queues), "now": now, **environment_sql_parameters(session)}
     served = SELECT_SERVED_QUEUES(session.executor, parameters)
+    # A survey is needed if all queues are paused, or if one has a limit, a window or keyed jobs.
     if not served or any(row.limited or row.is_keyed for row in served):
         return None
     load_job_type_pauses(session, any_unfinished=served[0].any_type_pause, now=now)

@@ -1,4 +1,8 @@
-"""The reads that find subqueues among consecutive keyed jobs. None of them locks a row."""
+"""The reads that find subqueues among consecutive keyed jobs. None of them locks a row.
+
+A *page* is a run of consecutive jobs in one index. An *early* job is one that is not due yet.
+``claimable`` has the parameters from ``claimable_parameters``.
+"""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -115,7 +119,9 @@ def _fetch_page(
         ((job.position, job.subqueue(queue)) for job in due if job.limit_key is not None),
         reverse=True,
     )
+    # The page's last job says where the next page begins, and its number is the size of this one.
     job, shelf, size = max(rows, key=lambda row: row.number)
+    # Later entries overwrite earlier ones, so each subqueue keeps its oldest job.
     firsts = {subqueue: position for position, subqueue in oldest_last}
     session.get_state(Floors).lower_subqueues(firsts)
     return JobsPage(

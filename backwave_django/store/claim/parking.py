@@ -27,7 +27,10 @@ PARKING_BATCH_SIZE: Final = 1_000
 
 
 class JobTypePauseRow(NamedTuple):
-    """The pause of the job type ``name``, which may have ended."""
+    """The pause of the job type ``name``, which may have ended.
+
+    A pause ``is_finished`` once it has ended and all of its parked jobs have been restored.
+    """
 
     name: str
     paused_until: datetime | None
@@ -62,6 +65,7 @@ SELECT j.id, %(name)s, j.priority, j.due_at, {instant:until}
 FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
 """
 )
+# In this statement alone, ``{parked}`` is the number of the shelf for parked jobs, and not a table.
 _POSTPONE_JOBS: Final = Statement(
     fill_sql(
         """
@@ -137,6 +141,8 @@ def restore_parked_jobs(session: Session, name: str, *, now: datetime) -> bool:
             )
         ]
         locked = _select_ids(session, _TRY_LOCK_JOBS, parked)
+        # A job that we could not lock either was deleted, or is locked by another transaction. Only
+        # the latter keeps its row for a later call.
         skipped = set(
             _select_ids(session, _SELECT_EXISTING_JOBS, list(set(parked).difference(locked)))
         )

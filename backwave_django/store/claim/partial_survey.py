@@ -1,4 +1,7 @@
-"""The surveys between complete ones on PostgreSQL, which read only what is above the ``floors``."""
+"""The surveys between complete ones on PostgreSQL, which read only what is above the ``floors``.
+
+A *lane* is either the plain jobs of a level, or its unshelved keyed jobs. Each lane has a floor.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
@@ -76,6 +79,8 @@ def _find_new_priority_sql(jobs: str, *, order: str) -> str:
     return f"COALESCE({below}, {above})"
 
 
+# One row for each lane ``l`` of the queues that are not paused. Each lane also looks for jobs with
+# unknown priorities, from ``lowest`` to ``highest``; see ``_divide_priorities``.
 SELECT_LANES: Final = Statement(
     f"""
 WITH served AS MATERIALIZED ({served_queues_sql(first_shelf="%(first_shelf)s")})
@@ -153,6 +158,7 @@ class PartialSurveys(Struct):
         has_many_queues = len(request.queues) > tuning.queues_always_surveyed
         may_be_slow = max(cost, pace.last_cost) >= tuning.slow_survey or pace.is_measurement_due
         pace.unmeasured_surveys += 1
+        # An ``interval`` of zero means that the pump may overlook no job, and so cannot use floors.
         if interval and (has_many_queues or may_be_slow):
             self.requested = frozenset(request.queues)
             cost += self._find_floors(session, rows, now=now)
@@ -190,6 +196,7 @@ class PartialSurveys(Struct):
         return measure_cost(self._read(session, due, now=now) if due else ())
 
     def _choose_queues(self, session: Session, *, now: datetime) -> list[str]:
+        """Return the queues to read: all of them, or among many, those that may have due jobs."""
         if len(self.rows) <= session.tuning.queues_always_surveyed or not session.hints:
             return list(self.rows)
         announced = self.announced_until
@@ -240,11 +247,13 @@ class PartialSurveys(Struct):
             queue.lanes[Lane(row.name, row.priority, row.is_keyed)] = min(first or recent, recent)
             queue.has_shelves = last_shelf is not None
             self.rows.setdefault(row.name, []).append(
+                # As in a complete survey, a row without a priority stands for no level.
                 row._replace(last_shelf=last_shelf, priority=row.priority if first else None)
             )
             self.newest_shelf = newest_shelf or PARKED_SHELF
             if new_priority is not None:
                 queue.priorities.add(new_priority)
+        # A priority that was just found has no rows yet, so its queue is read again.
         if changed := {each.lane.name for each in found if each.new_priority is not None}:
             self._read(session, sorted(changed), now=now)
         return [each.lane for each in found]
@@ -253,6 +262,8 @@ class PartialSurveys(Struct):
 def _divide_priorities(known: Collection[int]) -> dict[int, tuple[int, int]]:
     """Divide all priorities into ranges, each of which has one of the ``known`` ones."""
     ordered = sorted(known)
+    # Each range ends at its known priority, except that the last one goes on to the end. The bounds
+    # are negated, like all stored priorities.
     lowest = [-MAX_PRIORITY, *(each + 1 for each in ordered[:-1])]
     highest = [*ordered[:-1], -MIN_PRIORITY]
     return dict(zip(ordered, zip(lowest, highest, strict=True), strict=True))

@@ -86,6 +86,7 @@ class _ParkingScanPosition(Struct):
     jobs_read: int = 0
     #: When the scan last reached the end, or ``None`` while it has more to read.
     caught_up_at: datetime | None = None
+    # When the scan starts again from the beginning; see ``_RESCAN_PACE``.
     expires_at: datetime | None = None
 
     def advance(self, page: Sequence[_DueJobRow], *, now: datetime) -> None:
@@ -182,6 +183,7 @@ def park_paused_jobs(
         return False
     if not housekeeping.may_work:
         return _has_unread_pages(session, survey, now)
+    # Once a page was full, a busy pump stops immediately, and any other after this many jobs.
     enough = session.tuning.page if housekeeping.allowance is Housekeeping.FULL else 0
     jobs_read = 0
     has_more = False
@@ -200,6 +202,7 @@ def park_paused_jobs(
 
 
 def _has_unread_pages(session: Session, survey: Survey, now: datetime) -> bool:
+    """Return whether a level's scan has not reached its end, or a shelf is still unread."""
     memory = session.get_state(PausedJobTypeCache)
     scans = map(memory.scans.get, _iter_jobs_to_scan(session, survey, now))
     return any(scan is None or scan.caught_up_at is None for scan in scans) or any(
@@ -228,6 +231,7 @@ def _iter_level_pages(
 
 
 def _iter_jobs_to_scan(session: Session, survey: Survey, now: datetime) -> Iterator[_DueJobs]:
+    """Yield each level's due plain jobs, its due keyed jobs, and its parked jobs that are due."""
     for level in survey.levels:
         if level.has_plain:
             yield _DueJobs(level.queue, level.priority, SELECT_DUE_PLAIN_PAGE)

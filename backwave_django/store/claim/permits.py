@@ -1,4 +1,9 @@
-"""The buckets that count the calls under strict rates; see ``core.limits.permits``."""
+"""The buckets that count the calls under strict rates; see ``core.limits.permits``.
+
+A strict rate has two *buckets*, which record recent starts. The claim counts a job in one when it
+leases the job, which is the job's *admission*. The other counts the call of the job's function. An
+*application* is one job's request for a permit, and a *refund* takes back a start that was counted.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -79,6 +84,8 @@ def _try_count_calls_without_reading(
     if other_keys or not (last.were_untouched and key in last.buckets):
         return None
     result, changed = permits.grant_permits(request, last.buckets, now=now, clock=now)
+    # Leave it to ``_count_calls`` if nothing was granted, or if an admission must be postponed,
+    # which writes a second bucket.
     if not changed or permits.find_late_admissions(request, result):
         return None
     clock = session.database.try_replace_bucket(

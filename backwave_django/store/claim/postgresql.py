@@ -48,6 +48,9 @@ class ClaimedRow(NamedTuple):
 
 # Each of the two statements that lease jobs has two halves. The first defines ``pick``, the jobs
 # that it has locked. The second is ``_LEASE_PICKED_JOBS_SQL``.
+# This first half is for plain jobs whose queues have no limit. The look-up of keyed jobs has an
+# ORDER BY and a LIMIT only to make the planner use their index. ``backends`` explains
+# ``{in_index_order}`` and ``{by_due_time}``.
 _PICK_UNLIMITED_JOBS_SQL: Final = """
 WITH asked AS MATERIALIZED (
   SELECT * FROM unnest(%(queues)s::text[], %(priorities)s::smallint[], %(floors)s::timestamptz[],
@@ -78,6 +81,9 @@ pick AS MATERIALIZED (
 # finds them by their address, because a plan made over an empty table may look IDs up in any index.
 # The read goes further than the count, to get past the jobs that other claims have locked.
 # If they have locked more than those 64, this statement merely leases fewer jobs than it could.
+# IS TRUE hides a condition from the planner, which could otherwise choose a partial index for it.
+# ``{is_own}`` checks that the database belongs to this pump's environment. In the statement above,
+# ``{may_queue_start}`` includes that check.
 _PICK_JOBS_PER_SUBQUEUE_SQL: Final = """
 WITH pick AS MATERIALIZED (
   SELECT j.id, s.ord
@@ -295,12 +301,15 @@ def _lease_parameters(
     return {
         **environment_sql_parameters(session),
         "size": limit,
+        # The job types that this pump leaves to other pumps, because it cannot run them.
         "others": skipped_types or None,
         "paused": session.get_state(PausedJobTypeCache).names or None,
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,
         "retry": request.retries.default.encode(),
+        # The retry policies that job types declare, by job name. ``retry`` is the default for the
+        # other types, and a single job's ``own_retry`` column takes precedence over both.
         "own": policies_json,
         "once": list(request.retries.at_most_once) or None,
     }

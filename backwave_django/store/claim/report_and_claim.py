@@ -48,6 +48,7 @@ def _try_report_and_claim_together(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportResult, list[LeasedJob]] | None:
     """Record outcomes and claim in one transaction, or return ``None`` if that is impossible."""
+    # If a batch has two outcomes for one lease, only ``report`` can tell that the second is stale.
     has_unique_leases = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
     # Unroutable and snoozed jobs, and holds, need statements of their own.
     are_simple = all(
@@ -73,5 +74,6 @@ def _try_report_and_claim_together(
     results, jobs = combined
     rows = tuple(result.reported for result in results)
     reported = ReportResult(rows=rows, clock=session.last_clock or now)
+    # This only logs database errors, so it cannot keep the leased jobs from reaching the pump.
     settle_dependents_of_results(session, results, now=now)
     return reported, jobs

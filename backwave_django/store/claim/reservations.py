@@ -1,6 +1,10 @@
 """The rows of reservations; see ``core.limits.reservations``.
 
 A claim writes a row only while it has locked the row's key, so it never waits for another claim.
+
+A *reservation* keeps the next start under a limit key for one subqueue, whose jobs would otherwise
+starve. The table also has a second kind of row, under a hashed key, whose ``used_at`` says when the
+jobs of one queue and limit key last started by a reservation.
 """
 
 from collections.abc import Collection, Mapping
@@ -77,6 +81,7 @@ def read_reservations(
         else []
     )
     return {
+        # The slice is the row's queue, priority, share and limit key.
         row.key: Reservation(BlockedSubqueue(Subqueue(*row[1:5]), row.since), row.until)
         for row in rows
         if row.first_due

@@ -1,4 +1,8 @@
-"""Putting jobs on shelves and taking them off; see ``core.claim.queues``."""
+"""Putting jobs on shelves and taking them off; see ``core.claim.queues``.
+
+A *shelf* is a number that takes a batch of blocked jobs out of the index that polls read. An
+*early* job is one that is on a shelf although it is not due.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -53,6 +57,7 @@ class _PumpRow(NamedTuple):
     lease_seconds: float
 
 
+# The pumps of releases before 1.2, which ignore shelves.
 SELECT_OLDER_PUMPS: Final = Statement(
     "SELECT p.seen_at, p.stopped_at, p.lease_seconds FROM {pump} p{index:backwave_pump_seen}"  # noqa: S608 - constants
     f" WHERE p.seen_at > %(since)s AND {PUMP_PROTOCOL_SQL} < {PumpProtocol.V1_2}",
@@ -90,6 +95,7 @@ def has_older_pump_ended(
 ) -> bool:
     """Look for a pump that ignored shelves; see ``ClaimTables.has_older_pump_ended``."""
     seen_since = since - 2 * request.lease_duration
+    # A pump that has recorded no stop counts as dead one lease duration after its last heartbeat.
     ends = (
         pump.stopped_at or pump.seen_at + clamp_seconds_to_duration(pump.lease_seconds)
         for pump in session.executor.fetch(SELECT_OLDER_PUMPS, {"since": seen_since})

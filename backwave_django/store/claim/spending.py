@@ -1,4 +1,8 @@
-"""Takes the tokens that running jobs spend out of their keys' buckets."""
+"""Takes the tokens that running jobs spend out of their keys' buckets.
+
+A rate allows a number of *tokens* in each period, and a key's *bucket* records how many are used
+up. An *expense* is a running job's request to count some more tokens against a key.
+"""
 
 from collections.abc import Callable, Sequence
 from datetime import datetime

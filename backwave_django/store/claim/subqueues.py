@@ -54,7 +54,10 @@ _FIRST_BY_SUBQUEUE: Final = f"ORDER BY {_COLUMNS} LIMIT 1"
 
 
 def _build_skip_scan(*columns: str) -> Statement[JobPositionRow]:
-    """Return a query for the first keyed job with each value of these leading index columns."""
+    """Return a query for the first keyed job with each value of these leading index columns.
+
+    The query jumps from each value to the next in the index, without reading the jobs in between.
+    """
     index = ("share", "limit_key", "priority", "due_at", "id")
     in_steps = SkipScan(
         # MySQL's index has plain jobs too. This condition is a range that leaves them out.
@@ -137,6 +140,7 @@ def find_subqueues(
     """Return the subqueues of a key's first jobs that are due, each with its first job."""
     parameters = {"queue": queue, "key": key, "limit": limit}
     jobs = session.executor.fetch(SELECT_FIRST_JOBS_OF_KEY, parameters)
+    # In reverse order, each subqueue's first job is the one that stays in the dictionary.
     return {job.subqueue(queue): job.position for job in reversed(jobs) if job.due_at <= now}
 
 
@@ -154,6 +158,7 @@ def claimable_parameters(
 def _first_jobs_sql(
     columns: str, *, keyed: bool, share: str = "%(share)s", key: str = "%(key)s"
 ) -> str:
+    """Return the SELECT of the first claimable jobs of one plain or keyed subqueue."""
     jobs = (
         f"{_KEYED_JOBS} AND j.share = {share} AND j.limit_key = {key}"
         if keyed
@@ -213,6 +218,8 @@ def keyed_subqueue_sql(columns: str, *, queue: str, priority: str) -> str:
       ORDER BY j.share, j.due_at, j.id"""  # noqa: S608 - constants
 
 
+# The first claimable jobs of several subqueues ``s`` of one level. On PostgreSQL, the first half of
+# the union serves the keyed subqueues, and the second half the plain one.
 SELECT_CLAIMABLE_JOBS: Final = Statement(
     f"""
 SELECT j.* FROM unnest(%(shares)s::text[], %(keys)s::text[], %(floors)s::timestamptz[],

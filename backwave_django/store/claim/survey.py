@@ -45,7 +45,9 @@ from backwave_django.store.sql.steps import select_for_each_item
 
 logger = SafeLogger("backwave.store")
 
-#: On MySQL, one row for each queue. ``is_keyed`` says whether it has keyed jobs.
+#: The first step of MySQL's survey (``_survey_in_steps``), which its fast path uses too. It has one
+#: row for each queue that is not paused, and ``is_keyed`` says whether the queue has keyed jobs.
+#: The columns about levels are NULL, because later steps read those.
 SELECT_SERVED_QUEUES: Final = select_for_each_item(
     "queues",
     fill_sql(
@@ -196,6 +198,7 @@ def survey(
     # Paused queues count too, because the fast path may serve them once they are resumed.
     limited = frozenset(queue for queue in queues if _has_declared_limit(queue, declared))
     if not rows:
+        # Each queue that may start jobs has a row, even if it is empty. So all of them are paused.
         return Survey([], {}, limited, clock=session.clock()), timedelta(0)
     limited |= {row.name for row in rows if row.limited}
     windows = {row.name: row.hours or declared.windows.get(row.name) for row in rows}
@@ -245,6 +248,8 @@ def _merge_rows_into_levels(rows: Sequence[SurveyRow]) -> list[Level]:
     levels: dict[tuple[str, int], Level] = {}
     for row in rows:
         if row.priority is not None:
+            # A level has up to two rows: one about its plain jobs, and one about its keyed jobs.
+            # Each sets its own field, and keeps what the other row has set.
             other = levels.get((row.name, row.priority)) or Level(row.name, row.priority)
             levels[row.name, row.priority] = Level(
                 row.name,

@@ -37,6 +37,7 @@ from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
 
+# After a wait for a limit key has timed out, a connection waits for no key for this long.
 _LOCK_WAIT_COOLDOWN: Final = timedelta(seconds=10)
 
 
@@ -78,6 +79,7 @@ class SqlClaimTables(ClaimTables):
         result, cost = survey(
             session,
             self._request,
+            # Once this claim has leased jobs, the hinted jobs may be among them, and so be gone.
             expected=() if self.committed else self._request.hinted,
             housekeeping=self.housekeeping,
             now=now,
@@ -155,6 +157,8 @@ class SqlClaimTables(ClaimTables):
         if floors.queues:
             recent = JobPosition(self._now - tuning.commit_margin)
             keyed = (each for each in subqueues if each.key is not None)
+            # A subqueue's floor is its first job, but never later than ``recent``, because a job
+            # may be committed a moment after its due time.
             floors.raise_subqueues(
                 {each: min((*jobs.get(each, ()), recent)) for each in keyed},
                 maximum=tuning.max_subqueues,
@@ -225,6 +229,7 @@ class SqlClaimTables(ClaimTables):
             with ExitStack() as stack:
                 stack.enter_context(executor.transaction())
                 executor.fetch(statement, {"key": key})
+                # The lock is ours, so the transaction stays open until ``lock_scope`` ends.
                 self._transaction.enter_context(stack.pop_all())
         except database_errors() as error:
             if not is_lock_timeout(error):

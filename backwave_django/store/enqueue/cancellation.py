@@ -1,4 +1,8 @@
-"""Cancels jobs and keeps their lines intact, for a superseding enqueue or for an operator."""
+"""Cancels jobs and keeps their lines intact, for a superseding enqueue or for an operator.
+
+An enqueue *supersedes* the unfinished jobs with its unique key if it has
+``if_duplicate="supersede"``.
+"""
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime
@@ -30,6 +34,7 @@ _SELECT_LEASES_SQL: Final = (
 
 
 def _build_lease_lock(lock_mode: str) -> Statement[_LeaseRow]:
+    """Return a statement that locks the leases of ``jobs``, with the placeholder ``lock_mode``."""
     return Statement(
         f"{_SELECT_LEASES_SQL} {{{lock_mode}:l}}",
         _LeaseRow,

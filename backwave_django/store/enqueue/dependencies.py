@@ -1,4 +1,10 @@
-"""Enqueueing jobs with unique keys and parents: keys first, then edges and initial states."""
+"""Enqueueing jobs with unique keys and parents: keys first, then edges and initial states.
+
+An *edge* is a row of ``Dependency``. It is *settled* once the child no longer waits for that
+parent. Its ``kind`` is NULL for a parent that the caller has named, ``line`` for the job ahead in a
+line, and ``gather`` for a part, which is the parent of the job that gathers it. For ``inherited``,
+see ``resolve_parent_dependencies``. A key's *holder* is the job that has it.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
@@ -76,6 +82,8 @@ _SETTLE_OLD_GATHER_DEPENDENCIES: Final = Statement(
     "UPDATE {dependency} SET settled = {true} WHERE child_id = %(job)s AND kind = 'gather'"
     " AND settled IS NOT TRUE AND parent_id {any:parents}"
 )
+# Finds a gathered job that could be part of a cycle: it has a unique key, waits for parents, or has
+# already run.
 _SELECT_CYCLE_CANDIDATE: Final = Statement(
     "SELECT j.id FROM {job} j WHERE j.id {any:jobs}"
     " AND (j.unique_key IS NOT NULL OR j.pending_parents > 0 OR j.run > 0) LIMIT 1",
@@ -119,6 +127,8 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
             for parent_id in dict.fromkeys(gathered)
             if parent_id in states and parent_id not in linked
         ]
+        # New edges begin as settled. The next statement opens those whose parts are unfinished,
+        # whether the edge is new or not, and so counts how many more parents the job waits for.
         executor.execute(_INSERT_GATHER_DEPENDENCIES, job | {"parents": new})
         count = executor.execute(_REOPEN_DEPENDENCIES, job | {"parents": unfinished})
         if count:

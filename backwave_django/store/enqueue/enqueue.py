@@ -21,7 +21,9 @@ from backwave_django.store.sql.session import DEFAULT_MAX_TRIES, Session
 
 Results: TypeAlias = tuple[EnqueueResult, ...]
 
-#: A try fails only if another transaction has joined the line, so some enqueue always succeeds.
+#: The limit on tries for jobs that join a line, as ``wait`` and ``supersede`` do. It can be this
+#: high because a try fails only if another transaction has joined the line, so some enqueue always
+#: succeeds.
 _MAX_TRIES_IN_LINE: Final = 10_000
 
 

@@ -5,6 +5,9 @@ always holds the key. The holder's row stays locked until the enqueue commits. M
 can neither start nor end, and the next enqueue waits: the line has the order of the commits.
 
 The key itself is not locked, because PostgreSQL can hold only a few thousand advisory locks.
+
+A *debounced* job overwrites the arguments of the last job with its key, if that job has not
+started, and postpones it. The column ``unique_live`` has the key only in the holder's row.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -106,6 +109,7 @@ class _SameKeyEnqueuePlan(Struct):
         assert key is None or job.if_duplicate in LINE_POLICIES, "a batch has one policy"
         last = None if key is None else self.lasts.get(key)
         if last is not None and last.can_be_overwritten_by(job) and last.id not in self.closed:
+            # The job to overwrite is either new in this batch, or already stored.
             jobs = self.jobs if last.id in self.jobs else self.overwritten
             jobs[last.id] = replace(
                 self._with_debounced_due_time(job, first_enqueued_at=last.created_at), id=last.id
@@ -116,6 +120,8 @@ class _SameKeyEnqueuePlan(Struct):
         if last is not None:
             self.before[job.id] = last.id
         if key is not None:
+            # The new job is now the last in its line. It has not run, belongs to no workflow, and
+            # has one pending parent if a job is ahead of it.
             self.lasts[key] = LastJobWithKeyRow(
                 job.id,
                 key,
@@ -175,6 +181,7 @@ def _lock_last_jobs(
     """Lock the last job of each line, and return these jobs as they are now."""
     executor = session.executor
     keys = sorted_unique_keys(jobs)
+    # Only MySQL locks anything here. The other databases lock the rows below.
     if session.database.lock_unique_key_holders(executor, keys, started=True):
         return read_last_jobs(session, jobs)
     if not last_by_key:
@@ -213,6 +220,7 @@ def _find_overdue_locked_debounced_jobs(
 def _insert_and_link_jobs(
     session: Session, plan: _SameKeyEnqueuePlan, holders: Collection[LastJobWithKeyRow]
 ) -> None:
+    """Insert the planned jobs, pass each key to the last in its line, and add the dependencies."""
     executor = session.executor
     predecessors = plan.before
     followed = set(predecessors.values())

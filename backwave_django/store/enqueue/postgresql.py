@@ -3,6 +3,10 @@
 They are a single job whose key blocks duplicates, and a single debounced job. The scripts take the
 same steps as ``unique_keys`` and ``lines``, and their last row is the result. In a case that they
 do not cover, they return no row and leave neither a change nor a lock. The general path then runs.
+
+A *script* is several statements in one query; see ``store.sql.scripts``. A key's *holder* is the
+job that has it. A *debounced* job overwrites the waiting job with its key, and postpones it by the
+period ``quiet``.
 """
 
 from datetime import datetime
@@ -53,6 +57,8 @@ SELECT * FROM (
   ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) newest
 WHERE %(if_duplicate)s <> 'reject_after_failure' OR newest.state NOT IN ('succeeded', 'cancelled')
 """
+# The first statement inserts the job unless its key is taken or blocked. The second returns the job
+# that makes it a duplicate, if any, and deletes the new row if that job has ended just now.
 _UNIQUE_SQL: Final = fill_sql(
     """
 INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
@@ -81,6 +87,8 @@ WHERE NOT is_new
 """,
     ended_holder=_ENDED_HOLDER_SQL,
 )
+# The first statement inserts the job if its key is free. Otherwise the second overwrites the
+# holder, provided that it has the same type, has never run, and belongs to no workflow.
 _DEBOUNCE_SQL: Final = fill_sql(
     """
 INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
@@ -136,6 +144,7 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
     if not rows:
         return None
     job_id, state, wire_name, created_at = rows[-1]
+    # A row without ``created_at`` is a job that existed before this enqueue.
     if created_at is None and job_id == job.id:
         return None  # This very job was stored before, so it is not another's duplicate.
     if created_at is None and not job.debounce:

@@ -43,6 +43,8 @@ def enqueue_and_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[Enq
     busy = [last.id for last in last_by_key.values() if not _waits_alone(last)]
     lock_leases(session, [*busy, *_find_jobs_ahead(session, busy)])
     results, lasts, now = join_lines(session, jobs, last_by_key)
+    # In the usual case, each new job has a key of its own, and at most one waiting job ahead of it.
+    # Otherwise, whole lines are cancelled, and their running jobs are asked to stop.
     if len(newest) == len(jobs) and all(map(_waits_alone, lasts)):
         older = sorted(last.id for last in lasts)  # These are all, and we have locked them.
         cancel_locked_jobs(session, older, cause=Cause.SUPERSEDED, now=now)
@@ -51,6 +53,7 @@ def enqueue_and_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[Enq
         cancel_and_settle(session, older, cause=Cause.SUPERSEDED, now=now)
     if not older:
         return results
+    # The parts that the cancelled jobs have gathered are cancelled with them.
     parts = [
         part.id for part in find_parts(session, older) if part.state not in TERMINAL_JOB_STATES
     ]

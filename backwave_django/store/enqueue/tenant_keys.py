@@ -39,10 +39,13 @@ def insert_with_tenant_checks(
         with tenants.in_commit_callback_tenant():
             public = [{name: tenants.public_schema()} for name in tenant_tags()]
             foreign = other_tenants_job_ids(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
+            # A parent in the public schema is allowed. Any other foreign parent is refused.
             if foreign.difference(
                 *(other_tenants_job_ids(pk__in=foreign, tags__contains=tags) for tags in public)
             ):
                 raise UnknownParent(sorted(foreign))
+    # A job's tenant is in a tag that it carries over from the code that enqueues it. Without such a
+    # tag and a unique key, there is nothing to compare.
     if not any(job.unique_key is not None and CARRY_TAG_PREFIX in job.tags for job in jobs):
         return insert(jobs)
     rows = Job.objects.using(get_config().database)
@@ -58,6 +61,8 @@ def insert_with_tenant_checks(
             unknown = rows.filter(
                 pk__in={stored_id for _job, stored_id in collisions} - tags_by_job.keys()
             )
+            # The check needs the old tags of each job that a debounce has overwritten. If one of
+            # these jobs appeared after the tags were read, roll back, read them, and try again.
             if all(
                 job.debounce is None or stored_id in tags_by_job for job, stored_id in collisions
             ):
@@ -76,6 +81,8 @@ def _pair_with_existing_jobs(
     new_ids = {job.id for job, _result in pairs}
     collisions = [(job, result.id) for job, result in pairs if result.id not in new_ids]
     new = {job.id: job for job, result in pairs if result.created}
+    # A job that replaces another is created, so the results do not name the old one. That is the
+    # newest other job with the key, if it was cancelled as superseded.
     if replacing := [key for key, job in new.items() if job.if_duplicate is IfDuplicate.REPLACE]:
         earlier = rows.filter(unique_key=OuterRef("unique_key")).exclude(pk__in=replacing)
         last = Subquery(earlier.order_by("-pk").values("pk")[:1])
@@ -84,6 +91,7 @@ def _pair_with_existing_jobs(
             "pk", flat=True
         )
         collisions += [(new[new_by_previous[job_id]], job_id) for job_id in replaced]
+    # A superseding job collides with the jobs that it has just cancelled, and with unfinished ones.
     superseding = {
         job.unique_key: job for job in new.values() if job.if_duplicate is IfDuplicate.SUPERSEDE
     }

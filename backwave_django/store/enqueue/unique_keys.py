@@ -13,6 +13,9 @@ order. A second try must therefore release all locks of the first. Two deadlocks
   transaction, and its enqueue tries again.
 - On MySQL, keys under ``replace`` are locked before the others. So batches that mix policies can
   deadlock.
+
+A *stopping* holder is running, but was asked to stop. A new job may take its key, and then waits
+for it as its *successor*. In names, ``live`` means the unfinished holders.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -79,6 +82,7 @@ FROM {job} j WHERE j.unique_live {any:keys}
 """,
     _UnfinishedHolderRow,
 )
+# A success blocks each of ``keys``. The keys that are also in ``strict`` are blocked by any end.
 _SELECT_ENDED_HOLDERS: Final = chunked_statement(
     """
 SELECT j.unique_key, j.id, j.state, j.wire_name FROM {job} j{index:backwave_job_unique_last}
@@ -228,6 +232,8 @@ def _deduplicate_and_insert(
         late |= _delete_duplicates_of_ended_jobs(session, winners)
     record_cancelled_outcomes(session, sorted(replaced), cause=Cause.SUPERSEDED, now=clock)
 
+    # If a job of this batch has turned out to be a duplicate, its own duplicates get its holder
+    # too.
     holders = {job: late.get(holder.id, holder) for job, holder in plan.duplicates.items()} | late
     for job in jobs:
         if job.id in holders:
@@ -255,6 +261,7 @@ def _plan_batch(
         key = str(job.unique_key)
         policy = job.if_duplicate
         holder = plan.winners.get(key) or live.get(key)
+        # If the key is free, or a stopping job gives it up, only an ended job can still block it.
         if holder is None or (holder.id == stopping.get(key) and policy is not IfDuplicate.REJECT):
             holder = ended.get((key, policy))
         elif policy is IfDuplicate.REPLACE and holder.is_replaceable and holder.id not in protected:
@@ -278,6 +285,8 @@ def warn_of_surprising_duplicate(job: NewJob, holder: Holder) -> None:
     elif job.is_policy_implied and holder.state is JobState.SUCCEEDED:
         # A retry or a replay finds the job that it has enqueued itself, which is the key's purpose.
         ctx = current_job_context.get()
+        # A token above 1 means that the running job has run before. IDs grow with time, so a
+        # greater ID means that the holder was enqueued after the running job.
         if not (ctx and ctx.lease_token > 1 and holder.id > ctx.job_id):
             warn_of_mistake(_SUCCEEDED_WARNING, job.wire_name, holder.id)
 
@@ -313,6 +322,8 @@ def _lock_stopping_holders(
         return {}
     leases = dict(fetch(_SELECT_CANCEL_REQUESTS, {"jobs": sorted(running)}))
     # A holder without a lease has stopped since it was read, perhaps because it was cancelled.
+    # Such a holder counts as stopping, so that the check below makes the enqueue try again, unless
+    # this is the last try.
     stopping = sorted(job for job in running if leases.get(job, not last_try))
     if stopping and len(fetch(_LOCK_RUNNING_HOLDERS, {"jobs": stopping})) < len(stopping):
         raise UniqueKeyHoldersChanged(running[job] for job in stopping)
@@ -352,6 +363,7 @@ def _take_keys_of_stopping_jobs(
     ahead = {key: job for key, job in stopping.items() if key in plan.winners}
     if ahead:
         session.executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": sorted(ahead.values())})
+    # A new job that replaces a job in a line takes its place, behind the same predecessor.
     in_line = {holder.id for holder in live.values() if holder.state is JobState.AWAITING}
     if replaced := sorted(plan.replaced & in_line):
         positions = session.executor.fetch(SELECT_LINE_POSITIONS, {"jobs": replaced})
@@ -428,6 +440,7 @@ def _find_holders_of_refused_jobs(
     Raises ``UniqueKeyHoldersChanged`` if the enqueue must try again instead.
     """
     live = _read_unfinished_holders(session, refused)
+    # Try again if the new holder has already ended, or if our job should replace it.
     changed = {
         key
         for job in refused

@@ -32,7 +32,7 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import lock_by_ids_sql
 from backwave_django.store.sql.write_lock import yield_to_other_writers
 
-#: No id comes before it.
+#: The scan for deleted parents starts here, because no ID is lower.
 _LOWEST_UUID: Final = UUID(int=0)
 _MAX_ROW_ID: Final = 2**63 - 1
 #: The scan over old rows of the settle queue goes on after a page with this many ended parents.
@@ -114,6 +114,8 @@ UPDATE {job}{index:PRIMARY} SET fingerprint = COALESCE(fingerprint, %(fingerprin
 def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """Update the children of ended parents, and end jobs past deadlines; see ``Store.settle``."""
     pending = get_cached_pending_sweeps(session, Sweep.SETTLE, now=now)
+    # ``linked`` means that some job waits for another, and ``late`` that a job is past its
+    # deadline.
     deleted_parents = _find_deleted_parents(session, limit=limit) if pending.linked else []
     is_queued = pending.last_queued is not None
     last_row_id = pending.last_queued or 0
@@ -139,7 +141,8 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
         )
         # Settling may have freed jobs that are late already.
         jobs = _expire_jobs_past_deadline(session, limit=limit, now=now)
-        # Each has released the next in its line, which must not take one sweep interval per job.
+        # Each expired job has released the next job in its line, which may be late too. Without
+        # this check, such a line would take one sweep interval for each job.
         has_more = jobs and session.executor.fetch(
             TRY_LOCK_JOBS_PAST_DEADLINE, {"now": now, "limit": 1}
         )
@@ -234,6 +237,8 @@ def _expire_jobs_past_deadline(session: Session, *, limit: int, now: datetime) -
             job=job.id,
             spent=job.spent,
             kind=OutcomeKind.EXPIRED,
+            # Only a job that has never run expires. One that was waiting for a retry is
+            # dead-lettered.
             state=JobState.DEAD_LETTERED if job.run else JobState.EXPIRED,
             cause=Cause.EXPIRED,
             finished=now,

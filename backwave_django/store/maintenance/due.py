@@ -15,10 +15,11 @@ from backwave_django.store.sql.blocking import may_any_job_start_sql
 from backwave_django.store.sql.own_environment import environment_sql_parameters
 from backwave_django.store.sql.session import Session
 
-#: The sweeps of one round follow each other within milliseconds; a round comes every few seconds.
+#: How long a check may be reused. Sweeps that are due together follow each other within
+#: milliseconds, and the next ones come a few seconds later.
 _PENDING_SWEEPS_TTL: Final = timedelta(seconds=1)
-#: Only a manual edit leaves a leased job without a lease. No floor helps to find one, so while the
-#: tables have many dead rows, most checks leave that out.
+#: An *orphan* is a leased job without a lease, which only a manual edit causes. The search for one
+#: cannot skip dead rows, so while the tables have many, most checks leave it out.
 _MAX_CHECKS_WITHOUT_ORPHANS: Final = 11
 
 
@@ -57,6 +58,8 @@ class PendingSweeps(NamedTuple):
 
 
 _MAY_START: Final = may_any_job_start_sql("COALESCE({instant:now}, {now})")
+# ``PendingSweeps`` explains each column. A schedule with an empty ``shape`` was not saved at run
+# time.
 _SELECT_PENDING_SWEEPS: Final = LeaseQuery(
     f"""
 SELECT EXISTS (SELECT 1 FROM {{leases}} l WHERE l.expires_at <= COALESCE({{instant:now}}, {{now}}))

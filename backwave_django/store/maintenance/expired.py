@@ -1,4 +1,9 @@
-"""How leases end when no pump reports: unknown to their pump, held by a dead pump, or expired."""
+"""How leases end when no pump reports: unknown to their pump, held by a dead pump, or expired.
+
+An *orphaned* job is in the state ``leased`` but has no lease, and a *jobless* lease has no job.
+Both come from rows that were deleted by hand. An expired lease is recorded as an outcome of the
+kind ``lapsed``, unless more is known about its attempt.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -90,6 +95,8 @@ _SELECT_LEASES_SQL: Final = (
 _SELECT_LEASES_OF_PUMPS: Final = Statement(
     _SELECT_LEASES_SQL + " WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", _LeaseRow
 )
+# ``{spared}`` is a table ``s`` of the running pumps. Their leases are left alone unless they
+# expired by ``s.until``; see ``_find_expired_leases``.
 _EXPIRED_LEASES_SQL: Final = (
     _SELECT_LEASES_SQL  # noqa: S608 - constants
     + """{index:backwave_lease_expires}
@@ -137,6 +144,7 @@ class _ShutdownRow(NamedTuple):
     was_killed: bool
 
 
+# The pumps that had begun to shut down. One was killed if it has recorded no stop, or a problem.
 _SELECT_SHUTDOWNS: Final = Statement(
     "SELECT p.id, p.stopping_since, p.seen_at,"
     " (p.stopped_at IS NULL OR p.problem <> '') AS was_killed FROM {pump} p"
@@ -294,9 +302,8 @@ def _expire_leases_if_pending(session: Session, *, limit: int, now: datetime) ->
         else 0
     )
     if deleted:
-        announce_jobs_in_any_queue(
-            session
-        )  # The leases of deleted jobs have freed slots under limits.
+        # Deleting these leases has freed slots under limits.
+        announce_jobs_in_any_queue(session)
     if not (pending.lapsed or pending.orphaned):
         return SweepResult(count=deleted, full=deleted >= limit, clock=pending.clock)
     expired = _find_expired_leases(session, SELECT_EXPIRED_LEASES, limit=limit, now=now)
@@ -355,7 +362,8 @@ def _end_leases_as_expired(
     for (lease, job), outcome in zip(lost, outcomes, strict=True):
         if job.at_most_once and ended.get(lease.id) is JobState.DEAD_LETTERED:
             _log_dead_letter(job.id, job.wire_name, "its worker ended before it recorded a result")
-        # A timeout was counted by its own pump.
+        # A suspect that was waiting for its trial has made no attempt, and a timeout was already
+        # counted by its own pump.
         if lease.id in ended and lease.trial != TrialStage.WAITING and not lease.pending_timeout:
             counts.add(
                 job.wire_name,
@@ -405,6 +413,12 @@ def _build_lost_attempt_outcome(
     *,
     now: datetime,
 ) -> Outcome:
+    """Return the outcome of a lease that ends without a report from its pump.
+
+    A suspect that was still waiting for its trial is simply released. A timeout that the lease has
+    stored is recorded as such. If the pump was shutting down, the attempt was interrupted. Anything
+    else is a loss.
+    """
     if lease.trial == TrialStage.WAITING:
         unchanged = NextState(JobState.SCHEDULED, job.due_at)
         return _build_outcome(lease, OutcomeKind.RELEASED, unchanged, now=now)
@@ -412,6 +426,7 @@ def _build_lost_attempt_outcome(
         return timeout
     if shutdown is not None:
         return _build_shutdown_outcome(lease, job, shutdown, now=now)
+    # The job is to blame only if it was on trial, and no other job of its pump had started.
     was_alone = lease.trial == TrialStage.RUNNING_ALONE and all(
         other.id == lease.id or other.trial == TrialStage.WAITING
         for other in session.executor.fetch(_SELECT_LEASES_OF_PUMPS, {"pumps": [lease.pump_id]})
@@ -502,7 +517,7 @@ def _reschedule_orphaned_jobs(session: Session, *, limit: int, now: datetime) ->
 
 def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> dict[str, object]:
     """Return the column values for a job without a lease, and for its outcome."""
-    # The job's own retry policy was stored in the lease.
+    # The job's retry policy was lost with its lease, so the default policy applies.
     interruption = Interruption(
         job.id,
         now,
@@ -526,6 +541,8 @@ def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> 
     ) | {
         "due": next_state.due_at or now,
         "interrupted": min(job.interrupted + 1, MAX_INTERRUPTIONS + MAX_BLAMELESS_INTERRUPTIONS),
+        # This interruption counts as blamed. Earlier blame counts only up to the number of
+        # interruptions in the current series.
         "blamed": min(min(job.blamed, job.interrupted) + 1, MAX_INTERRUPTIONS),
         "terminal_at": None if next_state.due_at else now,
         "is_over": next_state.due_at is None,

@@ -2,6 +2,9 @@
 
 A heartbeat never waits for a lock. Leases that another transaction holds are busy, and the registry
 row, which an operator may hold, is written by the next beat.
+
+The *registry* is the table of pumps. A pump's *peers* are the other healthy pumps with the same
+queues. For the *shutdown lock*, see ``shutdown_locks``.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -89,6 +92,7 @@ WHERE""",
     lock="\n  SELECT p.id FROM {pump} p WHERE p.id = %(pump)s {skip_locked:p}",
     suffix="\nRETURNING id",
 )
+# A pump that was only finishing its last jobs has said so in ``problem``. A shutdown clears that.
 _MARK_PUMP_STOPPING: Final = _build_update_skipping_locked(
     """
 UPDATE {pump} SET seen_at = %(now)s, health = 'draining',
@@ -103,7 +107,8 @@ SELECT_OWNED_LEASES: Final = LeaseQuery(
     "SELECT l.id, l.cancel_requested FROM {leases} l WHERE l.pump_id = %(pump)s",
     _OwnedLeaseRow,
 )
-# A pump shuts down when the database gets another name, because it could claim no more jobs.
+# A pump also shuts down if the database now belongs to another environment, because it could claim
+# no more jobs.
 SELECT_DRAIN_REQUEST_AND_PEERS: Final = Statement(
     fill_sql(
         """
@@ -132,7 +137,8 @@ _UPDATE_LEASE_LOG: Final = _build_update_skipping_locked(
     "id = %(lease)s",
     lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )
-# A stack is no sign of activity.
+# Unlike progress and log lines, a sampled stack leaves ``active_at`` alone, because it does not
+# show that the job is getting anywhere.
 _UPDATE_LEASE_STACKS: Final = _build_update_skipping_locked(
     "UPDATE {lease} SET stack = %(stack)s, sampled_at = %(sampled_at)s WHERE",
     "id {any:leases}",
@@ -282,6 +288,7 @@ def _iter_lease_updates(
 def _build_lease_renewal(
     lease: UUID, owned: Mapping[UUID, bool], *, renewed: Collection[UUID]
 ) -> LeaseRenewal:
+    """Return what became of a lease. ``owned`` says for each lease whether it must stop."""
     if lease not in owned:
         return LeaseRenewal(lease, RenewalStatus.LOST)
     health = RenewalStatus.RENEWED if lease in renewed else RenewalStatus.BUSY

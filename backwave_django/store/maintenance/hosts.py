@@ -37,6 +37,7 @@ def list_unstopped_pumps(pumps: Collection[UUID], *, using: str) -> tuple[UUID, 
 
 
 def _unstopped_pumps(using: str) -> QuerySet[Pump]:
+    """Return the pumps that have not stopped, or have stopped cleanly but still have leases."""
     return Pump.objects.using(using).filter(
         Q(stopped_at=None) | Q(Exists(Lease.objects.filter(pump_id=OuterRef("id"))), problem="")
     )

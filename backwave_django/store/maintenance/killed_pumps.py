@@ -1,4 +1,7 @@
-"""The sweep for pumps that were killed while stopping; see ``core.lifecycle.shutdowns``."""
+"""The sweep for pumps that were killed while stopping; see ``core.lifecycle.shutdowns``.
+
+A stopping pump holds a *shutdown lock*, which the server frees when the pump's process dies.
+"""
 
 from datetime import datetime
 from typing import Final, NamedTuple
@@ -40,6 +43,7 @@ def release_killed_pump_leases(
         if _was_killed(session, pump, outage_ended_at=outage_ended_at, now=now):
             result = take_over_leases(session, pump.id, declared=declared, now=now)
             count += result.count
+            # ``full`` means that some leases were locked, and are left for the next sweep.
             if not result.full:
                 retire(session, pump_id=pump.id, problem=PUMP_DIED_MESSAGE, now=now)
         elif now - pump.seen_at >= clamp_seconds_to_duration(pump.lease_seconds):
@@ -51,6 +55,7 @@ def release_killed_pump_leases(
 def _was_killed(
     session: Session, pump: _StoppingPumpRow, *, outage_ended_at: datetime | None, now: datetime
 ) -> bool:
+    """Return whether a pump has gone silent, and has lost its lock although the server lives on."""
     if not is_silent_without_excuse(seen_at=pump.seen_at, outage_ended_at=outage_ended_at, now=now):
         return False
     lock = read_shutdown_lock(session, pump.id)

@@ -1,4 +1,8 @@
-"""The purge: terminal jobs past their retention, with all their related rows."""
+"""The purge: terminal jobs past their retention, with all their related rows.
+
+A *target* is one kind of row that has rows to purge: the jobs of one state and queue, the audit
+log, or the dead pumps. Its *horizon* is the time before which its rows are past their retention.
+"""
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
@@ -148,8 +152,9 @@ class EndedJob(NamedTuple):
     workflow: UUID | None
 
 
-# Locked and checked again: an operator may have requeued one meanwhile. Asked for ended
-# states, SQLite would read all ended jobs.
+# Locks the jobs and checks again that they have ended, because an operator may have requeued one
+# meanwhile. It tests ``terminal_at``, because for a condition on the state, SQLite would read all
+# ended jobs.
 _TRY_LOCK_ENDED_JOBS: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j{index:PRIMARY}"
     " WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL ORDER BY j.id {skip_locked:j}",
@@ -173,7 +178,7 @@ class _KeepReasonRow(NamedTuple):
 def _build_keep_reasons_query(
     select: str, *, job: str, where: str, column: str, index: str
 ) -> Statement[_KeepReasonRow]:
-    """Return a SELECT that finds rows ``column`` a column, and their ``job`` by its key, as ``j``.
+    """Return a SELECT that finds rows by ``column``, and their ``job`` by its key, as ``j``.
 
     ``index`` is the index on that column. PostgreSQL takes no hints, so the query asks for its
     order. With a plain join, a plan that was made for small tables would read all jobs.
@@ -223,8 +228,11 @@ _SELECT_HANDLE_REFERENCES: Final = _build_keep_reasons_query(
 #: Without this bound, an endless chain would keep all its jobs.
 MAX_DEPENDENCY_DEPTH: Final = 100
 _POSTPONE_PURGE: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
-# While a later success with the same tags stays, a busy key need not be searched. See ``LAST``.
-# IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
+# When a success is deleted, the failed jobs with its unique key must remember that their work was
+# done, in ``key_has_succeeded``. This finds the keys ``k`` of the successes to be deleted. It
+# leaves out a key that has a later success with the same tags, so that a busy key need not be
+# searched. IS TRUE hides the indexes of ended jobs, which look empty to a planner with old
+# statistics.
 _SUCCEEDED_KEYS_SQL: Final = """
 SELECT j.id FROM (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
   WHERE s.id {any:jobs} AND (s.state = 'succeeded' AND s.unique_key IS NOT NULL) IS TRUE
@@ -310,7 +318,8 @@ _ARCHIVE_PUMP_NAMES: Final = Statement(
     stepwise=_ARCHIVE_PUMPS_SQL + "{or_update} {former_pump}.id = {former_pump}.id",
 )
 _DELETE_OLD_PUMP_NAMES: Final = Statement("DELETE FROM {former_pump} WHERE seen_at < %(horizon)s")
-# A pump may wait for this when it takes tokens, so it is not part of the larger transaction.
+# Pairs of a DELETE and a retention, for the rows of rates, holds and reservations. A claim may have
+# to wait for these rows, so they are not deleted in the purge's long transaction.
 _LIMIT_STATE_CLEANUPS: Final = tuple(
     (
         Statement(
@@ -326,7 +335,7 @@ _LIMIT_STATE_CLEANUPS: Final = tuple(
         ("{reservation}", "until", HOLD_AND_RESERVATION_RETENTION),
     )
 )
-# As long as jobs fail like that, people want to know since when.
+# A kind of failure is kept while any job still has it, so that operators can see when it began.
 _DELETE_OLD_FAILURE_GROUPS: Final = delete_where(
     "failure",
     """last_at < %(horizon)s AND (
@@ -391,6 +400,7 @@ def _find_or_reuse_targets(
 ) -> tuple[list[_PurgeTarget], datetime]:
     """Keep a backlog's targets while the search for them would read past all purged jobs."""
     scan = session.get_state(_PurgeScanPosition)
+    # The last batch was full, and what it found out has not expired yet.
     is_continued = scan.targets and scan.starts and now < (scan.findings.until or now)
     if is_continued and are_reads_slow(session):
         return scan.targets, now
@@ -421,9 +431,13 @@ def _purge_batch_halving_on_fk_error(
         except database_errors() as error:
             if is_referenced or not is_foreign_key_violation(error):
                 raise
+            # If a batch of one job is refused, that job is the referenced one. The next try keeps
+            # it.
             size, is_referenced = max(size // 2, 1), size == 1
         else:
             full = count + kept == size
+            # While reduced batches are full, their size doubles again, except right after a
+            # referenced job was found. Otherwise the next batch has the caller's limit.
             batch.reduced = (size if is_referenced else 2 * size) if full and size < limit else None
             return count, full
 
@@ -620,6 +634,8 @@ def _find_jobs_still_needed(
     visited = set[UUID]()
     rows = list[_KeepReasonRow]()
     batch_ids = {job.id for job in jobs}
+    # First follow the reasons outwards, from the IDs of the jobs and their workflows to the jobs
+    # that need them, one generation at a time.
     frontier = {key for job in jobs for key in job if key}
     fetch = session.executor.fetch
     for _ in range(MAX_DEPENDENCY_DEPTH):
@@ -642,13 +658,17 @@ def _find_jobs_still_needed(
             cutoff = ended_at and session.settings.retention.purge_cutoff(
                 state, queue=queue, now=now
             )
+            # A job may still run if it is unfinished, or if it did not succeed and is within its
+            # retention, so that it can be requeued. Without a cutoff, it is kept forever.
             if ended_at is None or (state != "succeeded" and ended_at >= (cutoff or ended_at)):
                 needed.add(job_id)
         frontier = {row.id for row in reasons} - visited - needed
+    # Then go back: whatever a needed job needs is needed too.
     for _ in range(MAX_DEPENDENCY_DEPTH if needed else 0):
         needed |= {row.needed for row in rows if row.id in needed}
     if not frontier:  # A search that was cut short says nothing about its last generations.
         known.update({key: key in needed for key in visited - batch_ids})
+    # A job is a pair of its ID and its workflow's, and stays if either is needed.
     return {job.id for job in jobs if not needed.isdisjoint(job)}
 
 
@@ -659,7 +679,8 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
     """
     fetch = session.executor.fetch
     ids = [job.id for job in jobs]
-    # Keeping a success for these others would keep its key from being used again.
+    # These failed jobs would repeat the work of a success that is about to be deleted, so they get
+    # a mark. Keeping the success for them instead would keep its key from being used again.
     repeats = sorted(
         find_jobs_already_done(
             session, [row.id for row in fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})]

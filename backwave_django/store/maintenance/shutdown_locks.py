@@ -78,6 +78,7 @@ class ShutdownLock:
             return None
         self._connection, lock = request.result()
         _descriptors[self] = self._connection.fileno()
+        # The lock was free when we asked for it, so it is ours now.
         return lock.server if lock.is_free else None
 
     def release(self) -> None:
@@ -142,7 +143,8 @@ def _lock_parameters(pump_id: UUID) -> dict[str, str]:
 def _disconnect_fork() -> None:
     """Keep a job's forked process from holding a lock after its pump, or freeing it before."""
     while _descriptors:
-        # The driver still owns the number, so closing it would let the driver use another file.
+        # Point the descriptor at /dev/null instead of closing it. The database driver still uses
+        # its number, which the next opened file would otherwise get.
         null = os.open(os.devnull, os.O_RDWR)
         os.dup2(null, _descriptors.popitem()[1], inheritable=False)
         os.close(null)

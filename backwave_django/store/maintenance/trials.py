@@ -1,4 +1,8 @@
-"""The stages of the suspects' trials, which their leases record; see ``core.lifecycle.trials``."""
+"""The stages of the suspects' trials, which their leases record; see ``core.lifecycle.trials``.
+
+A *container* is a host name together with a namespace of process IDs. The other pumps in a pump's
+container are its *neighbours*.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -110,6 +114,7 @@ def _try_lock(session: Session, lease_ids: Sequence[UUID]) -> list[UUID]:
 def _select_startable(
     session: Session, lease_ids: list[UUID], windows: Mapping[str, str], *, now: datetime
 ) -> set[UUID]:
+    """Return the leases whose jobs no cancellation, pause, deadline, window or limit holds back."""
     if not lease_ids:
         return set()
     # While all its slots are taken, a pump makes no claim that would tell it of a new pause.
@@ -146,6 +151,7 @@ def _find_trial_in_the_way(
     containers = executor.fetch(_SELECT_CONTAINER, {"pump": request.pump_id})
     if not containers:
         return None
+    # A made-up limit key serves as a lock for the whole container.
     if not session.database.try_lock_limit_keys(executor, [" ".join(["trials", *containers[0]])]):
         return now  # Another pump is starting its trials at this moment.
     trials = executor.fetch(

@@ -22,7 +22,8 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 _STILL_NEEDED_MESSAGE: Final = "unfinished jobs depend on it, or belong to its workflow"
-# Asked for ended states, SQLite would read all ended jobs.
+# This tests ``terminal_at``, because for a condition on the state, SQLite would read all ended
+# jobs.
 _SELECT_DELETABLE_JOBS: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL AND "  # noqa: S608 - constants
     + CHILDREN_HAVE_ENDED,
@@ -59,6 +60,7 @@ def delete(
 
 
 def _build_delete_result(job_id: UUID, job: LockedJob | None, *, unneeded: bool) -> ActionAnswer:
+    """Return the result for one job. An ended job that others still need is refused."""
     if unneeded:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=None)
     result = action_result_for_state(job_id, job, TERMINAL_JOB_STATES, "deleted")

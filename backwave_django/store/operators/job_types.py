@@ -40,6 +40,7 @@ def pause_job_type(
     with audited_transaction(session, actor, now) as audit:
         pause = _ensure_and_lock_pause(session, name)
         before = _pause_to_audit_values(pause, now=now)
+        # The existing pause would still be in force when the new one ends.
         if until is not None and pause.is_active(now=until):
             audit.add_entry("pause", target, before, before, ActionResult.REFUSED)
             return False
@@ -64,7 +65,8 @@ def resume_job_type(session: Session, name: str, *, actor: Actor, now: datetime)
             audit.add_entry("resume", target, before, before, ActionResult.REFUSED)
             return False
         session.executor.execute(_END_PAUSE, {"name": name, "now": now})
-        # Pumps restore the other jobs. An autoscaler starts no pump unless some jobs are due.
+        # Restore one batch of parked jobs here, because an autoscaler starts no pump unless some
+        # jobs are due. Pumps restore the rest.
         restore_parked_jobs(session, name, now=now)
         audit.add_entry(
             "resume", target, before, _pause_to_audit_values(JobTypePauseRow(name, now), now=now)

@@ -21,7 +21,8 @@ from backwave_django.store.operators.queues import ENSURE_QUEUE_ROW
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-# A row that two operators make at once is there for both, so neither loses what the other chose.
+# Creates the row first, so that there is one to lock. Two operators who change a new limit at the
+# same time then take turns, and neither change is lost.
 _ENSURE_LIMIT_ROW: Final = Statement(
     "INSERT INTO {limit} ({name:key}, source) VALUES (%(key)s, %(source)s) {or_nothing:key}"
 )

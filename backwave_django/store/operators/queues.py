@@ -68,6 +68,7 @@ def pause(
     with audited_transaction(session, actor, now) as audit:
         before = _lock_queue(session, queue)
         end = before.paused_until
+        # A pause with an end must not shorten a pause that lasts longer, or has no end.
         if before.paused and until is not None and (end is None or end > until):
             audit.add_entry(
                 "pause",

@@ -1,4 +1,8 @@
-"""Requeues ended jobs that did not succeed, with the dependents that their failure cancelled."""
+"""Requeues ended jobs that did not succeed, with the dependents that their failure cancelled.
+
+An *edge* is a row of ``Dependency``. The *named* jobs are those that the operator has asked for, as
+opposed to their dependents. A unique key's *holder* is the unfinished job that has it.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -57,6 +61,9 @@ _SELECT_DECLARED_PARENT_EDGES: Final = Statement(
     _PARENT_EDGES_SQL + "AND COALESCE(kind, 'inherited') = 'inherited' ORDER BY id", Edge
 )
 # Whatever the planner believes of the tables, edges are looked up parent by parent.
+# This finds the unsuccessful ``jobs``, and the descendants that were cancelled because of them. It
+# leaves out jobs of the type ``trial``, which is ``REQUEUE_REST_JOB_TYPE``.
+# That job continues a requeue of many jobs after the first few have been tried.
 _CANCELLED_DESCENDANTS_SQL: Final = """
 WITH RECURSIVE below (id) AS (
   SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'
@@ -176,11 +183,14 @@ class Requeuer(Struct):
     ) -> tuple[ActionResult, str]:
         # The holder is read first, because it may succeed at any moment.
         holder: UUID | str | None = self.find_unique_key_holder(job)
+        # A job from a line goes to the end of that line. The holder may change while we wait for
+        # its lock, so repeat until the job that we have locked is still the holder.
         while isinstance(holder, UUID) and job.if_duplicate == IfDuplicate.WAIT:
             last = lock_jobs(self.session, [holder]).get(holder)
             holder = self.find_unique_key_holder(job)
             if last is not None and holder == last.id:
                 return self._requeue_behind(job, last)
+        # A job *repeats* finished work if another job has since succeeded with its unique key.
         should_check_repeats = job.unique_key and not holder and self.may_repeat is not None
         repeats = should_check_repeats and find_jobs_already_done(self.session, [job.id])
         if repeats and job.id not in (self.may_repeat or ()):
@@ -192,6 +202,7 @@ class Requeuer(Struct):
         return ActionResult.DONE, KEY_SUCCEEDED if repeats else ""
 
     def _requeue_behind(self, job: LockedJob, last: LockedJob) -> tuple[ActionResult, str]:
+        """Requeue ``job`` at the end of the line whose last job is ``last``."""
         is_line = last.if_duplicate == IfDuplicate.WAIT
         if not (is_line and move_to_end_of_line(self.session, job.id, last=last.id)):
             return ActionResult.CONFLICT, f"job {last.id} holds its unique key"
@@ -235,6 +246,7 @@ class Requeuer(Struct):
             except Exception as error:
                 if not is_unique_violation(error):
                     raise
+                # If the holder is gone again, these words replace its ID in "job ... holds".
                 return self.find_unique_key_holder(job) or "that has just ended"
         self._pending_edge_rows += [
             {

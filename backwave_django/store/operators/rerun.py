@@ -2,6 +2,9 @@
 
 The old job does not change, so its output and its dependents stay as they are. The payload and the
 steps are copied as stored, so they need neither the job's code nor its secret keys.
+
+A *bulk* action is one that covers many jobs, whose audit entries are ``part_of`` one entry. A
+checkpoint whose ``run`` is 0 came from outside the job, such as an event or an oversized argument.
 """
 
 import json
@@ -67,6 +70,7 @@ SELECT %(copy)s, d.child_id, d.mode, {true}, d.kind
 FROM {dependency} d WHERE d.parent_id = %(job)s AND d.kind = 'gather' ORDER BY d.id
 """
 )
+# Finds the workflow if it has fewer jobs than it began with, because some were deleted.
 _SELECT_INCOMPLETE_WORKFLOW: Final = Statement(
     "SELECT w.id FROM {workflow} w WHERE w.id = %(id)s"
     " AND w.size > (SELECT count(*) FROM {job} j WHERE j.workflow = w.id)"
@@ -136,6 +140,7 @@ def _find_refusal(
 
 
 def _find_winning_job(session: Session, job: LockedJob, *, is_bulk: bool) -> NewerJobRow | None:
+    """Return the newer job with the same unique key that forbids this rerun, if there is one."""
     newer = find_newer_jobs(session, [job.id]).get(job.id) if job.unique_key else None
     if newer is None or not newer.is_same_call:
         return newer
@@ -210,6 +215,8 @@ def _select_kept_checkpoints(
         ]
     first, names = checkpoints_to_delete_from_step(from_step, saved)
     kept = [row for row in saved if not row.run or (row.id < first and row.name not in names)]
+    # The copy gets neither the events for waits that it has yet to begin, nor the old job's last
+    # wait.
     later_events = set(map(event_key, name_events_ahead(kept)))
     return [
         row

@@ -52,6 +52,7 @@ _DELETE_ALL_CHECKPOINTS: Final = delete_where("checkpoint", "job_id {any:jobs} A
 _DELETE_NAMED_CHECKPOINTS: Final = delete_where(
     "checkpoint", "job_id = %(job)s AND name {any:names}"
 )
+# With ``id + 0``, the planner cannot use the primary key for this range, and looks up the job.
 _DELETE_CHECKPOINTS_FROM_STEP: Final = delete_where(
     "checkpoint", "job_id = %(job)s AND run > 0 AND (id + 0 >= %(first)s OR name {any:names})"
 )
@@ -72,6 +73,7 @@ def save_checkpoints_after_lease(
         if job is None or job.state in {JobState.LEASED, JobState.SUCCEEDED}:
             return False
         runs = {row.name: row.run for row in read_checkpoints(session, job_id=job_id)}
+        # A later run has saved checkpoints since, so these values are out of date.
         if max(runs.values(), default=0) > run:
             return False
         for checkpoint in values:
@@ -145,6 +147,7 @@ def end_wait(
             result = ActionResult.DONE
             detail = ""
             wait = choose_wait_to_end(waits, name)
+            # A string is the reason why no wait can be ended.
             if isinstance(wait, str):
                 result = ActionResult.REFUSED
                 detail = wait

@@ -51,6 +51,8 @@ def warn_of_unknown_limit_key(session: Session, key: str, actor: Actor) -> None:
     if actor.source not in _SOURCES_OF_CODE:
         return
     declared = declared_limits()
+    # Either a declared key or pattern covers ``key``, or ``key`` is a pattern that covers a
+    # declared key.
     is_declared = any(declared.limits.iter_matching_keys(key)) or (
         key.endswith("*") and any(name.startswith(key[:-1]) for name in declared.limits.caps)
     )

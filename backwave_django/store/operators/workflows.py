@@ -1,4 +1,8 @@
-"""Workflows: their insertion, and operator actions on a whole workflow."""
+"""Workflows: their insertion, and operator actions on a whole workflow.
+
+A *retry* requeues jobs of the workflow itself. A *restart* enqueues a copy of the whole workflow.
+The *members* are the workflow's jobs, and an *edge* is a row of ``Dependency``.
+"""
 
 from __future__ import annotations
 
@@ -103,6 +107,7 @@ def start_workflow(
     """Insert a workflow with its jobs; see ``Store.start_workflow``."""
 
     def insert_workflow(results: Sequence[EnqueueResult]) -> None:
+        # Only new jobs have a creation time. If all jobs were duplicates, there is no workflow.
         if times := [result.created_at for result in results if result.created_at]:
             stored_ids = {job.id: result.id for job, result in zip(jobs, results, strict=True)}
             steps = {name: stored_ids[step] for name, step in workflow.steps.items()}
@@ -276,6 +281,7 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
     outside = {job.id: job.state for job in jobs.values() if job.id not in members}
     chosen = select_jobs_to_retry(members, all_edges, outside, scope=scope)
     repeats, detail = action.find_jobs_to_skip(chosen)
+    # Treat the jobs to skip as if newer jobs had replaced them, and choose again without them.
     members |= dict.fromkeys(repeats, StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED))
     if not (
         chosen := select_jobs_to_retry(members, all_edges, outside, scope=scope)
@@ -367,6 +373,7 @@ def build_job_copies(
         inherited.setdefault(child, set()).add(ids.get(parent, parent))
     return [
         NewJob(
+            # The stored priority is negated, and a ``NewJob`` has the user's.
             **originals[job_id]
             ._replace(id=copy_id, priority=-originals[job_id].priority)
             ._asdict(),

@@ -1,4 +1,7 @@
-"""The conditions and orders by which indexes serve lists of jobs."""
+"""The conditions and orders by which indexes serve lists of jobs.
+
+A *segment* is a part of a list that one index can serve in order; see ``pagination``.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -3,6 +3,10 @@
 A list is one or more segments, shown one after the other; each walks one index in one direction.
 A page is read in at most one statement per column of the order, each of which starts right at
 the cursor's place in the index, so that the hundredth page costs what the first one does.
+
+The *first* page has the *newer* rows, and later pages have the *older* ones. An *entry* is a pair
+of a segment's index and a row. A slice ``[size - 1 :: -1]`` takes the nearest ``size`` entries of a
+backward read, and puts them into the list's order again.
 """
 
 from __future__ import annotations
@@ -168,6 +172,8 @@ def read_page_by_scanning(  # noqa: C901 - Both directions share the inner funct
                 entries.append((cursor.segment, row))
             if len(entries) > size:
                 break
+            # The time is checked between two ranges, and after each row if ``accepts`` filters
+            # them.
             if (row is None or accepts) and monotonic() >= deadline:
                 return entries, cursor
         return entries, None
@@ -234,6 +240,7 @@ def _limit_segments_to_scan_range(
 
     Also returns a cursor for the end of that range, or ``None`` if no more rows follow.
     """
+    # Each segment selects nothing until the loop below finds that the range reaches into it.
     limited_segments = [replace(segment, condition=Q(pk__in=())) for segment in segments]
     first_index = 0 if start is None else start.segment
     for segment_index in (
@@ -269,6 +276,8 @@ def _after_key_condition(
 
     With ``negated``, it selects all other rows. The database can use an index for either form.
     """
+    # MySQL uses indexes poorly for comparisons of rows, so it gets one condition for each column.
+    # The rows that are not after the key are those before it, and the key's own row.
     if load_database_backend(rows.db).is_stepwise:
         any_condition = reduce(
             or_, segment.iter_conditions_after(values, backwards=backwards != negated)
@@ -367,6 +376,7 @@ def _iter_conditions_after_cursor(
         elif segment_index == start.segment:
             for after_cursor in segment.iter_conditions_after(start.values, backwards=backwards):
                 yield segment_index, segment.condition & after_cursor, len(after_cursor) - 1
+        # This segment lies wholly beyond the cursor, in the direction of the read.
         elif (segment_index < start.segment) is backwards:
             yield segment_index, segment.condition, 0
 

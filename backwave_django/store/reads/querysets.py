@@ -41,7 +41,8 @@ def tag_value(name: str, *, text: str) -> Func:
     key.key_name = _NonNumericJSONKey(name)
     value: Func = Cast(key, TextField())
     if getattr(db_connection, "mysql_is_mariadb", False):
-        # MariaDB compares names as they are spelt. Django escapes letters, and we mostly do not.
+        # MariaDB compares the names in JSON as they are spelt. Django's lookup escapes letters
+        # outside ASCII, but our stored tags mostly do not, so both spellings are tried.
         if name.startswith("-"):
             raise InvalidOption("tag", text, "MariaDB cannot find a name that begins with a hyphen")
         path = Value(f"$.{json.dumps(name, ensure_ascii=False)}")
@@ -67,6 +68,7 @@ def stream_rows(rows: QuerySet[Any, Any]) -> Iterator[Iterator[Any]]:
         yield rows.iterator()
 
 
+# The condition on ``kind`` leaves out the dependencies that come from lines and from gathers.
 _SELECT_ANCESTOR_IDS: Final = """
 WITH RECURSIVE up(id) AS (
   SELECT d.parent_id FROM {edges} d WHERE d.child_id = %s

@@ -13,8 +13,10 @@ from django.db.models.expressions import RawSQL
 
 from backwave_django.store.opening import connection
 
+# A job with more payload and output than this always matches, and so is left to the regex.
 _MAX_BYTES: Final = 500
-#: This is much of a small payload, and each ``LIKE`` would read it again.
+#: The usual beginning of a payload. It is removed before the test, because it makes up much of a
+#: small payload, and each ``LIKE`` would read it again.
 _USUAL_START: Final = '{"args":[],"kwargs":'
 #: Bytes compare faster than characters, and the "C" collation lowers only ASCII letters.
 _MAY_CONTAIN: Final = """
@@ -44,5 +46,6 @@ def may_contain_any(substrings: Sequence[str]) -> Q:
 
 def _to_like_pattern(substring: str) -> bytes:
     """Return a pattern for a substring, with a wildcard for all characters outside ASCII."""
+    # Put a backslash before each character that is special in a LIKE pattern.
     escaped = re.sub(r"[\\%_]", r"\\\g<0>", substring)
     return re.sub(r"[^\x00-\x7f]+", "%", f"%{escaped}%").lower().encode()

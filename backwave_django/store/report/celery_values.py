@@ -1,4 +1,7 @@
-"""Writes the results of Celery's tasks, singly or in a pump's batch before its report."""
+"""Writes the results of Celery's tasks, singly or in a pump's batch before its report.
+
+A *final* value, such as a task's success, is never overwritten.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -30,7 +33,8 @@ UPSERT_CELERY_VALUE: Final = Statement(
 
 #: On PostgreSQL, this is true, and limits the lock waits of its own statement.
 _TRUE_WITH_LOCK_TIMEOUT_SQL: Final = "set_config('lock_timeout', '20ms', true) <> ''"
-#: MySQL waits for at least a second. Only MariaDB reads the comment.
+#: Makes lock waits as short as possible. That is one second on MySQL. Only MariaDB reads the SQL
+#: comment, which makes it zero.
 _SHORTEN_LOCK_TIMEOUT: Final = Statement(
     "SET @backwave_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1 /*M! - 1 */"
 )
@@ -56,11 +60,13 @@ def write_unlocked_celery_results(
     value that it gets.
     """
     # In one order, because two pumps could otherwise lock each other's rows.
+    # In reverse order, the first result for each name is the one that stays in the dictionary.
     rows = sorted({success.name: success for success in reversed(successes)}.values())
     locked: set[str] = set()
     for start in range(0, len(rows), _ROWS_PER_WRITE):
         chunk = rows[start : start + _ROWS_PER_WRITE]
         if not _try_write_results(session, chunk):
+            # Some row of the chunk is locked. Write them one by one, to find out which.
             locked |= {
                 row.name
                 for row in chunk

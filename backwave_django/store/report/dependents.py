@@ -5,6 +5,8 @@ zero, the child is scheduled. A child that needed a success, and got none, is ca
 
 One transaction settles a limited number of edges, and skips locked children. If edges remain, their
 parent goes into the *settle queue*, and this process's pumps are asked to sweep early.
+
+An *edge* is a row of ``Dependency``, and it is *open* until it has been settled.
 """
 
 from __future__ import annotations
@@ -206,6 +208,7 @@ def settle_dependents(
         bound -= len(edges)
         edges = _keep_edges_of_ended_parents(session, edges)
         locked = _lock_children(session, edges)
+        # An edge can be settled if we have locked its child, or if the child was deleted.
         available = [edge for edge in edges if edge.child is None or edge.child in locked]
         settled = _mark_edges_settled(session, available)
         if len(available) < len(open_edges):
@@ -305,7 +308,10 @@ def _schedule_or_cancel_children(
         _DECREMENT_PENDING_PARENTS, _group_job_ids_by_value("settled", settled)
     )
     wake_jobs_whose_gather_ended(
-        session, [c for c in settled if locked[c].state is JobState.SCHEDULED], now=now
+        # A child that is already scheduled is gathering parts, and sleeps until another wait ends.
+        session,
+        [c for c in settled if locked[c].state is JobState.SCHEDULED],
+        now=now,
     )
     awaiting = [locked[child] for child in settled if locked[child].state is JobState.AWAITING]
     ready = [
@@ -313,6 +319,8 @@ def _schedule_or_cancel_children(
         for child in awaiting
         if child.id not in to_cancel and child.pending_parents == settled[child.id]
     ]
+    # Under the default policy, a job that has never run may have been waiting for a cancelled job
+    # with its key. If that job has succeeded after all, this one must not run.
     once_per_key = [
         child.id
         for child in ready
@@ -326,6 +334,7 @@ def _schedule_or_cancel_children(
         session, [(child.queue, -child.priority) for child in ready if due[child.id] <= now]
     )
     cancelled = [child.id for child in awaiting if child.id in to_cancel]
+    # Only a job with a unique key has ``if_duplicate``, and only such a job can be in a line.
     if any(locked[child].if_duplicate for child in cancelled):
         cancel_and_relink_successors(session, cancelled, cause=Cause.PARENT, now=now, may_wait=True)
     else:

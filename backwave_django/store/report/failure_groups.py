@@ -1,4 +1,8 @@
-"""Records when each kind of failure was first and last seen, before its jobs are updated."""
+"""Records when each kind of failure was first and last seen, before its jobs are updated.
+
+A *failure group* is the failures of one job type that have the same fingerprint. An operator can
+*acknowledge* a group. ``back_at`` is when it last came back after it had seemed to be over.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime

@@ -2,6 +2,9 @@
 
 ``postgresql.py`` does the same in one statement, and explains the placeholders and the counters. A
 change here usually belongs there too.
+
+The ``fence`` parameter has the conditions that a lease must meet besides existing; see
+``LeaseConditions``.
 """
 
 import json

@@ -42,6 +42,10 @@ class ReportRow(NamedTuple):
 #
 # A counter reaches its column's largest value only if somebody edits the row. Without ``LEAST``,
 # the overflow of that one job would fail the whole batch.
+# ``unroutable_since`` is when a pump first found that it could not run the job. It is cleared once
+# the job's function has begun, and ``keeps_clock`` leaves it unchanged. A release says nothing
+# about whether the job works, so it keeps the last failure's ``fingerprint`` unless it has one
+# itself.
 APPLY_OUTCOMES: Final = Statement(
     """
 WITH input AS MATERIALIZED (
@@ -139,9 +143,12 @@ LEFT JOIN queued q ON q.parent_id = v.job_id ORDER BY i.ord
 """,
     ReportRow,
 )
+# Stands in for the four fields of a ``Failure``.
 _NO_FAILURE: Final = (None,) * 4
 # The server ends a session that stays idle from here on, because a frozen process would keep the
 # locks, and no pump could recover the job.
+# The conditions on ``s.waits`` and ``s.idles`` are always true. Together with OFFSET 0, they make
+# the server set both timeouts to ``patience`` before it waits for the lease.
 _LOCK_LEASE_AND_JOB: Final = Statement(
     """
 SELECT l.job_id FROM (

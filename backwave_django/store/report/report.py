@@ -1,4 +1,9 @@
-"""Reports: each outcome is applied at most once, and only while its lease exists."""
+"""Reports: each outcome is applied at most once, and only while its lease exists.
+
+The ``fence`` parameter has the conditions that a lease must meet besides existing. A pump's report
+has none (``ANY_LEASE``), while the sweep for expired leases demands that the lease is still
+expired.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -112,6 +117,7 @@ def _record_or_bisect_batch(
 
 
 def _with_ascii_evidence(outcome: Outcome) -> Outcome:
+    """Return the outcome with its error message, traceback and log converted to ASCII."""
     failure = outcome.failure
     if failure is not None:
         failure = failure._replace(
@@ -165,6 +171,7 @@ def settle_dependents_of_results(
 
     If this fails, the next sweep does it, because the parents are in ``SettleQueue``.
     """
+    # For each ended job that others wait for, this has the ID of its row in ``SettleQueue``.
     ended = {result.job_id: result.queued for result in results if result.queued is not None}
     if not ended:
         return

@@ -5,6 +5,8 @@ deadline has passed, no pump can run it, or the database refuses its output.
 
 The check-in of a scheduled run opens when its job is inserted, and closes when the job ends. Each
 of these commits exactly once, whereas a job may have any number of attempts, or none.
+
+A *check-in* is Sentry's record of one run of a monitored schedule.
 """
 
 from collections.abc import Iterable
@@ -86,6 +88,7 @@ def report_to_sentry(session: Session, ended_jobs: Iterable[EndedJob]) -> None:
 def _has_ended_before(session: Session, job: EndedJob) -> bool:
     """Return whether the job was requeued after an earlier end, which has closed its check-in."""
     return any(
+        # A job that has ended without a lease has no ``run``, so the times are compared instead.
         outcome.finished_at < job.finished_at if job.run is None else outcome.run != job.run
         for outcome in session.executor.fetch(_SELECT_FINAL_OUTCOMES, {"job": job.job_id})
     )

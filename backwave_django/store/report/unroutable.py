@@ -1,4 +1,8 @@
-"""Unroutable jobs: which pumps may claim them next, and when they are quarantined."""
+"""Unroutable jobs: which pumps may claim them next, and when they are quarantined.
+
+A job is *unroutable* if the pump that has claimed it does not know its type or version, or cannot
+decode its arguments. ``unroutable_since`` is when that first happened.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -135,6 +139,8 @@ def _decide_unroutable_outcome(
     grace = session.settings.unroutable_grace
     if should_quarantine(reason, since=since, grace=grace, is_known=bool(capable_pumps), now=now):
         return outcome._replace(state=JobState.QUARANTINED, cause=Cause.UNROUTABLE, due_at=None)
+    # The job keeps the outcome's delay unless another pump can do better. None can if the arguments
+    # are at fault, if no pump knows the job, or if this pump knows it as well as any.
     if reason is UnroutableReason.ARGUMENTS or not capable_pumps or job.pump_id in capable_pumps:
         return outcome
     session.get_state(SkippedJobTypes).skip_job_type(job, until=now + MAX_UNROUTABLE_DELAY)

@@ -2,6 +2,9 @@
 
 The report has locked the jobs by then. Its own statement cannot do this, because it does not see
 the events and edges that were committed between its start and its locks.
+
+An *edge* is a row of ``Dependency``. A gathering job has one to each of its parts, which is *open*
+until that part has ended.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -67,6 +70,7 @@ def update_snoozed_jobs_from_waits(
         awaiting = (
             session.executor.execute(_MARK_JOBS_AWAITING, {"jobs": gathering}) if gathering else 0
         )
+        # Some of the jobs have not become ``awaiting``, so they can start now.
         if awaiting < len(due):
             announce_jobs_in_any_queue(session)
 

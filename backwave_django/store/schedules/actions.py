@@ -67,6 +67,7 @@ def save_runtime_schedule(
         updated, result = transitions.apply_runtime_save(row, spec, owner=owner, now=now)
         if updated is not None:
             _save_changes_and_log_skips(session, [(row, updated)])
+    # If the row was inserted just now, it already matches ``spec``, and so needed no update.
     is_new = updated is None and row.owner == owner and row.created_at == now
     return creation if is_new else result
 

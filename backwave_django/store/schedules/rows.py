@@ -1,6 +1,9 @@
 """Rows of schedules: read under a lock, written whole.
 
 The core decides how they change.
+
+A schedule is *active* if it is enabled and not retired, and it is *retired* once the code no longer
+declares it. Its ``shape`` is empty unless code has saved it at run time.
 """
 
 from collections.abc import Iterable, Sequence
@@ -87,6 +90,8 @@ _SELECT_NON_RUNTIME_SCHEDULES: Final = Statement(
     " AND s.enabled AND s.retired_at IS NULL ORDER BY s.name LIMIT %(limit)s",
     _StoredSchedule,
 )
+# The page begins after the time ``since`` and the name ``after``. A schedule with a ``problem`` is
+# included only if its job type is ``known`` to this pump.
 _SELECT_DUE_SCHEDULES: Final = Statement(
     _SELECT_SQL
     + _FROM_ACTIVE_SQL
@@ -197,6 +202,7 @@ def remove_schedule(session: Session, name: str) -> None:
 
 
 def _to_schedule_row(stored: _StoredSchedule) -> ScheduleRow:
+    """Divide the columns among a ``ScheduleRow``, its spec, and that spec's rule."""
     tags = "{}" if stored.tags in {None, "null"} else stored.tags
     values = stored._replace(tags=tags)._asdict()
     rule = ScheduleRule(**{name: values.pop(name) for name in ScheduleRule.__struct_fields__})

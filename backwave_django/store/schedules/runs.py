@@ -2,6 +2,9 @@
 
 A transaction locks the row of a schedule to enqueue a run or to trigger it. Under that lock, a
 decision applies only if the row is still as it was seen, and no scheduled time gets a second job.
+
+Here, a *run* is one scheduled time of a schedule. A *decision* is the driver's verdict on a due
+schedule: which time to enqueue, if any, and which times to skip.
 """
 
 from collections.abc import Iterable, Sequence
@@ -74,6 +77,7 @@ def load_due_schedules(
     until = query.until or now
     after = query.after
     has_non_runtime_schedules = False
+    # For the first page, the sweeps' shared check says whether any schedule is due at all.
     if after is None:
         pending = query_pending_sweeps(session, now=None)
         first_run_at = pending.first_run
@@ -108,7 +112,8 @@ def enqueue_runs(
     session: Session, decisions: Sequence[ScheduleDecision], *, now: datetime
 ) -> EnqueueRunsResult:
     """Enqueue or skip the due runs of schedules, as decided; see ``Store.enqueue_runs``."""
-    # This calls the author's code, which must neither hold the locks nor break the transaction.
+    # Recomputing a job's options, such as its limit key, calls the project's code. That must
+    # neither run while we hold locks nor break the transaction, so it comes first.
     specs = {
         due_run.expected_row.spec: recompute_schedule_job_options(due_run.expected_row).spec
         for due_run in decisions

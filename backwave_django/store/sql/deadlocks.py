@@ -52,6 +52,7 @@ def retry_after_deadlock(
                 try:
                     return operation(session, *args, **kwargs)
                 except _store_and_database_errors() as error:
+                    # ``stop_retrying_at_commit`` clears the variable when the transaction commits.
                     has_committed = not _is_retried_by_caller.get()
                     if has_committed or not is_deadlock(error):
                         raise

@@ -80,7 +80,8 @@ _MYSQL_TRANSIENT_CODES: Final = frozenset(
         *(1969, 3024),  # statement timeout
     }
 )
-#: The last one is any failed check of MariaDB, which also tests JSON that way.
+#: The errors for a value that a column refuses. 4025 is any failed check on MariaDB, which also
+#: validates JSON that way.
 _MYSQL_DATA_ERROR_CODES: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157, 4025})
 _MYSQL_FOREIGN_KEY_CODES: Final = frozenset({1217, 1451})
 _MYSQL_UNMIGRATED_CODES: Final = frozenset({1054, 1146, 1176})
@@ -262,6 +263,7 @@ def translate_error(error: Exception) -> StoreError:
     state = sqlstate(error)
     number = mysql_error_number(error)
     text = str(error if number is None else _unwrap_driver_error(error))
+    # These classes are refused values and violated constraints.
     if state and state[:2] in {"22", "23"}:
         # After its first line, PostgreSQL quotes the refused row, which has a job's arguments.
         text = text.partition("\n")[0]

@@ -21,12 +21,14 @@ logger = SafeLogger("backwave.store")
 P = ParamSpec("P")
 R = TypeVar("R")
 
+# If a lease's run already has an outcome, the lease gets the next free number.
 _RENUMBER_LEASE_RUNS: Final = Statement(
     """
 UPDATE {lease} SET run = (SELECT max(o.run) + 1 FROM {outcome} o WHERE o.job_id = {lease}.job_id)
 WHERE EXISTS (SELECT 1 FROM {outcome} o WHERE o.job_id = {lease}.job_id AND o.run = {lease}.run)
 """
 )
+# A job that has a lease, but is scheduled or has an older run, is made to match its lease.
 _SYNC_JOB_SQL: Final = """
 UPDATE {job} SET state = 'leased', run = (SELECT l.run FROM {lease} l WHERE l.job_id = {job}.id)
 WHERE state IN ('scheduled', 'leased') AND id """

@@ -4,6 +4,9 @@
 not. But it adds a table's primary key only after its rows, which tells a database without a name
 from one whose name is still to come. ``mysqldump`` writes the environment before the jobs, and
 SQLite's file is copied as a whole.
+
+An *environment* is the name in ``BACKWAVE["ENVIRONMENT"]``, which the database stores too; see
+``store.environment``.
 """
 
 from typing import Final

@@ -15,6 +15,7 @@ from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.statements import Statement
 
 #: Guards such as django-read-only judge a query by its first word, and let SET and SAVEPOINT pass.
+# So each script begins with this comment, which such a guard does not take for a read.
 _OPENING: Final = "/* writes */ "
 _READ_COMMITTED: Final = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 # Savepoints are numbered, so that a rollback never reaches one that an interrupted script has left.
@@ -95,6 +96,7 @@ def _collect_rows(executor: Executor, script: Statement[R]) -> Iterator[list[R]]
         result = execute(*arguments)
         cursor = arguments[-1]["cursor"]
         while True:
+            # A result with other columns belongs to a statement that is not the script's own.
             if [column.name for column in cursor.description or ()] == columns:
                 rows.extend(executor.values.rows(script, cursor))
             if not cursor.nextset():

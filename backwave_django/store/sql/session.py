@@ -24,8 +24,8 @@ from backwave_django.store.sql.statements import Dialect, Statement
 
 T = TypeVar("T")
 
-#: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
-#: enqueue can see that three times in a row.
+#: How often a transaction is tried if the rows that it competes for keep changing. When many
+#: transactions compete for a few unique keys, an ordinary enqueue can lose three times in a row.
 DEFAULT_MAX_TRIES: Final = 10
 
 
@@ -63,7 +63,8 @@ class BackendOperations(Dialect, ABC):
 
     def take_supersede_lock(self, executor: Executor, keys: Collection[str]) -> None:
         """Make other enqueues that supersede these keys wait until the commit."""
-        # The enqueue may go on to lock the key itself, and would then queue behind its own rivals.
+        # The lock has a name of its own. The enqueue may go on to lock the key itself, and would
+        # otherwise queue behind the rivals that are waiting for it.
         self.lock_unique_keys(executor, [f"supersede {key}" for key in keys])
 
     def lock_unique_keys(self, executor: Executor, keys: Collection[str]) -> None:

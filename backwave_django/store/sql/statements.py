@@ -108,6 +108,7 @@ _VALUE_LISTS: Final[dict[str, object]] = {
     "failing": _sql_list(sorted(FAILURE_KINDS)),
     "survived": _sql_list(sorted(PROCESS_SURVIVED_KINDS)),
 }
+# Matches a whole line that is a comment, or a comment at the end of a line.
 _SQL_COMMENT_PATTERN: Final = re.compile(r"^ *--.*\n| *--.*", re.MULTILINE)
 
 
@@ -276,6 +277,7 @@ def render_sql(text: str, database: Dialect) -> RenderedSql:
     ).strip()
     named = named.replace('"', database.quote)
     numbers = _NumberedParameters()
+    # Formatting with ``%`` looks up each parameter's name, so ``numbers`` also collects the names.
     numbered = (named % numbers).encode()
     return RenderedSql(named, named % _ColonParameters(), numbered, tuple(numbers))
 

@@ -63,6 +63,7 @@ def chunked_statement(text: str, rows: type[Any] = tuple, **forms: Any) -> State
                 **parameters,
                 **{name: lists[name][start : start + MAX_BATCH] for name in lists},
             }
+            # A write yields one empty row for each changed row, so that the caller can count them.
             results += (
                 executor.fetch(statement, chunk)
                 if is_select
@@ -135,6 +136,8 @@ def select_for_each_item(
 
     @cache
     def statement(count: int) -> Statement[Any]:
+        # Each copy of the SELECT gets its own parameters: ``%(value)s`` becomes ``%(value_0)s``,
+        # and so on.
         item_parameter = re.compile(rf"%\(({'|'.join(names)})\)s")
         parts = (item_parameter.sub(rf"%(\g<1>_{index})s", text) for index in range(count))
         return Statement("(" + ") UNION ALL (".join(parts) + ")", rows)
@@ -201,7 +204,8 @@ class SkipScan(Generic[R]):
     ) -> None:
         self._group_by = by
         self._page_size = page
-        # As a comparison of rows, this would read all entries before the one that it wants.
+        # For the columns a and b, this is "a > last_a OR a = last_a AND b > last_b". With the
+        # shorter "(a, b) > (...)", MySQL would read all entries before the one that it wants.
         after_last_group = " OR ".join(
             " AND ".join(
                 [

@@ -17,7 +17,8 @@ def atomic_preserving_exception(using: str, *, durable: bool) -> Iterator[None]:
     then replace the block's exception, which decides whether the job is retried or given up.
     """
     raised: list[BaseException] = []
-    # Cancelled ends the wait for a connection.
+    # ``Cancelled`` is among them, because it is raised in a job that is stopped while it waits for
+    # a connection.
     reconnect_errors: tuple[type[BaseException], ...] = (*database_errors(), Cancelled)
     try:
         with transaction.atomic(using=using, durable=durable):

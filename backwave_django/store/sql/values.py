@@ -105,6 +105,7 @@ class StringValueConverter(ValueConverter):
             return self._format_datetime_cached(value)
         if isinstance(value, list | tuple):
             return json.dumps([self.to_database_value(item) for item in value])
+        # This turns a subclass of ``str``, such as a member of an enumeration, into a plain string.
         return str(value) if isinstance(value, str) else value
 
     def _format_datetime(self, value: datetime) -> str:
@@ -131,6 +132,7 @@ def build_row_factory(
     field_types = _get_field_types(rows)
     make = _get_namedtuple_constructor(rows)
     first_type = next(iter(field_types.values()))
+    # The first field is a named tuple, which takes the first ``size`` columns.
     if hasattr(first_type, "_fields"):
         _, *others = field_types.items()
         field_types = _get_field_types(first_type) | dict(others)

@@ -32,7 +32,8 @@ from backwave_django.store.sql.values import StringValueConverter, ValueConverte
 _SERVER_TIMEOUT_FRACTION: Final = 0.8
 #: How long a pump's session may be idle outside of transactions.
 _IDLE_TIMEOUT_SECONDS: Final = 28_800
-#: The server sees no deadlock between a named lock and a row. It lasts this long at most.
+#: The longest wait for a named lock. The server does not detect a deadlock between a named lock and
+#: a row's lock, so only this timeout ends one.
 _LOCK_WAIT_SECONDS: Final = 3
 _IN_TRANSACTION_ERRNO: Final = 1568
 #: No limit. In a session, ``DEFAULT`` would mean the server's limit.
@@ -135,6 +136,7 @@ class MySQLPumpConnection(PumpConnection):
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
+        # A pump waits a sixth of a lease for the server, and the server gives up a little earlier.
         self._max_wait_seconds = round_up_timeout(
             lease_duration.total_seconds() / 6 * _SERVER_TIMEOUT_FRACTION
         )
@@ -154,10 +156,12 @@ class MySQLPumpConnection(PumpConnection):
         if text == self.begin:
             statements.insert(0, f"SET wait_timeout = {self._max_wait_seconds}")
         elif text in {"COMMIT", "ROLLBACK"}:
+            # A ROLLBACK clears an earlier error. A COMMIT keeps it, and so raises it below.
             self._transaction_error = self._transaction_error if text == "COMMIT" else None
             statements.append(f"SET wait_timeout = {_IDLE_TIMEOUT_SECONDS}")
 
         def send(cursor: Any) -> None:
+            # ``_connect`` has noted on the cursor whether statements may share a round trip.
             for sql in (
                 ["; ".join(statements)] if cursor.executemany_fallback == "multi" else statements
             ):
@@ -286,7 +290,8 @@ _EARLY_COMMIT_MESSAGE: Final = (
     "the database ended the job's transaction early, and may have committed its writes: do not "
     "change or truncate tables inside it"
 )
-#: A statement that commits before it runs, and so even if it fails.
+#: Matches a statement that commits the open transaction before it runs, and therefore even if it
+#: fails. The first line skips spaces and comments. Temporary tables cause no commit.
 _IMPLICIT_COMMIT_PATTERN: Final = re.compile(
     r"(?>(?:\s|/\*.*?\*/|(?:--|#)[^\n]*\n)*)"
     r"(?:ALTER|ANALYZE|BEGIN|COMMIT|LOCK|OPTIMIZE|RENAME|REPAIR|START|TRUNCATE"
@@ -350,6 +355,8 @@ def _raise_if_transaction_ends(connection: Any) -> Iterator[None]:
         with connection.execute_wrapper(watch_statement):
             yield
     except BaseException as error:
+        # The savepoint is lost when the transaction ends. If an error such as a deadlock explains
+        # that, and no statement has committed, the block's own exception is the right one.
         if (has_committed or not has_failed) and _release_savepoint_or_find_it_lost(
             connection, savepoint, default=has_committed
         ):

@@ -58,12 +58,15 @@ class MySQL(Database):
         ),
         "ids": SqlPlaceholder(_json_table_sql("?", _ID_COLUMNS) + " AS o"),
         "key_of": SqlPlaceholder(f"CONCAT('{queue_key('')}', ?)"),
+        # The table ``s`` of the running pumps, whose leases get a grace period after they expire;
+        # see ``store.maintenance.expired``.
         "spared": f"(SELECT p.id AS pump, u.until FROM {_json_table_sql('pumps', _ID_COLUMNS)} p"  # noqa: S608 - constants
         f" JOIN {_json_table_sql('untils', _TIME_COLUMNS)} u ON u.place = p.place) AS s",
         "take_shutdown_lock": "GET_LOCK(%(lock)s, 0)",
         "is_shutdown_lock_free": "IS_FREE_LOCK(%(lock)s)",
         "server_run": SERVER_RUN_SQL,
         "instant": SqlPlaceholder("%(?)s"),
+        # Statements get the current time as a parameter instead; see ``Dialect.has_sql_clock``.
         "now": "NULL",
         "clock": "UTC_TIMESTAMP(6)",
         "hours_since": SqlPlaceholder("TIMESTAMPDIFF(HOUR, ?, %(now)s)"),
@@ -94,6 +97,7 @@ class MySQL(Database):
         "bigint": "signed",
         "varchar": "char",
         "length": "char_length",
+        # A heartbeat records which server it has reached, and since when it has been that one.
         "note_server": f", server_since = IF(server = {_SERVER_ADDRESS}, server_since, %(now)s),"
         f" server = {_SERVER_ADDRESS}",
     }

@@ -57,7 +57,8 @@ _SELECT_CURRENTLY_HELD_KEYS: Final = chunked_statement(
 _INITIAL_COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
 _SET_TIMEOUTS: Final = Statement(SET_TIMEOUTS_SQL)
 _JOB_OF_LEASE_SQL: Final = "SELECT job_id AS id FROM {lease} WHERE id = %(lease)s"
-# Nobody ends a lease without the lock of its job, and heartbeats do not need that lock.
+# Finds the lease's job, locks it, and checks that the lease still exists. Locking the job is
+# enough, because nobody ends a lease without that lock, and it does not block heartbeats.
 _LOCK_JOB_OF_LEASE: Final = chain_statements(
     _JOB_OF_LEASE_SQL, lock_by_ids_sql("job", lock_mode="lock"), _JOB_OF_LEASE_SQL, rows=IdRow
 )
@@ -79,11 +80,13 @@ WHERE l.id = %(lease)s
 
 
 def _hash_lock_key(key: str) -> int:
+    """Return a hash of 63 bits, which fits a signed ``bigint``."""
     return int.from_bytes(blake2b(key.encode(), digest_size=8).digest()) >> 1
 
 
 def lock_unique_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock unique keys in sorted order until the transaction ends, waiting if necessary."""
+    # The fixed rows have even IDs, so an odd ID never collides with one.
     ids = [_hash_lock_key(key) | 1 for key in sorted(keys)]
     # A deadlock ends the caller's transaction, which the store cannot repeat. So enqueues of a
     # single key, which most are, wait their turn.
@@ -110,6 +113,7 @@ def lock_unique_key_holders(
     """
 
     def read_holders() -> dict[str, UUID | None]:
+        """Map each held key to its holder, or to ``None`` if that job is not to be locked."""
         rows = executor.fetch(_SELECT_KEY_HOLDERS, {"keys": sorted(keys)})
         return {key: job_id if started or not run else None for key, job_id, run in rows}
 
@@ -131,6 +135,7 @@ def lock_unique_key_holders(
         lock_unique_keys(executor, unheld_keys)
         locked |= unheld_keys
         current = read_holders()
+        # The key itself is the default, so that "no holder" differs from a holder that is ``None``.
         changed_keys = [key for key in keys if current.get(key, key) != previous.get(key, key)]
     return locked | {key for key, job_id in current.items() if job_id}
 
@@ -140,6 +145,7 @@ def try_lock_limit_keys(executor: Executor, keys: Sequence[str]) -> set[str]:
 
     Return the keys that were locked.
     """
+    # Each key uses the fixed row at or below its hash.
     row_ids = {key: _hash_lock_key(key) // _FIXED_ROW_SPACING * _FIXED_ROW_SPACING for key in keys}
     locked = {
         row_id for (row_id,) in executor.fetch(_TRY_LOCK_ROWS, {"ids": list(row_ids.values())})

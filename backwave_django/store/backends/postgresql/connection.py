@@ -89,7 +89,8 @@ def connect(
 
     options = {**options, "prepare_threshold": None}
     connection: psycopg.Connection[Any] = connect_as_django(using, options, on_open=install_timeout)
-    # psycopg changes this in wait(), so it is also the probe.
+    # psycopg sets autocommit by way of wait(), so this line also shows whether our wrapper is
+    # called.
     connection.autocommit = True
     if not is_timeout_installed:
         warn_once_of_library_api_change(
@@ -141,6 +142,7 @@ class PostgresPumpConnection(PumpConnection):
         super().__init__(using, database)
         self._application_name = application_name
         self._lease_duration = lease_duration
+        # A pump waits at most a sixth of a lease for the server.
         self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _MIN_TIMEOUT_MS)
         self._expects_pooler = pooler
         self._is_named_direct = is_named_direct
@@ -157,9 +159,8 @@ class PostgresPumpConnection(PumpConnection):
         try:
             return self._ensure_cursor().execute(text.encode())
         except ServerResponseTimeout as error:
-            if (
-                self._is_behind_pooler and text == self.begin
-            ):  # This is when a pooler assigns a session.
+            # A pooler assigns a session at BEGIN, so that is where a full pool makes us wait.
+            if self._is_behind_pooler and text == self.begin:
                 raise ServerResponseTimeout(f"{error}; {_FULL_POOL_ADVICE}") from None
             raise
 
@@ -174,7 +175,7 @@ class PostgresPumpConnection(PumpConnection):
         """Run statements in order, in one round trip and at one commit; return the rows of each."""
         if self._in_transaction or self.needs_transaction() or not psycopg.Pipeline.is_supported():
             return super().fetch_all(*queries)
-        # Between two syncs the server makes all statements one transaction.
+        # The server runs all statements of this pipeline as one transaction.
         with self._ensure_cursor().connection.pipeline():
             cursors = [
                 self._run_statement(*query, place=position)
@@ -327,6 +328,8 @@ class PostgresPumpConnection(PumpConnection):
         role = connections[self.using].settings_dict["OPTIONS"].get("assume_role")
         if role and local:  # Django has set it for the session
             settings["role"] = role
+        # One statement makes all settings. Each call has three parameters: name, value and
+        # ``local``.
         calls = ", ".join(
             f"set_config(${3 * number + 1}, ${3 * number + 2}, ${3 * number + 3})"
             for number in range(len(settings))
@@ -354,6 +357,8 @@ def format_array_literal(items: list[Any]) -> str:
         # Without an escape in it, only the brackets differ from JSON.
         if "\\" not in (text := json.encode(items).decode()):
             return "{" + text[1:-1] + "}"
+    # Each item becomes NULL, a bare UUID, or a quoted string with its backslashes and quotes
+    # escaped.
     literals = [
         "NULL"
         if item is None

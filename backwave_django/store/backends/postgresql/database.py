@@ -30,6 +30,8 @@ from backwave_django.store.sql.values import DjangoValueConverter, ValueConverte
 _IN_TRANSACTION_STATUSES: Final = range(1, 4)
 #: How long PostgreSQL may take to end a session; it takes a millisecond.
 _CLOSE_WAIT_SECONDS: Final = 0.25
+# Each advisory lock here has two numbers. The first is the OID of one of our tables, which keeps
+# the different kinds of locks apart.
 _LOCK_GATHERS: Final = Statement(
     "SELECT 1 FROM pg_advisory_xact_lock("  # noqa: S608 - a constant
     f"'{quoted_table_name('dependency')}'::regclass::oid::int, 0)"
@@ -77,7 +79,8 @@ class PostgreSQL(Database):
         "delete": DeletePlaceholder("DELETE FROM {table} WHERE id = ANY(%({ids})s)"),
         "texts": SqlPlaceholder("unnest(%(?)s::text[]) AS s(value)"),
         "ids": SqlPlaceholder("unnest(%(?)s::uuid[]) WITH ORDINALITY AS o(id, place)"),
-        # Those keys that this transaction has to itself until it ends.
+        # Tries to lock each limit key until the transaction ends, and lists the keys that it has
+        # locked.
         "locked": SqlPlaceholder(
             "unnest(%(?)s::text[]) AS k(key) WHERE pg_try_advisory_xact_lock("
             f"'{quoted_table_name('limit')}'::regclass::oid::int, hashtext(k.key))"
@@ -85,10 +88,13 @@ class PostgreSQL(Database):
         "take_shutdown_lock": f"pg_try_advisory_lock({_SHUTDOWN_LOCK_KEY})"
         " AND set_config('idle_session_timeout', '0', false) = '0'",
         "is_shutdown_lock_free": f"pg_try_advisory_xact_lock_shared({_SHUTDOWN_LOCK_KEY})",
-        # After a crash of one session, the postmaster lives on, but ends all other sessions and
-        # resets the statistics.
+        # A value that changes whenever the server has ended all sessions. Its start time is not
+        # enough: after a crash of one session, the postmaster lives on, but ends all other sessions
+        # and resets the statistics.
         "server_run": "concat(date_part('epoch', pg_postmaster_start_time()), ' ',"
         " (SELECT date_part('epoch', stats_reset) FROM pg_stat_bgwriter))",
+        # The table ``s`` of the running pumps, whose leases get a grace period after they expire;
+        # see ``store.maintenance.expired``.
         "spared": "unnest(%(pumps)s::uuid[], %(untils)s::timestamptz[]) AS s(pump, until)",
         "instant": SqlPlaceholder("%(?)s::timestamptz"),
         "now": "statement_timestamp()",
@@ -106,7 +112,8 @@ class PostgreSQL(Database):
         "steps_since": SqlPlaceholder(
             "floor(date_part('epoch', %(now)s::timestamptz - ?) / %(step)s)::int"
         ),
-        # A stored retry policy, or NULL if it is none: a cast that fails would end the claim.
+        # A job's stored retry policy, or NULL if the text does not look like one. The claim casts a
+        # part of it to a number, and a cast that fails would end the whole claim.
         "policy": SqlPlaceholder("substring(? FROM '^([0-9]{1,5}(;[0-9.e+-]+){4,5})')"),
     }
     has_lateral = True
@@ -151,6 +158,7 @@ class PostgreSQL(Database):
     def end_session(self, raw: Any) -> None:
         """Close a raw connection, and wait briefly until the server has closed its side."""
         if not raw.closed:
+            # A duplicate of the socket stays open, so that we can see when the server closes it.
             with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
                 # Closed here, because Django would give it back to its pool as it is.
                 raw.close()

@@ -18,7 +18,8 @@ from backwave_django.store.sql.values import StringValueConverter, ValueConverte
 _SHORT_BUSY_TIMEOUT_MS = 100
 
 
-#: One for each zone, since it learns how rows are read.
+#: Returns the one converter of a time zone. It is shared, because it caches how to build each
+#: statement's rows.
 get_sqlite_converter = cache(StringValueConverter)
 
 
@@ -31,6 +32,7 @@ class SqlitePumpConnection(PumpConnection):
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
+        # A pump waits at most a sixth of a lease for the write lock.
         self._max_wait_seconds = lease_duration.total_seconds() / 6
         self._wait_seconds = self._max_wait_seconds
         self._connection: sqlite3.Connection | None = None
@@ -83,6 +85,7 @@ class SqlitePumpConnection(PumpConnection):
             with self.transaction():
                 self.execute_many(statement, parameters)
         except sqlite3.OperationalError as error:
+            # The low byte is the primary error code, without the details of an extended one.
             if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
                 raise
             return False

@@ -44,6 +44,7 @@ class SQLite(Database):
         "spared": "(SELECT p.value AS pump, u.value AS until FROM json_each(%(pumps)s) p"
         " JOIN json_each(%(untils)s) u ON u.key = p.key) AS s",
         "instant": SqlPlaceholder("%(?)s"),
+        # Statements get the current time as a parameter instead; see ``Dialect.has_sql_clock``.
         "now": "NULL",
         # SQLite 3.35 has only milliseconds. It truncates, so nothing is due in the future.
         # The Z tells the clock from stored instants, which may be in another zone.
@@ -51,8 +52,9 @@ class SQLite(Database):
         "hours_since": SqlPlaceholder("CAST((julianday(%(now)s) - julianday(?)) * 24 AS INTEGER)"),
         "true": "1",
         "false": "0",
-        # SQLite takes a partial index only if its condition stands in the text, word by word, and
-        # Django 5.2 and 6.1 write the one of open edges differently.
+        # A dependency that is not settled yet. SQLite uses a partial index only if the statement
+        # repeats its condition word for word, and Django 5.2 and 6.1 write this condition
+        # differently. So both spellings are here.
         "open": SqlPlaceholder("(NOT ?.settled AND ?.settled = 0)"),
         "json": SqlPlaceholder("%(?)s"),
         "text": SqlPlaceholder("?"),
@@ -62,6 +64,7 @@ class SQLite(Database):
         ),
     }
     has_one_writer = True
+    # This deletes nothing, but any write takes the database's write lock.
     take_write_lock = Statement("DELETE FROM {settle} WHERE 0")
     time_limit = staticmethod(time_limits.sqlite_time_limit)
 
