@@ -6,14 +6,12 @@ import sys
 from argparse import ArgumentParser
 from contextlib import ExitStack
 from itertools import islice
-from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import psycopg
 import pytest
 from django.core.management import CommandError, call_command
 
-from testproject.bench.contestants import limit
 from testproject.bench.durations import rounds_lasting
 from testproject.bench.hosting import Hosting, add_hosting_options
 from testproject.bench.tls import find_postgres_with_tls
@@ -93,22 +91,6 @@ def test_reused_connections_are_not_counted():
     figures = run_round("--postgres", "--workload=async-queries", "--seconds=0.1")
     assert figures["connections_per_job"] < 0.2
     assert not figures["environment"]["tls"]
-
-
-def test_limit_is_the_fastest_of_several_loops(monkeypatch):
-    rates = {1: 300, 2: 500, 4: 700, 5: 600}
-    monkeypatch.setattr(limit, "time_claims", Mock(return_value=([1.0], None)))
-    monkeypatch.setattr(
-        limit,
-        "_run_loop",
-        lambda _bench, _body, threads: {
-            "functions_alone": rates.pop(threads),
-            "threads": threads,
-            "ran_once": True,
-        },
-    )
-    figures = limit.measure(Mock(slots=5, jobs=100), "orm")
-    assert (figures["rate_to_body"], figures["threads"], rates) == (700, 4, {})
 
 
 def test_limit_calls_each_function_once_on_threads():

@@ -58,7 +58,7 @@ DIFFERENCES = (
         changes={"(broker|clock|rusage|total) .+": ""},
     ),
     Difference(
-        "other commands raise an error",
+        "other built-in commands raise an error",
         ("ask:scheduled", "ask:revoked", "ask:conf", "ask:clock", "ask:report"),
         changes={".+": "raises UsageError"},
     ),
