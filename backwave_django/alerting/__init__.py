@@ -2,6 +2,9 @@
 
 The check is not a job, because stopped pumps could not run it. Each ``runpumps`` command checks
 once a minute. If none does, web processes take over.
+
+A *report* tells the recipient that a problem has begun or is over. It stays in the *outbox*, which
+is part of the stored alert state, until it has been delivered.
 """
 
 from __future__ import annotations
@@ -71,6 +74,7 @@ def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
             keeps_refusing = isinstance(error, DeliveryRefused) and checked.has_delivery_failed
             if not keeps_refusing or len(checked.outbox) == 1:
                 raise
+            # The delivery has failed before, and one of several reports may be to blame.
             _deliver_singly(incidents.list_reports_to_try_singly(checked), now)
 
 
@@ -127,8 +131,9 @@ class _OutageAwareAlertChecker:
         """Check for alerts, or report that the database is unavailable."""
         now = timezone.now().astimezone(UTC)  # The database's clock may be out of reach.
         try:
-            read_with_timeout(bool)  # An unresponsive server would block the check forever.
-            if self._outage.last_seen:
+            # This only tests the server, because one that hangs would block the check forever.
+            read_with_timeout(bool)
+            if self._outage.last_seen:  # The previous check found the database unavailable.
                 merge = partial(incidents.merge_states, other=self._outage)
                 notices.update_alert_state(merge, now=now)
             check_and_send_alerts()
@@ -150,6 +155,7 @@ class _OutageAwareAlertChecker:
         self._outage = incidents.mark_delivered(self._outage, reports)
 
     def _record_available_database(self, now: datetime) -> None:
+        """Record a check without an outage, and leave all reporting to the stored state."""
         self._outage = replace(incidents.apply_check(self._outage, [], now=now), outbox=())
 
 

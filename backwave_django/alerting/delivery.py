@@ -61,6 +61,7 @@ def deliver(
         call.add_done_callback(finish_late)
         raise DeliveryFailed(f"no response within {DELIVERY_TIMEOUT.total_seconds():g} seconds")
     if (error := call.exception()) is not None:
+        # Only a project's own function counts as refusing. An email to the admins just fails.
         error_class = DeliveryFailed if get_config().alerts == ADMINS else DeliveryRefused
         raise error_class(f"{type(error).__name__}: {error}") from error
     on_delivered()
@@ -89,7 +90,8 @@ def _send(reports: Sequence[Report[Alert]], now: datetime) -> None:
         return
     function = import_string(recipient)
     alerts = [report.alert for report in reports if not report.is_resolved]
-    # A function may page somebody whenever it is called, so it must ask for the good news.
+    # A function may page somebody whenever it is called. So it is told of resolved alerts only if
+    # it has a parameter for them.
     if _has_resolved_parameter(function):
         resolved = [report.alert for report in reports if report.is_resolved]
         result = function(alerts, resolved=resolved)

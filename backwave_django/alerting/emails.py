@@ -37,6 +37,7 @@ def mail_admins(reports: Sequence[Report[Alert]], *, now: datetime) -> None:
         f"{settings.EMAIL_SUBJECT_PREFIX}{subject}",
         "\n".join(map(escape_control_chars, lines)),
         settings.SERVER_EMAIL,
+        # An entry of ADMINS is either an address or a pair of a name and an address.
         [admin[1] if isinstance(admin, list | tuple) else admin for admin in settings.ADMINS],
     )
     has_mailers = django.VERSION >= (6, 1) and hasattr(settings, "MAILERS")
