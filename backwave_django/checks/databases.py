@@ -59,9 +59,7 @@ def check_database_server(
 
     ``migrate`` and ``runpumps`` run it too.
     """
-    if conf.get_setting_problems() or (alias := conf.get_config().database) not in (
-        databases or ()
-    ):
+    if (alias := _find_alias_to_check(databases)) is None:
         return []
     connection = connections[alias]
     if connection.vendor == "mysql":
@@ -87,9 +85,7 @@ def check_guarantees_hold(
     *, databases: Sequence[str] | None = None, **_kwargs: object
 ) -> list[checks.CheckMessage]:
     """Report the server's settings that can lose jobs, or run them twice."""
-    if conf.get_setting_problems() or (alias := conf.get_config().database) not in (
-        databases or ()
-    ):
+    if (alias := _find_alias_to_check(databases)) is None:
         return []
     from backwave_django.checks.durability import warn_of_risky_settings  # noqa: PLC0415
 
@@ -101,9 +97,7 @@ def check_routers_allow_migrations(
     *, databases: Sequence[str] | None = None, **_kwargs: object
 ) -> list[checks.CheckMessage]:
     """Report a router that lets ``migrate`` record our migrations without making the tables."""
-    if conf.get_setting_problems() or (alias := conf.get_config().database) not in (
-        databases or ()
-    ):
+    if (alias := _find_alias_to_check(databases)) is None:
         return []
     if _can_migrate_backwave_tables(alias):
         return []
@@ -117,6 +111,14 @@ def check_routers_allow_migrations(
             id="backwave.W055",
         )
     ]
+
+
+def _find_alias_to_check(databases: Sequence[str] | None) -> str | None:
+    """Return the jobs' database, if the settings are valid and it is among ``databases``."""
+    if conf.get_setting_problems():
+        return None
+    alias = conf.get_config().database
+    return alias if alias in (databases or ()) else None
 
 
 def _can_migrate_backwave_tables(alias: str) -> bool:
@@ -137,6 +139,7 @@ def _check_table_routing(config: conf.Config) -> CheckMessages:
         for alias, database_settings in connections.settings.items()
     }
     allowed = [alias for alias in database_names if _can_migrate_backwave_tables(alias)]
+    # An alias with the same NAME is taken to be another way to reach the same database.
     if allowed and all(
         database_names[alias] != database_names[config.database] for alias in allowed
     ):
@@ -191,6 +194,7 @@ def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> 
 
 def _sqlite_timeout_seconds(options: Mapping[str, Any]) -> float:
     """Return how long a connection waits for the write lock. The pragma overrides the option."""
+    # This finds both busy_timeout = N and busy_timeout(N). The last one counts, in milliseconds.
     pragmas = re.findall(r"(?i)busy_timeout\s*[=(]\s*(\d+)", str(options.get("init_command", "")))
     timeout = int(pragmas[-1]) / 1000 if pragmas else options.get("timeout")
     return timeout if isinstance(timeout, int | float) else 0

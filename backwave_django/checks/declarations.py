@@ -37,6 +37,7 @@ from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SU
 READ_COMMITTED = 2
 #: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
 _MAX_RECOMMENDED_THREADS: Final = 200
+#: A placeholder that was never filled in, such as ``{}``, ``{order.id}``, ``%s`` or ``%(id)d``.
 _PLACEHOLDER_PATTERN: Final = re.compile(r"\{[\w.]*\}|%(\(\w+\))?[sd]\b")
 
 
@@ -70,8 +71,13 @@ def check_likely_job_type_mistakes() -> CheckMessages:
 
 
 def _find_likely_mistakes(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
+    """Yield a problem and a hint for each mistake, as the ``_find_`` functions below do.
+
+    Most mistakes are *literals*: fixed strings where a value from the job's arguments was meant.
+    """
     name = job_type.wire_name
     with suppress(ConfigurationError):  # Another check reports it.
+        # A job name that is also the name of a queue was probably meant to choose that queue.
         if name != job_type.queue and name in get_config().queues:
             yield f"runs in queue {job_type.queue!r}.", f'To choose a queue, pass queue="{name}".'
     yield from _find_literal_unique_key(job_type)
@@ -99,6 +105,7 @@ def _find_literal_limit_keys(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
             continue
         problem = f"has a limit whose key is used as it is: {limit.key!r}."
         if meant := find_meant_parameters(limit.key, job_type.parameters.names):
+            # This is the text before the first placeholder, such as "tenant:" in "tenant:{id}".
             prefix = re.match(r"[\w.:-]+(?=[{%<$])", limit.key)
             pattern = f"{prefix[0]}*" if prefix else f"{meant[0]}:*"
             spelling = f'Limit("{pattern}", ..., by={spell_key_source(meant)})'
@@ -125,6 +132,7 @@ def _find_primary_key_as_subject(job_type: AnyJobType) -> Iterator[tuple[str, st
     """Report ``about="order_id"``, which stores "42" and so does not lead to an order."""
     name = job_type.about
     if isinstance(name, str) and (match := re.fullmatch(r"(?:(\w+)_)?(?:id|pk)", name)):
+        # From "order_item_id", this makes "orderitem", to look for a model of that name.
         meant = (match[1] or "").replace("_", "")
         models = (model.__name__ for model in apps.get_models())
         model = next((each for each in models if each.lower() == meant), "YourModel")

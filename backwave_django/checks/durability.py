@@ -92,6 +92,7 @@ def _read_sqlite_settings(cursor: Any, name: str) -> list[tuple[str, object]]:
     cursor.execute("SELECT * FROM pragma_synchronous, pragma_journal_mode, pragma_read_uncommitted")
     synchronous, journal_mode, read_uncommitted = cursor.fetchone()
     return [
+        # Options such as nolock are in the query string of a file: URI.
         *(parse_qsl(urlsplit(name).query) if name.startswith("file:") else ()),
         ("synchronous", {0: "off", 1: "normal"}.get(synchronous, "full")),
         ("journal_mode", journal_mode),
@@ -168,6 +169,7 @@ def _check_row_security(connection: Any) -> Iterator[checks.Warning]:
 
 
 def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks.Info]:
+    # With an interval of 0, the server does not check for a vanished client during a statement.
     is_unset = values.get("client_connection_check_interval") == "0"
     is_named_direct = get_config().direct_database == connection.alias
     if (
@@ -187,7 +189,10 @@ def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks
 
 
 def is_behind_pooler(connection: Any) -> bool:
-    """Ask through Django's cursor, because callers expect Django's errors in an outage."""
+    """Return whether a PostgreSQL connection goes through a pooler.
+
+    This uses Django's cursor, because callers expect Django's errors in an outage.
+    """
     from backwave_django.store.backends.postgresql.endpoints import is_direct_sql  # noqa: PLC0415
 
     with connection.cursor() as cursor:

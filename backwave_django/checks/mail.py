@@ -105,6 +105,7 @@ def check_emails_for_failed_tasks(config: conf.Config) -> CheckMessages:
 
 
 def _emails_errors(logger: logging.Logger) -> bool:
+    """Return whether an error that ``logger`` logs reaches a handler that emails the admins."""
     current = logger if logger.isEnabledFor(logging.ERROR) else None
     while current is not None:
         for handler in current.handlers:

@@ -16,7 +16,9 @@ MIN_SERVER_VERSION: Final = {False: (8, 4), True: (10, 11, 5)}
 #: An outcome has an output of up to 1 MiB, which escapes can double, and a traceback.
 _MIN_PACKET_BYTES: Final = 4 * 1024 * 1024
 _SELECT_LIMIT_VARIABLE: Final = "sql_select_limit"
+#: The values that show a cluster in which several servers may accept writes.
 _MULTI_PRIMARY_VARIABLES: Final = {"wsrep_on": "ON", "group_replication_single_primary_mode": "OFF"}
+#: This finds nothing until the migrations have created ``backwave_lock``.
 _SELECT_TABLE_ENGINES_AND_COLLATIONS: Final = """
 SELECT table_name, engine, table_collation FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name LIKE 'backwave%' AND EXISTS (
@@ -75,7 +77,8 @@ def check_mysql_server(connection: Any) -> Iterator[checks.CheckMessage]:
         "max_allowed_packet = 16M": max_packet < _MIN_PACKET_BYTES,
         "binlog_format = ROW": has_binlog and binlog_format == "STATEMENT",
     }
-    for setting in filter(is_violated_by_requirement.get, is_violated_by_requirement):
+    violated = [setting for setting, is_unmet in is_violated_by_requirement.items() if is_unmet]
+    for setting in violated:
         yield checks.Error(
             f"The server's {setting.split()[0]} is not compatible with Backwave.",
             hint=f"Set {setting} on the server.",
@@ -101,6 +104,7 @@ def _check_risky_server_variables(connection: Any) -> Iterator[checks.CheckMessa
             [(_SELECT_LIMIT_VARIABLE, *_MULTI_PRIMARY_VARIABLES)],
         )
         variables = dict(cursor.fetchall())
+    # Without a limit, the variable has a huge value.
     if int(variables[_SELECT_LIMIT_VARIABLE]) < 2**63:
         yield checks.Warning(
             "sql_select_limit truncates query results.",

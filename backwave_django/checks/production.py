@@ -61,15 +61,22 @@ def _seems_pooled(wrapper: Any, config: conf.Config, *, may_connect: bool) -> bo
     if str(wrapper.settings_dict["PORT"]) == _PGBOUNCER_PORT:
         return True
     lacks_cursors = bool(wrapper.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"))
+    # Transaction poolers need that setting. DIRECT_DATABASE names the alias that bypasses them.
     if wrapper.alias != config.database:
         return lacks_cursors and wrapper.alias != config.direct_database
     if wrapper.alias == config.direct_database:
-        # With cursors, this states session mode. Without them, it states that there is no pooler.
+        # The project names the jobs' own database as direct. With server-side cursors, that stands
+        # for a session pooler. Without them, it says that there is no pooler at all.
         return not lacks_cursors
+    # A separate direct connection implies that this one is not direct.
     return lacks_cursors or bool(config.direct_database or config.direct_url)
 
 
 def _find_unreused(config: conf.Config) -> CheckMessages:
+    """Yield a note for each database whose connections the default mode cannot reuse.
+
+    That mode is ``CONNECTIONS = "fresh"``. An *obstacle* is the reason why it cannot.
+    """
     # These imports are late, because every process registers the checks.
     from backwave_django.pumps.sessions.churn import Obstacle  # noqa: PLC0415
     from backwave_django.pumps.sessions.pool import find_configured_obstacle  # noqa: PLC0415

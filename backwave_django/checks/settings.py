@@ -127,6 +127,7 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
     unserved_job_types = [
         job_type for job_type in registry.all() if job_type.queue not in config.queues
     ]
+    # The registry has a source of further job types only if Celery uses Backwave as its broker.
     celery_queues = registry.source.queues() if registry.source else set()
     queues = sorted(
         celery_queues.union(job_type.queue for job_type in unserved_job_types) - config.queues
@@ -136,7 +137,8 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
     group = config.groups.get("default") or next(iter(config.groups.values()))
     # With weights, no queue starves. A group that has a strict order keeps it.
     weights = dict.fromkeys([*group.queues, *queues], 1) | dict(group.weights or {})
-    value = list(weights) if group.weights is None and len(group.queues) > 1 else weights
+    has_strict_order = group.weights is None and len(group.queues) > 1
+    value = list(weights) if has_strict_order else weights
     value_json = json.dumps(value, ensure_ascii=False)
     yield checks.Warning(
         _format_unserved_queues_warning(
@@ -189,6 +191,8 @@ def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
     """Report a project with django-tenants whose jobs would run without their tenant, or never."""
     if not apps.is_installed("django_tenants"):
         return
+    # CARRY lists the values that pass from the enqueuing code to the job. Any entry that mentions a
+    # tenant or a schema is taken to carry the tenant.
     carry_repr = repr(dict(config.carry)).lower()
     if _is_backwave_in_tenant_apps():
         yield checks.Error(
