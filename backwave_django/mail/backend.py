@@ -137,9 +137,13 @@ class EmailBackend(BaseEmailBackend):
         encoded = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
         enqueue = send_mail.options(queue=self.queue, about=about).enqueue
         if len(encoded) <= _PART_CHARS:
+            # Pumps of earlier releases do not know the argument "packed", and so leave the job
+            # alone.
             extra_kwargs = {} if is_readable_by_old_pumps(fields, encoded) else {"packed": True}
             enqueue(self.using, encrypt_if_configured(fields), **extra_kwargs)
             return
+        # A large mail is stored in pieces beside its job. The payload has only their number, and a
+        # summary for searches.
         starts = range(0, len(encoded), _PART_CHARS)
         parts = [
             encode(encrypt_if_configured(encoded[start : start + _PART_CHARS]), where="the mail")
@@ -156,7 +160,7 @@ class EmailBackend(BaseEmailBackend):
 def _is_called_by_log_handler() -> bool:
     """Return whether a logging handler is the caller.
 
-    Its mail as a job could fail in a loop.
+    If a job sent that mail and failed, the error would be logged and cause another mail, forever.
     """
     frame = currentframe()
     while frame is not None:

@@ -56,6 +56,7 @@ class DeserializedEmail(EmailMessage):
     It has the same ``Date`` and ``Message-ID`` in each attempt.
     """
 
+    #: The headers ``Date`` and ``Message-ID``, as they were when the mail was enqueued.
     _stamps: dict[str, str]
 
     def message(self, **options: Any) -> Any:
@@ -68,6 +69,7 @@ class DeserializedEmail(EmailMessage):
 
     def __getattr__(self, name: str) -> Any:
         """Raise ``GiveUp`` if a backend reads an attribute that the job could not store."""
+        # ``_lost`` has the names of those attributes. Outside a job, they are simply missing.
         if name in vars(self).get("_lost", ()) and current() is not None:
             raise GiveUp(f"the email backend reads message.{name}, which jobs cannot store")
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
@@ -105,6 +107,7 @@ def serialize_message(message: EmailMessage) -> dict[str, Any]:
             str(name): _serialize_header(item, name) for name, item in message.extra_headers.items()
         },
         **contents,
+        # This marks a message that has alternatives, but whose class does not render them.
         "is_plain": bool(alternatives) and not isinstance(message, EmailMultiAlternatives),
         **_serialize_extra_attributes(message),
     }
@@ -142,6 +145,7 @@ def deserialize_message(fields: dict[str, Any]) -> DeserializedEmail:
 def _find_overridden_render_method(message_class: type) -> str | None:
     """Return the name of a rendering method that this email class overrides, or ``None``."""
     for name in _DJANGO_ATTRIBUTES:
+        # Any private method of Django's class, except a special one, counts as rendering.
         renders = name in {"message", "recipients"} or (name[0] == "_" and name[1] != "_")
         method = getattr(message_class, name, None)
         if (
@@ -222,11 +226,13 @@ def _serialize_extra_attributes(message: EmailMessage) -> dict[str, Any]:
     """
     extra: dict[str, object] = {}
     unstorable = []
+    # Anymail marks an attribute without a value as UNSET. Without Anymail, any unique object does.
     unset = getattr(sys.modules.get("anymail.utils"), "UNSET", extra)
     for name in sorted(set(dir(message)) - _STANDARD_ATTRIBUTES - _TRANSIENT_ATTRIBUTES):
         static = getattr_static(message, name, None)
         is_known = name in _DJANGO_ATTRIBUTES or name in _ANYMAIL_ATTRIBUTES
         is_descriptor = name not in vars(message) and hasattr(type(static), "__get__")
+        # Skip Python's special attributes and Django's methods.
         if name.startswith("__") or (
             name in _DJANGO_ATTRIBUTES and is_descriptor and isroutine(static)
         ):
@@ -235,6 +241,7 @@ def _serialize_extra_attributes(message: EmailMessage) -> dict[str, Any]:
             unstorable.append(name)
             continue
         value = getattr(message, name, unset)
+        # Skip an attribute that has no value, or still has Django's default.
         if value is unset or (
             name in _DJANGO_ATTRIBUTES and value == getattr(EmailMultiAlternatives, name)
         ):

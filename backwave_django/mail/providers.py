@@ -71,12 +71,15 @@ def _send(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int
             if reason := _reason_not_to_retry(error, message):
                 raise GiveUp(f"{reason}: {type(error).__name__}") from error
             raise
+        # The provider has answered for each recipient, so these statuses decide and not the error.
         if any(reply.state == "sent" for reply in statuses.values()):
             logger.exception("an Anymail post_send receiver failed after the mail was sent")
         sent = 1
     status = vars(message).get("anymail_status")
+    # Anymail has handled the mail, but has neither sent it nor raised an error.
     if sent == 0 and status is not None and not backend.fail_silently:
         raise Cancelled("a receiver of Anymail's pre_send cancelled the mail")
+    # The provider, which Anymail calls the ESP, has responded, but lists no recipient.
     if sent and status is not None and status.esp_response is not None and not status.recipients:
         raise GiveUp("the provider accepted no recipient")
     replies.add(_read_recipient_statuses(backend, message), is_complete=sent != 0)
@@ -98,8 +101,10 @@ def _read_recipient_statuses(backend: Any, message: EmailMessage) -> dict[str, R
         backend, anymail_status.esp_response
     ):
         unsent.add("unknown")
-    is_sent = not set(statuses.values()) <= unsent
-    # Mailjet and Postmark give their reasons with HTTP 400 and 422, and Anymail raises nothing.
+    is_sent = any(status not in unsent for status in statuses.values())
+    # The status "failed" allows a retry, unless somebody already has the mail or the HTTP status is
+    # permanent. Mailjet and Postmark give their reasons with HTTP 400 and 422, for which Anymail
+    # raises nothing.
     refused = (
         unsent
         if is_sent or _http_status(message) in _PERMANENT_HTTP_STATUSES
@@ -135,9 +140,8 @@ def _reason_not_to_retry(error: Exception, message: EmailMessage) -> str | None:
     """Return why a retry after this error is useless or harmful, or ``None`` if it may help."""
     anymail = sys.modules.get("anymail.exceptions")
     if anymail is None or not isinstance(error, anymail.AnymailError):
-        return (
-            _PERMANENT_REFUSAL_MESSAGE if smtp.is_permanent_refusal(error) else None
-        )  # It may wrap an SMTP backend.
+        # The backend may be a wrapper around an SMTP backend.
+        return _PERMANENT_REFUSAL_MESSAGE if smtp.is_permanent_refusal(error) else None
     if isinstance(response := error.response, dict):  # Amazon SES
         first, *_ = response.get("BulkEmailEntryResults") or [{}]
         code = first.get("Status") or response.get("Error", {}).get("Code", "")
@@ -149,9 +153,8 @@ def _reason_not_to_retry(error: Exception, message: EmailMessage) -> str | None:
     is_message_error = isinstance(
         error, tuple(getattr(anymail, name) for name in _PERMANENT_ANYMAIL_ERRORS)
     )
-    has_invalid_parameters = (
-        type(error.__cause__).__name__ == "ParamValidationError"
-    )  # of Amazon's client
+    # Amazon's client library raises this class.
+    has_invalid_parameters = type(error.__cause__).__name__ == "ParamValidationError"
     if is_message_error or has_invalid_parameters or error.status_code in _PERMANENT_HTTP_STATUSES:
         return _PERMANENT_REFUSAL_MESSAGE
     if _http_status(message) in range(HTTPStatus.OK, HTTPStatus.MULTIPLE_CHOICES):

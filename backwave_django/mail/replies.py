@@ -72,6 +72,7 @@ class DeliveryStatuses:
     """
 
     def __init__(self, ctx: JobContext) -> None:
+        # The token counts the job's runs, and the first run has no earlier replies to read.
         stored = (
             inputs.read_input(ctx.job_id, label=_STORED_REPLIES_LABEL)
             if ctx.lease_token > 1
@@ -115,6 +116,7 @@ class DeliveryStatuses:
             inputs.store_input(
                 self._ctx.job_id,
                 [encode(rows, where="the replies", limit=2 * MAX_MAIL_BYTES)],
+                # The padded numbers make the labels sort in the order in which they were saved.
                 label=f"{_STORED_REPLIES_LABEL}{self._ctx.lease_token:09} {self._save_count:09} ",
                 now=ports.get_ports().now(),
             )

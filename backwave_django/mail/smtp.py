@@ -69,6 +69,9 @@ def deliver_via_smtp(backend: Any, message: EmailMessage, replies: DeliveryStatu
     """Send a mail to the recipients who still lack it.
 
     Return 0 if the backend did not send it.
+
+    This calls the backend again as long as each call settles some recipients and leaves others
+    untried.
     """
     recipient_count = len(set(map(str, message.recipients())))
     while True:
@@ -77,6 +80,8 @@ def deliver_via_smtp(backend: Any, message: EmailMessage, replies: DeliveryStatu
             sent: int = backend.send_messages([message])
         except BaseException as error:
             replies.add(recorder.replies)
+            # A ValueError on an open connection is about the mail itself. An error that is an
+            # OSError too, such as a bad certificate, is about the connection.
             if isinstance(error, ValueError) and not isinstance(error, OSError) and recorder.opened:
                 raise GiveUp("Django cannot write this mail, or one of its addresses") from error
             if not (isinstance(error, _REFUSAL_ERRORS) and recorder.replies):
@@ -84,12 +89,13 @@ def deliver_via_smtp(backend: Any, message: EmailMessage, replies: DeliveryStatu
             # A subclass that sends to one recipient after another has stopped at this refusal.
             has_more = len(replies.in_states("sent", "waiting", "refused")) < recipient_count
             if not (has_more and recorder.has_reply_in_state("refused")):
-                return 1
+                return 1  # The recorded replies decide whether the job succeeds.
         else:
             replies.add(recorder.replies, is_complete=sent != 0)
             hit_recipient_limit = any(
                 reply.code in _TOO_MANY_RECIPIENTS_CODES for reply in recorder.replies.values()
             )
+            # If the server takes only so many recipients at a time, the next call has the rest.
             if not (hit_recipient_limit and recorder.has_reply_in_state("sent")):
                 return sent or len(recorder.replies)
 
@@ -166,6 +172,7 @@ def _wrap_method(owner: object, name: str, wrapper: Callable[..., object]) -> No
     Wrappers do not nest.
     """
     current = getattr(owner, name)
+    # If the method is already wrapped, take the original one out of that wrapper.
     method = current.args[1] if isinstance(current, partial) else current
     setattr(owner, name, partial(wrapper, owner, method))
 

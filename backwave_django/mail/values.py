@@ -60,14 +60,16 @@ def _serialize_scalar(value: object, *, where: str) -> Any:
         return bytes(value)
     if isinstance(value, Promise):
         value = str(value)
+    # A member of an enum can be replaced by its value if both print the same.
     if isinstance(value, Enum) and isinstance(value, str | int) and str(value) == str(value.value):
         value = value.value
     if isinstance(value, str) and not isinstance(value, Enum):
+        # This turns a subclass, such as SafeString, into a plain string.
         text = str.__str__(value)
         if is_storable(text):
             return text
         return {TYPE_TAG_KEY: "text", "value": text.encode(errors="surrogatepass")}
-    encode(value, where=where)
+    encode(value, where=where)  # This only checks that the value can be stored.
     return value
 
 
@@ -92,6 +94,7 @@ def _serialize_mime_part(part: Message) -> dict[str, object]:
         "kind": next(name for name, kind in _MIME_PART_CLASSES.items() if isinstance(part, kind)),
         "is_modern": isinstance(part.policy, email.policy.EmailPolicy),
         "headers": [
+            # The last item says whether the header is a parsed object, which has a name.
             (name, item.encode() if isinstance(item, Header) else item, hasattr(item, "name"))
             for name, item in headers
         ],
