@@ -16,7 +16,8 @@ from backwave_django.monitor.formats import format_number
 
 def started_at_most_once_jobs() -> QuerySet[Job]:
     """Return the ended jobs that have started with ``at_most_once``, for the caller to narrow."""
-    # A claim sets the column. If it ends in quarantine, it has not called the function.
+    # A claim sets ``at_most_once``, and only an ended job has a cause. A quarantined job was
+    # claimed, but its function was not called.
     jobs = Job.objects.using(get_config().database).filter(at_most_once=True, cause__isnull=False)
     return jobs.exclude(state=JobState.QUARANTINED.value)
 

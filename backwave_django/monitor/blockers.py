@@ -53,8 +53,8 @@ class BlockerKind(StrEnum):
 class Blocker(NamedTuple):
     """Something that keeps jobs from starting, until ``ends_at`` if its end is known.
 
-    ``subject`` names the queue, job type or limit key. ``is_busy`` means that it only takes the end
-    of a running job. ``describe`` returns whole sentences, and may query the database.
+    ``subject`` names the queue, job type or limit key. ``is_busy`` means that the blocker goes away
+    as soon as a running job ends. ``describe`` returns whole sentences, and may query the database.
     """
 
     kind: BlockerKind
@@ -90,6 +90,7 @@ class BlockerFinder:
         self._clock = clock
         self._pause_details = pause_details
         self._read_holders = cache(_read_jobs_holding_limit)
+        # These assignments fill the cached properties below, which then read nothing.
         if queue_rows is not None:
             self._queue_rows = queue_rows
         if limits is not None:

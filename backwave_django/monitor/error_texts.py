@@ -66,6 +66,7 @@ def mask_error_texts(
     unread: defaultdict[UUID, list[ErrorText]] = defaultdict(list)
     for error in errors:
         cached = _cache.get(error)
+        # A cached text is valid only while the same declaration says which arguments are secret.
         if cached and cached.job_type is registry.declared(cached.wire_name):
             masked[error] = cached.text
         else:

@@ -2,6 +2,13 @@
 
 The queries read an index that has only failing jobs, and count up to ``COUNT_LIMIT`` jobs of each
 failure. So their cost does not depend on the number of successful jobs.
+
+A *failure*, or failure group, is a job type together with a fingerprint. In a *trial requeue*, an
+operator requeues only the first few jobs of a failure. That is unrelated to the trial of a suspect.
+
+In the SQL, ``f`` is a failure, ``j`` is one of its jobs, ``n`` and ``l`` are its newest jobs, and
+``%(print)s`` is a fingerprint. See ``Statement`` for the variants ``without_lateral`` and
+``stepwise``.
 """
 
 from collections import defaultdict
@@ -66,6 +73,7 @@ class FailureGroupSummary(NamedTuple):
     first_at: datetime
     last_at: datetime
     hours: tuple[int, ...]
+    #: When the failure last came back after it had stopped.
     back_at: datetime | None
     acknowledged_at: datetime | None
     acknowledged_by: str
@@ -355,6 +363,7 @@ def read_failure_messages(
     """
     if tenant_tags():
         return {row.key: [] for row in rows}
+    # Lower the number for each failure until all of them together fit into the limit.
     while sum(min(row.total.number, max_jobs_per_group) for row in rows) > COUNT_LIMIT:
         max_jobs_per_group = max_jobs_per_group * 3 // 4
     groups = [(int(row.key), row.wire_name, row.fingerprint) for row in rows]
@@ -378,6 +387,7 @@ def read_failure_messages(
         jobs = [jobs_by_id[job_id] for job_id in job_ids]
         dead = sum(job.state in FAILED_STATES for job in jobs)
         attempts = sorted((job.outcome for job in jobs), reverse=True)
+        # Take a few attempts at even distances, starting with the newest.
         sample_attempts = tuple(attempts[:: len(attempts) // _MAX_SAMPLE_TRACEBACKS + 1])
         messages[key].append(
             FailureMessageGroup(
@@ -402,6 +412,7 @@ def read_failure_samples(
     }
     attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
     columns = ["pk", "job_id", "message", "traceback"]
+    # Masking a traceback needs its job's payload, so read that in the same query.
     if not are_tracebacks_cached(groups[0].attempts[0] for groups in messages.values() if groups):
         columns += ["job__wire_name", "job__payload"]
     last_texts = {}
@@ -415,6 +426,7 @@ def read_failure_samples(
         )
         if name_and_payload:
             payloads[key] = (job_id, *name_and_payload)
+        # The first exception line of a traceback starts with the class of the root cause.
         causes[key].update(
             line.partition(":")[0] for line in extract_exception_lines(traceback)[:1]
         )
@@ -443,6 +455,8 @@ def read_trial_requeues(
     alias = get_config().database
     audit_log = OperatorAction.objects.using(alias)
     last_requeues: dict[tuple[str, str], OperatorAction] = {}
+    # These entries summarize bulk actions. ``before`` has the filters, and ``after`` has the number
+    # of jobs with each result. The source "trial" marks the requeue of a trial's remaining jobs.
     for action in audit_log.filter(target_kind="jobs", target="").order_by("-pk")[
         :_MAX_BULK_ACTIONS_SEARCHED
     ]:
@@ -453,6 +467,7 @@ def read_trial_requeues(
             )
             last_requeues.setdefault(type_and_fingerprint, action)
     keys = {(row.wire_name, row.fingerprint): row.key for row in rows}
+    # Any bulk requeue of so few jobs counts as a trial.
     trials = {
         keys[type_and_fingerprint]: action
         for type_and_fingerprint, action in last_requeues.items()
@@ -541,4 +556,5 @@ def _subtotal_as_capped_count(number: int, *, total: int) -> CappedCount:
     """
     if total <= COUNT_LIMIT:
         return CappedCount(number, more=False)
+    # Round down to whole thousands, unless that would give 0.
     return CappedCount(number // 1_000 * 1_000 or number, more=True)

@@ -29,6 +29,7 @@ _DATETIME_WITH_ZONE_PATTERN: Final = r"(?i)(.*\d) ([a-z][\w/+-]{2,})"
 #: From this number of seconds on, a duration has no decimals.
 MIN_SECONDS_WITHOUT_DECIMALS = 10
 
+#: Each row has a unit's seconds and its template, and then the same for the next smaller unit.
 _DURATION_UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] = (
     (
         DAY,
@@ -60,7 +61,8 @@ def parse_user_datetime(text: str, *, option: str) -> datetime | None:
         return None
     if parsed is None or zone_match is None or parsed.tzinfo is not None:
         return parsed
-    # The admin shows the short name of its own zone, such as JST.
+    # The admin shows the short name of its own zone, such as JST. When the clocks go back, an hour
+    # occurs twice, and that name tells which of the two ``fold`` values is meant.
     for fold in (0, 1):
         in_current_zone = parsed.replace(tzinfo=timezone.get_current_timezone(), fold=fold)
         if in_current_zone.tzname() == zone_match[2].upper():
@@ -135,6 +137,7 @@ def format_approximate_duration(duration: timedelta) -> str:
     """
     seconds = duration.total_seconds()
     unit = next((unit for unit in (DAY, HOUR) if seconds >= 3 * unit), MINUTE)
+    # Round down to whole units. A duration of less than a minute stays as it is.
     return format_duration(timedelta(seconds=seconds // unit * unit) or duration)
 
 

@@ -188,6 +188,7 @@ def add_give_up_reason(summary: str, job: Job, message: str | None) -> str:
 
 
 def _has_run_out_of_time(job: Job) -> bool:
+    """Return whether the job's ``max_age`` ended its retries while it had attempts left."""
     if job.retry_until is None or job.terminal_at is None or job.spent >= (job.max_attempts or 0):
         return False
     # A timeout is also final if the job type does not retry timeouts.

@@ -1,6 +1,9 @@
 """The concurrency limits, rate limits and windows of queues and limit keys.
 
 Each limit comes with its source and its current usage.
+
+A rate limit is a *bucket* of *tokens* that refills over time, and each start spends a token. A key
+is in *debt* if its jobs have spent more tokens than the rate has provided.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -139,7 +142,8 @@ def read_limit_views(
 
 def has_limit_key_condition(key: str) -> Q:
     """Return the condition for jobs or leases that have a limit key, alone or among several."""
-    # Unlike ``contains``, this tells capital letters from small ones on SQLite.
+    # Several keys are stored as one string, with a | on both sides of each. Unlike ``contains``,
+    # StrIndex tells capital letters from small ones on SQLite.
     contains_key = GreaterThan(StrIndex("limit_key", Value(f"|{escape_key(key)}|")), 0)
     return Q(limit_key=key) | (_HAS_MULTIPLE_LIMIT_KEYS & Q(contains_key))
 
@@ -325,6 +329,7 @@ def unknown_key_warnings(view: LimitView) -> list[str]:
     """Return a warning if an operator limits a key that no job type has, as after a typo."""
     declared = declared_limits()
     key = view.key
+    # There is nothing to warn of for a queue, a key without a limit, or a declared key.
     if parse_queue_key(key) or view.cap == UNLIMITED or view.declared != UNLIMITED:
         return []
     if declared.by_job_type:  # A limit of the deprecated form does not declare its keys.

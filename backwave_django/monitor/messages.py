@@ -2,6 +2,9 @@
 
 Two messages count as the same if only their IDs, URLs, addresses and times differ. Status codes,
 errnos, SQLSTATEs and the names of keys and columns keep them apart. Messages are sensitive.
+
+A *code* is a piece of a message that must be equal, such as an HTTP status. A *value* is a piece
+that may differ, such as an ID.
 """
 
 from __future__ import annotations
@@ -33,6 +36,10 @@ from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
 _MAX_COMPARED_CHARS: Final = 1_000
 _MAX_NORMALIZED_LENGTH: Final = 400
 _MAX_DISTINCT_VALUES_SHOWN: Final = 3
+#: Matches one code, in the group ``code``, or one value. In this order, the values are: a number
+#: after a noun, a URL or path, a key in a PostgreSQL error, an email address or domain, a mask, a
+#: host, a month or AM/PM, a prefixed ID such as ``cus_Ab12Cd34``, a weekday, and any other word
+#: with a digit.
 _CODE_OR_VALUE_PATTERN: Final = re.compile(
     r"""(?<!\w)(?:
     (?P<code>
@@ -158,6 +165,7 @@ def merge_error_messages(messages: Sequence[str | None], *, total: int = 0) -> s
     )
     values_per_position = zip_longest(*values_per_message, fillvalue="")
 
+    # List the values only if they recur, so that there are at most half as many as messages.
     max_values = min(_MAX_DISTINCT_VALUES_SHOWN, max(total, len(texts)) // 2)
 
     def format_values(text: str, match: re.Match[str]) -> str:
@@ -236,6 +244,7 @@ def group_similar_errors(
 
     unmasked_groups, representatives = _group_unmasked_errors(messages)
     mask(representatives)
+    # Keep the groups whose masked messages still belong to them. Mask and regroup all other jobs.
     groups = {
         key: job_ids
         for key, job_ids in unmasked_groups.items()

@@ -76,6 +76,8 @@ def find_queues_to_serve(*, using: str) -> tuple[str, ...]:
     job_type_queues = sorted(registry.queues())
     scheduled_jobs = Job.objects.using(using).filter(state=JobState.SCHEDULED)
     job_queues = sorted(scheduled_jobs.values_list("queue", flat=True).distinct())
+    # Only the schedules from save_schedule() have a shape. There may be very many of them, so only
+    # one of each kind is read.
     unsaved = Schedule.objects.using(using).filter(shape="").values_list("queue", flat=True)
     schedule_queues = sorted(
         {*unsaved.distinct(), *(row.queue for row in iter_one_schedule_per_call_kind(using=using))}

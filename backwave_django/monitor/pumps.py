@@ -1,4 +1,8 @@
-"""Which pumps are running, and how healthy each worker group is."""
+"""Which pumps are running, and how healthy each worker group is.
+
+A pump is *gone*, or *lost*, if its heartbeats have ended without a shutdown. A *node* is the name
+of a pump's process.
+"""
 
 from __future__ import annotations
 
@@ -89,6 +93,7 @@ class PumpView(NamedTuple):
     def killed_after(self) -> timedelta | None:
         """How long after the start of its shutdown this pump was killed, if it was."""
         pump = self.pump
+        # Either nobody has recorded the pump's end, or its replacement has recorded its death.
         has_died = pump.stopped_at is None or pump.problem == PUMP_DIED_MESSAGE
         if pump.stopping_since and has_died and self.liveness is PumpLiveness.STOPPED:
             return pump.seen_at - pump.stopping_since
@@ -148,6 +153,7 @@ def find_pumps_older_than(protocol: PumpProtocol, views: Iterable[PumpView]) -> 
 
 
 def _protocol_of(pump: Pump) -> int:
+    # A pump that stores no protocol number has two flags instead, each of which counts as one.
     return pump.protocol or pump.enforces_strict_rates + pump.obeys_schedule_dates
 
 
@@ -163,9 +169,9 @@ def find_concurrently_written_servers(views: Iterable[PumpView]) -> list[str]:
     pairs = permutations(spans, 2) if len({server for server, *_span in spans}) > 1 else ()
     return sorted(
         {
-            first[0]
-            for first, second in pairs
-            if first[0] != second[0] and first[1] < second[2] and second[1] < first[2]
+            server
+            for (server, start, end), (other_server, other_start, other_end) in pairs
+            if server != other_server and start < other_end and other_start < end
         }
     )
 
@@ -193,6 +199,7 @@ def _determine_liveness(pump: Pump, lease_duration: timedelta, *, clock: datetim
     if not is_pump_running(
         seen_at=pump.seen_at, lease_duration=lease_duration, stopped_at=None, now=clock
     ):
+        # A pump that falls silent during its shutdown counts as stopped.
         return PumpLiveness.GONE if pump.stopping_since is None else PumpLiveness.STOPPED
     if pump.health == PumpLiveness.DRAINING or pump.drain_requested:
         return PumpLiveness.DRAINING

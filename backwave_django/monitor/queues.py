@@ -59,6 +59,7 @@ _QUEUE_NAME_SKIP_SCAN = SkipScan(
     then=("share",),
     page=MAX_QUEUES,
 )
+# Jobs with and without a limit key have separate indexes, so the template is used for each.
 _SELECT_QUEUES_WITH_JOBS = Statement(
     "UNION".join(
         _QUEUE_NAMES_SQL_TEMPLATE.format(null=null, maximum=MAX_QUEUES)
@@ -177,6 +178,7 @@ def read_queue_views(
     if names is None:
         rows_by_name = {row.name: row for row in rows.order_by("pk")[: MAX_QUEUES + 1]}
         names = sorted(_collect_queue_names(rows_by_name, pumps))
+        # The first query was cut off, so it may lack the rows of some of these names.
         if len(rows_by_name) > MAX_QUEUES:
             rows_by_name = rows.in_bulk([*names, ALL_QUEUES])
     else:

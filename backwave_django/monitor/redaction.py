@@ -1,6 +1,8 @@
 """Redaction of a job's values: users see their shape, or the values with secrets masked.
 
 Nothing in here is HTML: templates and commands escape what these functions return.
+
+The *shape* of a value is its keys, types and sizes.
 """
 
 import json
@@ -139,10 +141,11 @@ def render_arguments_preview(payload: str | None, wire_name: str = "") -> str:
     _args, named_arguments = mask_call(wire_name, (), call["kwargs"], _Unmasked)
     line = "…" if call.get("args") else ""
     for name, value in named_arguments.items():
+        separator = ", " if line else ""
         if isinstance(value, _Unmasked) and isinstance(event := value.value, OutcomeEvent):
-            line += f"{line and ', '}{name}=<{readable_job_name(event.wire_name)} {event.job_id}>"
+            line += f"{separator}{name}=<{readable_job_name(event.wire_name)} {event.job_id}>"
         elif len(line) <= PREVIEW_CHARS:
-            line += f"{line and ', '}{name}={_encode_start(_PREVIEW_ENCODER, value, PREVIEW_CHARS)}"
+            line += f"{separator}{name}={_encode_start(_PREVIEW_ENCODER, value, PREVIEW_CHARS)}"
     line = _describe_undecoded_celery_call(call) or line
     return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
 

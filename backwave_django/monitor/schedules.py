@@ -1,4 +1,10 @@
-"""The schedules with their rules in words, their next runs, and how their last runs ended."""
+"""The schedules with their rules in words, their next runs, and how their last runs ended.
+
+A schedule is *declared* in code, made in the admin, or *saved* with ``save_schedule``. Only a saved
+one has a ``shape``, which is the same for all schedules that make the same kind of call. A declared
+schedule is *retired* once the code no longer declares it. The ``cursor`` of a schedule is the time
+up to which its runs have been dealt with.
+"""
 
 import json
 from collections import defaultdict
@@ -231,7 +237,10 @@ def read_schedule_views(
         _schedule_queryset().raw(_SELECT_FIRST_SCHEDULES, [MAX_SCHEDULES]),
         key=lambda row: (row.shape, row.name),
     )
-    rows = first_rows[: sum(not row.shape for row in first_rows) + MAX_EXTRA_SCHEDULES]
+    # Saved schedules sort last, and only a few of them are listed.
+    unsaved_count = sum(not row.shape for row in first_rows)
+    rows = first_rows[: unsaved_count + MAX_EXTRA_SCHEDULES]
+    # If any schedules were left out, add those that need attention or are due next.
     if len(rows) < len(first_rows) or len(first_rows) == MAX_SCHEDULES:
         active = _schedule_queryset().filter(enabled=True, retired_at=None)
         # A schedule with an error has no next time, or one that is overdue.
@@ -243,6 +252,7 @@ def read_schedule_views(
     views = _build_schedule_views(
         sorted(set(rows), key=lambda row: row.name), clock=clock, all_paused=all_paused
     )
+    # With any other status, a missed run counts as a problem (-1), and the rest rank as 0.
     return sorted(
         views, key=lambda view: _STATUS_SORT_ORDER.get(view.status, -bool(view.missed_at))
     )
@@ -373,7 +383,10 @@ def _build_schedule_view(
 ) -> ScheduleView:
     rule, rule_error = _describe_rule(row)
     problem = rule_error or row.problem
-    if row.shape and row.cursor is not None:  # Pumps read a saved schedule only when it is due.
+    # Pumps read a saved schedule only when it is due, so its row may be out of date. Work out what
+    # they would find, without storing it.
+    is_saved = bool(row.shape)
+    if is_saved and row.cursor is not None:
         problem = problem or describe_backward_clock_jump(row.cursor, now=clock)
         spec = apply_current_job_type_options(to_schedule_row(row)).spec
         row.queue = spec.queue
@@ -422,6 +435,7 @@ def _determine_status(row: Schedule, *, problem: str, clock: datetime) -> Schedu
 def _find_differences_from_code(
     row: Schedule, declared: Mapping[str, ScheduleSpec]
 ) -> tuple[str, ...]:
+    # Only the schedules that this project declares can be compared with its code.
     if row.owner != get_config().schedule_owner:
         return ()
     spec = declared.get(row.name)

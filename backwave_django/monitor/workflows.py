@@ -128,7 +128,7 @@ class PendingParent(NamedTuple):
 class WorkflowMember(NamedTuple):
     """One job of a workflow, the name of its step, and the parents that it still waits for.
 
-    ``gates`` is empty if there are more than ``MAX_NAMED_PARENTS``.
+    ``gates`` has those parents, but is empty if there are more than ``MAX_NAMED_PARENTS``.
     """
 
     job: Job
@@ -227,6 +227,7 @@ def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
     required_edges = Dependency.objects.filter(
         child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value
     )
+    # The double negation also counts a parent that has been deleted as failed.
     has_failed_parent = Exists(required_edges.filter(~Exists(not_failed)))
     return jobs.filter(~has_failed_parent, workflow=workflow_id, cause=Cause.PARENT.value).exists()
 

@@ -1,4 +1,7 @@
-"""The order, severity and audience of each alert code, in one table."""
+"""The order, severity and audience of each alert code, in one table.
+
+An alert is *severe* if it fails the health check, and *mild* otherwise.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -130,6 +133,7 @@ def get_alert_failure(alert: Alert) -> tuple[str, str]:
     """Return the job name and fingerprint of the failure that an alert is about, if any."""
     kind, query = alert.about or ("", "")
     conditions = dict(parse_qsl(query)) if kind == "jobs" else {}
+    # The value of this filter has the form TYPE:FINGERPRINT.
     if failure := conditions.get("stopped_by"):
         wire_name, _colon, fingerprint = failure.rpartition(":")
         return wire_name, fingerprint

@@ -1,4 +1,9 @@
-"""Problems that need an operator, each with what to do about it."""
+"""Problems that need an operator, each with what to do about it.
+
+An alert is *severe* if it fails the health check, and *mild* otherwise. A *failure* is a job type
+together with a fingerprint. A *view*, such as a ``QueueView``, is a row with the facts that are
+derived from it.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -156,6 +161,7 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         append_exiting_pump_note(alert_found, detector, show_job_types=inputs.show_job_types)
         for alert_found in health_alerts
     ]
+    # While everything is paused, one alert says so, and schedules are not expected to run.
     if pause := next((view.global_pause for view in inputs.queues), None):
         remedy = _("Resume them when jobs may run again: %(command)s")
         remedy %= {"command": remedies.format_manage_command("backwave_resume") + " --all"}
@@ -168,7 +174,8 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
     unrelated_alerts = [
         alert for alert in health_alerts if not ALERT_RULES[alert.code].is_read_only_symptom
     ]
-    if not has_live_pump and unrelated_alerts != health_alerts and is_read_only():
+    has_read_only_symptoms = unrelated_alerts != health_alerts
+    if not has_live_pump and has_read_only_symptoms and is_read_only():
         text = _("The database is read-only. Pumps cannot claim jobs or record results.")
         remedy = _("Make it writable, or point DATABASES at the primary. Then check the pumps.")
         return [new_alert("read_only", text, remedy), *unrelated_alerts]
@@ -201,7 +208,8 @@ def _is_in_no_pump_grace_period(queue: QueueView, pumps: Sequence[PumpView]) -> 
     """Return whether a queue without pumps is still within its grace period.
 
     The grace period is the time allowed for a deploy, unless the queue's workers may be absent.
-    Such workers may leave due jobs behind, as under a rate, so it starts again with each of them.
+    Such workers may stop and leave due jobs behind, for example under a rate limit. So their grace
+    period starts again whenever one of them stops.
     """
     own_pumps = [view for view in pumps if queue.name in view.pump.queues]
     stops = [
@@ -285,6 +293,7 @@ def _stopped_group_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Aler
         grace_period = min(map(get_allowed_wait_for_worker, group.queues)) or DEPLOY_GRACE_PERIOD
         if stopped_at is not None and clock - stopped_at < grace_period:
             continue
+        # ``None`` means that the project has not set WORKERS_MAY_BE_ABSENT.
         if may_be_absent is None and not _is_absence_worth_a_note(group, inputs):
             continue
         text = _("No worker of group %(group)s is running.") % {"group": name}
@@ -368,6 +377,7 @@ def _failure_alerts(
     clock: datetime,
 ) -> Iterator[Alert]:
     for failure in failures:
+        # Quarantined jobs get an alert of their own, so ``dead`` has only the dead letters.
         dead = failure.dead._replace(number=failure.dead.number - failure.quarantined.number)
         params = {
             "type": readable_job_name(failure.wire_name),

@@ -60,6 +60,7 @@ def _find_platform_wait(views: Sequence[PumpView]) -> timedelta | None:
     (last_at, wait) = max(kills)
     # Pumps whose shutdowns overlap were killed by the same deploy.
     is_repeated = last_at - wait > first_at
+    # The problem is fixed if a later shutdown has lasted clearly longer than the last killed one.
     is_fixed = any(
         (since := view.pump.stopping_since)
         and since > last_at
@@ -78,6 +79,7 @@ def unsynced_schedule_alerts(clock: datetime) -> Iterator[Alert]:
     alias = get_config().database
     owner = get_config().schedule_owner
     rows = read_schedules(default_store(), SELECT_SCHEDULES_BY_NAME_OR_OWNER, names=[], owner=owner)
+    # This only computes what a sync would do, so RETIRED below means "would be retired".
     _changes, differences = sync_declared_schedules(
         {row.spec.name: row for row in rows}, specs, owner=owner, only_missing=False, now=clock
     )

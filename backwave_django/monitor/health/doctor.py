@@ -174,6 +174,7 @@ def _alert_if_any_rows(code: str, rows: QuerySet[Model], text: str, remedy: str)
 def _overdue_purge_alerts(clock: datetime) -> Iterator[Alert]:
     config = get_config()
     cutoff = clock - PURGE_TOLERANCE
+    # Ask what a purge would have deleted a while ago. If that is still there, purges are behind.
     overdue, _clock = find_purge_targets(
         DjangoExecutor(config.database), config.retention, now=cutoff
     )

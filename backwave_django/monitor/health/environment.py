@@ -1,4 +1,8 @@
-"""The checks for a database that belongs to another environment, or to none yet."""
+"""The checks for a database that belongs to another environment, or to none yet.
+
+The database stores the name of its environment, from the ``ENVIRONMENT`` setting. Pumps with
+another name refuse to work on it, so that a copy of the database does not repeat its jobs.
+"""
 
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,4 +1,7 @@
-"""Counts the jobs that a failure has kept in line until their deadlines passed."""
+"""Counts the jobs that a failure has kept in line until their deadlines passed.
+
+A *failure* is a group of jobs with the same type and fingerprint.
+"""
 
 from collections.abc import Sequence
 
@@ -18,8 +21,10 @@ def count_expired_in_line(rows: Sequence[FailureGroupSummary]) -> dict[str, Capp
     expired = Job.objects.using(get_config().database).filter(
         EXPIRED_IN_LINE, terminal_at__gte=since
     )
+    if not expired.exists():
+        return {}
     counts = {}
-    for row in rows if expired.exists() else ():
+    for row in rows:
         behind = expired.filter(stopped_by_condition(f"{row.wire_name}:{row.fingerprint}"))
         number = behind[: COUNT_LIMIT + 1].count()
         counts[row.key] = CappedCount(min(number, COUNT_LIMIT), more=number > COUNT_LIMIT)

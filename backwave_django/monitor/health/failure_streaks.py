@@ -2,6 +2,9 @@
 
 The evidence is the counts of attempts, because successful jobs may be deleted at once. They are
 kept by periods of 5 minutes, so the length of a streak is known only to within half of that.
+
+A *failure* is a job type together with a fingerprint. An operator *silences* it by acknowledging
+it, which lasts until the type's next success.
 """
 
 from collections import Counter, defaultdict
@@ -77,6 +80,7 @@ def read_failure_streaks(
         errors=Count("kind", filter=Q(kind__in=_BAD_KINDS)),
     )
     periods_by_type: defaultdict[str, list[datetime]] = defaultdict(list)
+    # These are the job types with no known success after their last error.
     unrecovered = set(unacknowledged)
     for name, period, successes, errors in rows.order_by("period"):
         if successes:
@@ -124,6 +128,8 @@ def no_success_alerts(
         if name in paused:
             continue
         recent = [period for period in streak.periods if period >= since]
+        # Either the retries of several jobs keep failing, or several jobs have ended after failures
+        # that were spread over a long enough time.
         if _do_retries_keep_failing(streak, clock) or (
             len(recent) >= _MIN_PERIODS_WITH_ENDED_JOBS
             and _estimate_duration(recent, clock) >= _MIN_DURATION
@@ -133,6 +139,7 @@ def no_success_alerts(
 
 
 def _do_retries_keep_failing(streak: FailureStreak, clock: datetime) -> bool:
+    """Return whether several jobs are being retried, and have been failing for long enough."""
     # The attempts of old dead letters do not show how long the other jobs have been failing.
     dead_at = max(filter(None, (row.last_dead_at for row in streak.failures)), default=ALL_TIME)
     since = min(dead_at, clock - _MIN_DURATION - 2 * COUNT_PERIOD)
@@ -147,6 +154,7 @@ def _do_retries_keep_failing(streak: FailureStreak, clock: datetime) -> bool:
 
 
 def _estimate_duration(periods: Sequence[datetime], clock: datetime) -> timedelta:
+    """Return the time since the middle of the first period."""
     return clock - periods[0] - COUNT_PERIOD / 2
 
 

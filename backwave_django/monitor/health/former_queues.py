@@ -30,6 +30,7 @@ def find_queues_losing_retention(*, now: datetime) -> dict[str, timedelta]:
         cutoffs = [
             config.retention.purge_cutoff(state, queue=each, now=now) for each in config.queues
         ]
+        # Jobs that ended before a cutoff are deleted. A cutoff of ``None`` keeps them forever.
         is_longer_in_a_group = any(each is None or each < cutoff for each in cutoffs)
         for queue, oldest in _iter_oldest_job_of_each_queue(state):
             if queue not in config.queues and (

@@ -120,10 +120,12 @@ class _AlertClassifier:
 
     def get_legacy_cause(self, alert: Alert) -> str:
         """Return the name under which versions up to 1.2 record a report of the alert, if any."""
+        # These names must be exactly those that the old versions have stored.
         if failure := self._failures.get(get_alert_failure(alert)):
             return f"{alert.code} {failure.key} {failure.back_at and failure.back_at.timestamp()}"
         if alert.severe and ALERT_RULES[alert.code].is_reported:
-            return ""  # Their report may have been of the mild form.
+            # An old version may have reported this alert while it was not yet severe.
+            return ""
         key = alert.about[1] if alert.about else alert.remedy
         return f"{alert.code} {self._group_by_pump.get(key, key)}"
 

@@ -109,15 +109,15 @@ def count_needed_slots_by_group(
 
 
 def _count_usable_slots(queue: QueueView, startable_jobs: int) -> int:
+    # A suspect that is waiting for its trial already occupies a slot.
     running = queue.counts.running.number + queue.counts.awaiting_trial
     limit = queue.cap.number
     if queue.limit.imminent_starts is not None:
         startable_jobs = min(startable_jobs, queue.limit.imminent_starts)
-    return (
-        running + startable_jobs
-        if limit is None
-        else max(running, min(running + startable_jobs, limit))
-    )
+    if limit is None:
+        return running + startable_jobs
+    # Jobs that are already running keep their slots, even if they exceed the limit.
+    return max(running, min(running + startable_jobs, limit))
 
 
 def _is_queue_open(queue: QueueView) -> bool:
@@ -189,7 +189,10 @@ def _jobs_by_type_metric() -> Metric:
 
 
 class _DurationHistogram:
-    """A histogram of how long the attempts of one job type and queue waited, or ran."""
+    """A histogram of how long the attempts of one job type and queue waited, or ran.
+
+    A *step* is the index of a bucket, and ``steps`` has the number of attempts in each.
+    """
 
     def __init__(self) -> None:
         self.steps: Counter[int] = Counter()
@@ -201,6 +204,7 @@ class _DurationHistogram:
 
 
 def _attempt_metrics() -> Iterator[Metric]:
+    # The rows with this period hold the running totals.
     rows = AttemptCount.objects.using(get_config().database).filter(period=ALL_TIME)
     outcome_counts: Counter[tuple[str, str, str]] = Counter()
     waits: defaultdict[tuple[str, str], _DurationHistogram] = defaultdict(_DurationHistogram)

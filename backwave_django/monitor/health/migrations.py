@@ -20,6 +20,7 @@ def find_unapplied(connection: BaseDatabaseWrapper) -> list[str]:
     if package is None:
         return []  # the project makes the tables in its own way
     applied = MigrationRecorder(connection).applied_migrations()
+    # With this test setting, Django creates the tables from the models and records no migrations.
     is_made_from_models = connection.settings_dict["TEST"].get("MIGRATE") is False
     if is_made_from_models and not any(app == _APP_LABEL for app, _name in applied):
         tables = connection.introspection.table_names()

@@ -168,6 +168,7 @@ def _read_longest_running_leases(alias: str) -> list[Lease]:
     )
     oldest = leases.order_by("acquired_at")[:MAX_ROWS_PER_LIST]
     for lease in oldest:
+        # The unsaved job only carries the stored progress. The lease is changed only in memory.
         if progress := get_job_progress(Job(progress=lease.earlier_progress), lease=lease):
             lease.progress_done = progress.done
             lease.progress_total = progress.total

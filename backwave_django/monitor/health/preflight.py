@@ -82,10 +82,12 @@ def find_unrunnable_work() -> tuple[Counter[UnrunnableWork], int]:
                 unrunnable = UnrunnableWork(job.wire_name, "other problems")
             problem_counts[unrunnable] += 1
     with _read_only_transaction():
-        # Migrate updates or retires those that code declares.
+        # Schedules without an owner were made in the admin. Those that code declares need no check,
+        # because migrate updates or retires them.
         manual_schedules = Schedule.objects.using(get_config().database).filter(
             owner=None, retired_at=None
         )
+        # There may be very many schedules from save_schedule(), so check one of each kind.
         samples = (
             iter_one_schedule_per_call_kind(using=manual_schedules.db)
             if _is_saved_schedules_migration_applied()
@@ -115,12 +117,14 @@ def find_limits_inheriting_declared_rate() -> list[str]:
     rated_prefixes = [
         key.removesuffix("*") for key, limit in declared.limits.caps.items() if limit.rate
     ]
-    rated_prefixes += [""] * any(limit.rate for limit in declared.by_job_type.values())
+    if any(limit.rate for limit in declared.by_job_type.values()):
+        rated_prefixes.append("")  # A limit of the deprecated form may apply to any key.
     rows = Limit.objects.using(get_config().database).filter(rate=None).exclude(source="code")
     return [
         key
         for key in rows.order_by("key").values_list("key", flat=True)
         if any(
+            # Either the declared limit covers the key, or the key is a pattern that covers it.
             key.startswith(prefix) or prefix.startswith(key.removesuffix("*"))
             for prefix in rated_prefixes
         )
@@ -154,6 +158,7 @@ def _read_checkpoints(jobs: list[Job]) -> dict[UUID, list[Checkpoint]]:
 def _explain_why_unrunnable(
     call: Job | Schedule, checkpoints: Iterable[Checkpoint] = ()
 ) -> str | None:
+    """Return why this code cannot read the call or its saved values, or ``None`` if it can."""
     routed = resolve_stored_job(call.wire_name, call.payload, call.payload_version)
     if isinstance(routed, UnrunnableJob):
         return getattr(routed.error, "problem", "unknown type")
@@ -169,6 +174,8 @@ def _explain_why_unrunnable(
         where = "position" if is_position else "a saved result or event"
         try:
             raise_if_saved_by_newer_version(version, known=job_type.version)
+            # Markers are Backwave's own notes for a replay. Of those, only a saved exception
+            # depends on the project's code.
             if not checkpoint.name.startswith(REPLAY_MARKER_PREFIXES):
                 decode_checkpoint_value(
                     checkpoint.value, wire_name=call.wire_name, where=where, upcast=upcast

@@ -3,6 +3,9 @@
 A queue is stalled if its jobs have waited too long. Jobs that a pause, a window, a limit or a hold
 blocks do not count. Each queue is reported at most once. Most data is read only after some job has
 waited or run for a long time.
+
+A running job is *hung* if it has shown no progress for too long. Due jobs are read in *groups*,
+each of which has the jobs of one queue and limit key. These are not worker groups.
 """
 
 from collections import Counter
@@ -216,6 +219,7 @@ class StallDetector:
             kind=OutcomeKind.SUCCEEDED.value,
             number__gt=0,
         )
+        # Each row sums up attempts of similar length, so the highest average is near the longest.
         longest_seconds_by_type = dict(
             rows.values_list("wire_name").annotate(s=Max(F("run_seconds") / F("number")))
         )
@@ -233,10 +237,9 @@ class StallDetector:
         ):
             due_by = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
             job_groups = list(self._iter_all_groups(view, first_groups, due_by=due_by))
-            if standstill := self._find_stall_from_hung_jobs(
-                view, job_groups
-            ) or self._find_stall_from_other_causes(view, job_groups):
-                yield standstill
+            stall = self._find_stall_from_hung_jobs(view, job_groups)
+            if stall := stall or self._find_stall_from_other_causes(view, job_groups):
+                yield stall
 
     def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
@@ -247,6 +250,7 @@ class StallDetector:
                     view, first_groups, due_by=self._clock, include_resumed=True
                 )
                 job_groups = list(_take_up_to_count_limit(groups))
+            # Due jobs that are in none of the groups that were read count as startable.
             unread_count = max(
                 view.counts.due.number - sum(each.group.jobs for each in job_groups), 0
             )
@@ -362,6 +366,7 @@ class StallDetector:
         hung_counts = Counter(job.pump_id for job in hung_on_pumps)
         has_no_slot = all(hung_counts[pump] >= size for pump, size in slots_by_pump.items())
         for group, limits, blockers in job_groups:
+            # Such a blocker, like a hold or a rate, would remain even if the hung jobs ended.
             is_held = any(not blocker.is_busy for blocker in blockers)
             if is_held or self._wait_duration(group) <= (
                 get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
@@ -376,6 +381,7 @@ class StallDetector:
                 ]
                 for key_limit in limits
             ]
+            # Hung jobs may fill the pumps' slots, the queue's limit, or the limit of a key.
             for holders, is_full in (
                 (hung_on_pumps, has_no_slot),
                 (hung_in_queue, _is_concurrency_limit_reached(view.limit, len(hung_in_queue))),
@@ -401,6 +407,8 @@ class StallDetector:
         max_wait = get_queue_max_wait(view.name)
         threshold = max(max_wait or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD)
         is_idle = not self._has_run_jobs_recently(view, within=threshold)
+        # A group counts if nothing blocks it now, no hold or changed limit has blocked it recently,
+        # and its limits do not explain the wait.
         unblocked_groups = (
             group
             for group, limits, blockers in job_groups
@@ -426,6 +434,7 @@ class StallDetector:
             view, within=max_wait or DEFAULT_STALL_THRESHOLD
         ):
             return None
+        # The wait is only a backlog if it is still short, or if the queue does run jobs.
         if waited <= threshold or not is_idle:
             return QueueStall(view, StallCause.BACKLOG, waited, holders)
         if is_full or self._is_higher_priority_queue_busy(view):
@@ -472,6 +481,7 @@ class StallDetector:
         if ended_at and ended_at > since:
             return True
         window = parse_stored_window(view.window) if view.window else None
+        # The window has opened or closed since then.
         if isinstance(window, Window) and (window.next_change(since) or self._clock) < self._clock:
             return True
         return any(
@@ -513,6 +523,7 @@ class StallDetector:
             for candidate in self._pumps.values()
             if view.name in candidate.pump.queues
         )
+        # No pump was serving the queue back then, so it is too early to tell.
         if not any(pump.started_at <= since < pump.seen_at + COUNT_PERIOD for pump in queue_pumps):
             return True
         last_period = self._last_active_period_by_queue.get(view.name)
@@ -520,8 +531,10 @@ class StallDetector:
 
     def _has_no_recent_progress(self, job: RunningJob) -> bool:
         silent_for = self._clock - job.last_progress_at
-        if silent_for <= DEFAULT_STALL_THRESHOLD or (job.has_reported and job.active_at is None):
-            return False  # Pumps of earlier releases store progress and logs without their time.
+        # Pumps of earlier releases store progress and logs without their time.
+        has_undated_progress = job.has_reported and job.active_at is None
+        if silent_for <= DEFAULT_STALL_THRESHOLD or has_undated_progress:
+            return False
         timeout = self._get_job_timeout(job)
         return timeout is None or self._clock - job.acquired_at > timeout + COUNT_PERIOD
 

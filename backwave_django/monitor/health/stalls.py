@@ -1,4 +1,9 @@
-"""Alerts about jobs that stall although pumps are running, and about processes that die."""
+"""Alerts about jobs that stall although pumps are running, and about processes that die.
+
+A queue is *stalled* if its due jobs have waited too long, and a running job is *hung* if it has
+shown no progress for too long. A job is *unroutable* if the pumps that claim it do not know its
+type, version or arguments, and so release it.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -87,6 +92,7 @@ def find_unroutable_types(clock: datetime) -> Mapping[str, Collection[str]]:
     not quarantined while some pump knows their type.
     """
     config = get_config()
+    # A pump postpones such a job only briefly whenever it releases it, so the job is due soon.
     released = Job.objects.using(config.database).filter(
         state=JobState.SCHEDULED,
         unroutable_since__isnull=False,
@@ -174,9 +180,8 @@ def _stalled_queue_alert(stall: QueueStall, clock: datetime) -> Alert:
 
 
 def _format_job_names(wire_names: Sequence[str]) -> str:
-    return ", ".join(
-        [*wire_names[:_MAX_TYPES_IN_ALERT], *["…"] * (len(wire_names) > _MAX_TYPES_IN_ALERT)]
-    )
+    ellipsis = ["…"] if len(wire_names) > _MAX_TYPES_IN_ALERT else []
+    return ", ".join([*wire_names[:_MAX_TYPES_IN_ALERT], *ellipsis])
 
 
 def _describe_hung_jobs(jobs: Collection[RunningJob], clock: datetime) -> str:
@@ -219,6 +224,7 @@ def _is_repeatedly_skipped(view: ScheduleView) -> bool:
         get_queue_max_wait(row.queue) or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD
     ):
         return False
+    # Check that enough scheduled times lie between the last run and the last skipped one.
     timetable = get_schedule_rule(row).timetable(anchor=row.created_at)
     for _run in range(CONSECUTIVE_RUNS_THRESHOLD):
         run_at = run_at and timetable.next_after(run_at)
@@ -246,6 +252,7 @@ def _skipped_schedule_alerts(
     about = ("schedule", view.schedule.name)
     text = _describe_skipped_runs(view, clock)
     if row.last_skip_reason == SkipReason.OVERLAP:
+        # Name only the newest unfinished job, if there is one.
         for run in [run for run in view.runs if run.terminal_at is None][:1]:
             text += " " + _("An earlier job of %(type)s has not finished.") % {
                 "type": readable_job_name(row.wire_name)

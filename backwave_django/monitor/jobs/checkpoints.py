@@ -1,4 +1,8 @@
-"""The steps, waits and positions that a job has saved, for display."""
+"""The steps, waits and positions that a job has saved, for display.
+
+Here, a *checkpoint* is any row of the ``Checkpoint`` table, and the prefix of its name says what it
+holds. A *gather* is a call of ``ctx.gather``, which waits for the job's parts.
+"""
 
 import json
 import re
@@ -121,7 +125,7 @@ def read_saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
     """Return a job's saved position and its steps, oldest first."""
     checkpoints = _checkpoint_queryset().filter(job_id=job.pk)
     position = checkpoints.filter(_IS_POSITION).order_by("saved_at").last()
-    # The sum keeps the database from walking over the checkpoints of all jobs by their IDs.
+    # Adding 0 keeps the database from walking over the checkpoints of all jobs by their IDs.
     newest = checkpoints.exclude(_IS_POSITION | _IS_HIDDEN).order_by((F("id") + 0).desc())
     preview_rows = newest.values_list(
         "name", Left("value", MAX_RESULT_PREVIEW_CHARS), Length("value"), "saved_at"
@@ -325,7 +329,7 @@ def prefetch_open_waits(jobs: Sequence[Job], *, using: str | None = None) -> Non
         if job.run
         and job.state in {JobState.SCHEDULED, JobState.AWAITING}
         and job.fingerprint is None
-        and getattr(job, "has_saved", True)  # The job's page has read that.
+        and getattr(job, "has_saved", True)  # read_job() notes if it has no checkpoints.
     }
     if runs:
         rows = _checkpoint_queryset(using).filter(
@@ -382,5 +386,6 @@ def has_any_saved_progress(job_ids: Iterable[UUID]) -> bool:
 
 def has_any_events(job_ids: Iterable[UUID]) -> bool:
     """Return whether any of the jobs has been sent an event."""
+    # An event that was sent from outside belongs to no run of the job.
     events = _checkpoint_queryset().filter(run=0, name__startswith=EVENT_PREFIX)
     return events.filter(job_id__in=job_ids).exists()

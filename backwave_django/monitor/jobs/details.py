@@ -1,4 +1,8 @@
-"""The data that pages and commands show of one job, and of the jobs about one business object."""
+"""The data that pages and commands show of one job, and of the jobs about one business object.
+
+The *subject* of a job is that object, which its ``about`` column names. An *edge* is a row of the
+``Dependency`` table.
+"""
 
 from __future__ import annotations
 
@@ -158,6 +162,7 @@ def read_job(
     )
     lease_holder = pumps.get(lease.pump_id) if lease is not None else None
     context = JobStartConditions([job], clock=clock, pauses=pauses)
+    # explain_job_state() adds a note on the saved position, which needs a checkpoint.
     reasons = (
         explain_job_state(job, clock=clock, context=context)
         if job.has_saved
@@ -276,6 +281,7 @@ def read_jobs_about_subject(
         jobs = jobs.exclude(tags__has_key=tenants.TENANT_ID_TAG)
     order = ("-terminal_at", "-pk")  # the index has this order, also for NULL
     ordered = jobs.order_by(*order)
+    # The queries below fix ``terminal_at``, the first column of the order, at NULL.
     newest = order_by_index(jobs, order, constant=1)
     unfinished = list(newest.filter(terminal_at__isnull=True)[:MAX_JOBS_PER_SUBJECT])
     behind: dict[str | None, int] = {}
@@ -295,6 +301,7 @@ def read_jobs_about_subject(
         )
 
     return [
+        # pop() gives the count to only the first listed job with each unique key.
         JobWithStateReason(job, main_reason(job), behind.pop(job.unique_key, 0))
         for job in listed_jobs
     ]

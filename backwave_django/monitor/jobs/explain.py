@@ -2,6 +2,9 @@
 
 The first reason that blocks is the decisive one. The others are listed too, so that an operator can
 fix them all together. A job that nothing blocks has one reason, which says what happens next.
+
+An *edge* is a row of the ``Dependency`` table. Its kind is "line" if the parent is the job ahead in
+a line, and "gather" if the parent is one of the child's parts.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -252,6 +255,8 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
 def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
     failed = list(_explain_failed_parents(job))
     yield from failed
+    # The job that finishes a trial requeue is meant to be cancelled if its parents fail, so it gets
+    # no advice to requeue it. See ``operations.trial_requeues``.
     if not failed and job.wire_name != REQUEUE_REST_JOB_TYPE:
         text = _("That parent has been requeued since. Requeue this job too: %(command)s")
         yield Reason(
@@ -265,6 +270,7 @@ def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     using = get_config().database
     edges = Dependency.objects.using(using).filter(child_id=job.pk, mode=EdgeMode.ON_SUCCESS.value)
     not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE_STATES)
+    # The double negation also finds the parents that have been deleted.
     failed = edges.filter(~Exists(not_failed)).order_by("id")
     parent_ids = list(failed.values_list("parent_id", flat=True)[:MAX_PARENTS])
     parents_by_id = (
@@ -282,7 +288,9 @@ def _explain_failed_parents(job: Job) -> Iterator[Reason]:
             yield Reason("parent", text % params, blocks=False)
     # A parent that was cancelled because of another one cannot be requeued by itself.
     causes = {parent.cause for parent in parents_by_id.values()}
-    can_requeue = len(parents_by_id) == len(parent_ids) < MAX_PARENTS and Cause.PARENT not in causes
+    do_all_exist = len(parents_by_id) == len(parent_ids)
+    are_all_listed = len(parent_ids) < MAX_PARENTS
+    can_requeue = do_all_exist and are_all_listed and Cause.PARENT not in causes
     if parent_ids and can_requeue and job.wire_name != REQUEUE_REST_JOB_TYPE:
         text = _("To run this job again, requeue its parents: %(command)s")
         if started_at_most_once_jobs().filter(pk__in=parent_ids).exists():
@@ -408,9 +416,8 @@ def describe_jobs_held_by_type_pause(name: str) -> Iterator[str]:
     """
     is_waiting = Exists(Job.objects.filter(pk=OuterRef("pk"), state=JobState.SCHEDULED))
     parked = ParkedJob.objects.using(get_config().database)
-    if number := parked.filter(is_waiting, pause__in=registry.get_name_and_aliases(name))[
-        : COUNT_LIMIT + 1
-    ].count():
+    held_back = parked.filter(is_waiting, pause__in=registry.get_name_and_aliases(name))
+    if number := held_back[: COUNT_LIMIT + 1].count():
         text = ngettext(
             "%(count)s job is waiting for the pause to end.",
             "%(count)s jobs are waiting for the pause to end.",

@@ -200,6 +200,7 @@ FILTERS: Final = {
         label=gettext_lazy("Tag"),
         example="tenant=acme",
         condition=tag_condition,
+        # Trim the name and the value separately.
         normalize=lambda text: "".join(map(strip_invisible, text.partition("="))),
         is_free_text=True,
         redact=lambda text: text.partition("=")[0],
@@ -267,6 +268,7 @@ def normalize_filter_value(name: str, value: str) -> str:
         raise InvalidOption(name, value, "is empty: pass a value, or leave the condition out")
     job_filter = FILTERS[name]
     normalized = job_filter.normalize(strip_invisible(value))
+    # Free text stays as it was typed if some job has exactly that value.
     if normalized == value or not (job_filter.is_free_text and job_filter.condition):
         return normalized
     try:

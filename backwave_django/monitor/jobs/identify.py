@@ -44,6 +44,7 @@ def identify(text: str) -> Identified:
     uuid = parse_id_or_none(text)
     if uuid is not None and _exists(Job, [uuid]):
         return Identified(IdKind.JOB, (uuid,))
+    # The job of a Celery task has the task's ID in its ``about`` column, in one of these forms.
     spellings = set(filter(is_storable, (text, strip_invisible(text), str(uuid or text))))
     jobs = Job.objects.using(get_config().database).filter(about__in=spellings)
     foreign = other_tenants_job_ids(about__in=spellings)

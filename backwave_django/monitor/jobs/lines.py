@@ -36,7 +36,8 @@ def previous_in_line() -> Subquery:
 def read_line(unique_key: str) -> Line:
     """Return the line of a unique key. Jobs far back in a very long line have no position."""
     jobs = Job.objects.using(get_config().database).filter(unique_key=unique_key, terminal_at=None)
-    # A sort by ID alone would tempt the planner to walk the primary key.
+    # Coalesce leaves the ID as it is. A sort by the bare ID would tempt the planner to walk the
+    # primary key.
     linked = jobs.annotate(previous=previous_in_line()).order_by(Coalesce("pk", "pk"))
     first = linked.filter(previous=None).defer("payload", "output").first()
     # A requeued job joins the end, so the IDs do not give the order.
@@ -68,6 +69,7 @@ def stopped_by_condition(text: str) -> Q:
     is_dead = Q(
         state=JobState.DEAD_LETTERED.value, wire_name=wire_name, fingerprint=fingerprint.lower()
     )
+    # These dead letters have the job's key, and ended while the job was waiting.
     died_ahead = Job.objects.filter(
         is_dead,
         unique_key=OuterRef("unique_key"),

@@ -54,7 +54,7 @@ def _find_subject_in_summary(summary: str) -> str:
 
 
 def _mask(subject: str) -> str:
-    """Mask a subject as the job's page does, where ``MASKS`` may hide it by either name."""
+    """Mask a subject as the job's page does, where ``MASKS`` may hide "message" or "subject"."""
     if not subject:
         return ""
     _args, kwargs = mask_call(MAIL_TYPE, (), {"message": {"subject": subject}})

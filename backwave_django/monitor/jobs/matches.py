@@ -3,6 +3,9 @@
 Most conditions have no index, so counting their matches could read the whole table. Each count
 here tests at most ``MAX_JOBS_TESTED_PER_COUNT + 1`` jobs, in the order of an index.
 If the index has more, the count is only a minimum.
+
+A *tab* of the job list is either a state or a *timing*, which says whether a scheduled job is due,
+delayed or retrying. A *segment* is a part of a list that one index provides in order.
 """
 
 from collections import Counter
@@ -47,6 +50,7 @@ def count_matching_jobs_by_tab(
     jobs_with_timing = jobs.annotate(
         tab=_tab_name_expression(matches, Case(*timings, default=F("state")))
     )
+    # If an index serves one of the filters and has few enough jobs, one count covers all states.
     if index_segment := conditions.segment_for_indexed_filter():
         (tab_counts,) = _count_rows_by_tab([_in_index_order(jobs_with_timing, index_segment)])
         if tab_counts.total() <= MAX_JOBS_TESTED_PER_COUNT:

@@ -1,4 +1,9 @@
-"""The progress of the jobs that a job has gathered, which are called its parts."""
+"""The progress of the jobs that a job has gathered, which are called its parts.
+
+A *gather* is one call of ``ctx.gather``. Its checkpoint lists the IDs of its parts. It is
+*discarded* if that checkpoint has been deleted, as by a requeue from the beginning. An *edge* is a
+row of the ``Dependency`` table, in which a part is the parent.
+"""
 
 import re
 from collections.abc import Collection
@@ -68,6 +73,7 @@ def count_parts(job_id: UUID) -> dict[JobState, int]:
     """Return the number of a job's own parts in each state that has any."""
     counts = _count_states(_select_part_edges(job_id))
     if counts.keys() & REQUEUEABLE_STATES:
+        # The caller now knows that parts have failed, so reading their outputs gives no warning.
         note_failures(map(UUID, read_current_part_ids([job_id])))
     return counts
 

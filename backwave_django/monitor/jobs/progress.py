@@ -4,6 +4,9 @@ Pages poll this, so it takes at most five queries for any number of jobs: the jo
 ones among them, their gathers at all depths, the parts of these, and the arguments with which the
 message is masked. A job is read together with its lease, because an attempt's end moves its
 progress from one to the other.
+
+A *gather* is a call of ``ctx.gather``. A job is *superseded* if a newer job with its unique key has
+taken its place. A *report* is what a job last passed to ``ctx.progress``.
 """
 
 import json
@@ -39,9 +42,10 @@ from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement, fill_sql
 from backwave_django.store.tenant_jobs import select_other_tenants_ids
 
-#: Enough of a stored progress for its numbers and its message, in which JSON spends up to 12
-#: characters on one. The data that follows may have 64 KiB.
+#: A stored progress is the JSON list ``[done, total, message, data]``, whose data may have 64 KiB.
+#: This many characters cover the rest, because JSON needs up to 12 for one of the message.
 _PROGRESS_PREFIX_CHARS: Final = 50 + 12 * MAX_PROGRESS_MESSAGE_CHARS
+#: Matches that list up to the end of the message.
 _PROGRESS_PREFIX_PATTERN: Final = re.compile(r'\[-?\d+, ?(?:-?\d+|null), ?"(?:[^"\\]++|\\.)*"')
 
 
@@ -134,7 +138,7 @@ WHERE c.job_id IN (SELECT id FROM gatherer) AND {is_gather}
 
 
 def summarize_jobs(job_ids: Sequence[UUID]) -> ProgressSummary:
-    """Return the progress of a list of jobs. Superseded ones count only without others."""
+    """Return the progress of a list of jobs. Superseded jobs count only if there are no others."""
     rows = _read_visible_jobs(_SELECT_JOBS, jobs=list(job_ids)) if job_ids else []
     causes = {row.id: row.cause for row in rows if row.state is JobState.CANCELLED}
     obsolete = find_obsolete_job_ids(causes) if causes else ()
@@ -179,6 +183,7 @@ def _summarize(rows: Sequence[_JobRow], *, missing: Iterable[UUID] = ()) -> Prog
     jobs += [JobReport(job_id, JobState.SUCCEEDED, has_started=True) for job_id in missing]
     state = overall_state(jobs)
     chosen = choose_job_with_message(jobs)
+    # The caller now knows of the failures, so reading the missing outputs gives no warning.
     if state in {"failed", "cancelled"}:
         for job in jobs:
             note_state(job.id, job.state)
@@ -216,7 +221,8 @@ def _read_parts(jobs: Sequence[JobReport]) -> dict[UUID, list[JobReport]]:
 
 def _to_report(row: _JobRow, *, is_only_job: bool = False) -> JobReport:
     has_succeeded = row.state is JobState.SUCCEEDED
-    job = row.id, row.state, row.run > 0 or has_succeeded
+    has_started = row.run > 0 or has_succeeded
+    job = row.id, row.state, has_started
     if has_succeeded and not is_only_job:  # Nobody reads its report, and there may be thousands.
         return JobReport(*job)
     if row.progress_done is not None:

@@ -90,11 +90,12 @@ def read_histories(
 def _build_history(
     job: Job, outcomes: Sequence[Outcome], *, masked: bool, waiting_for: tuple[str, ...]
 ) -> JobHistory:
+    # If the job has failed, the caller now knows, and may read its output without a warning.
     note_state(job.pk, JobState(job.state))
     lease: Lease | None = getattr(job, "lease", None)
     # An attempt that has ended since the job was read is still running as far as this result goes.
-    # Ends without an attempt have no run.
-    last_run = job.run - (job.state == JobState.LEASED)
+    # An outcome without a run, which is left out too, ended the job outside any attempt.
+    last_run = job.run - 1 if job.state == JobState.LEASED else job.run
     reader = current_context.get()
     is_other_job = reader is not None and reader.job_id != job.pk
     mask = JobSecrets(job.wire_name, job.payload).mask_quotes if masked or is_other_job else str
@@ -168,6 +169,7 @@ def to_job_record(
 
     The progress of a running job comes from ``lease``.
     """
+    # A program that knows that the workflow has failed may read its failed jobs without a warning.
     if is_known_failure(job.workflow):
         note_state(job.pk, JobState(job.state))
     return JobRecord(
@@ -199,6 +201,7 @@ class DatabaseAncestors:
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
         """Return the parents of a job, in the order in which its ``after=`` named them."""
+        # The dependencies of ``after=`` have no kind, unlike those of lines and of ``ctx.gather``.
         edges = Dependency.objects.using(get_config().database).filter(child_id=job_id, kind=None)
         return self.records(list(edges.order_by("id").values_list("parent_id", flat=True)))
 

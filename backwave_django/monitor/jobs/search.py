@@ -127,6 +127,7 @@ class SearchFilter:
         ]
         self._phrase_regex = _compile_search_term(text)
         self._term_regexes = [_compile_search_term(term) for term in terms or [text]]
+        # These are for each plain word that a number follows, as in "order 41".
         self._word_number_regexes = [
             _compile_word_number_regexes(word, number)
             for word, number in pairwise(terms)
@@ -138,6 +139,9 @@ class SearchFilter:
 
         The rows are annotated with the values that ``accepts`` needs.
         """
+        # ``said``, ``raised`` and ``traced`` are the message, class and traceback of the last
+        # error. ``start`` and ``returned`` are the beginnings of the payload and the output, and
+        # ``both`` joins these two.
         jobs = jobs.annotate(said=last_error_expression("message"))
         if self._message_hash:
             jobs = jobs.filter(fingerprint__isnull=False)
@@ -148,7 +152,8 @@ class SearchFilter:
             "error_class", Value(": "), "message", "traceback", output_field=TextField()
         )
         stored_text = self._text.replace(CLASS_KEY, " ")
-        # JSON stores these words as they are. Each may be in the job's values or in its error.
+        # Split at the characters that JSON may write differently, and keep the three longest words.
+        # JSON stores those as they are. Each may be in the job's values or in its error.
         words = sorted(re.split(r"""[\s"'\\=:,@…{}[\]\x00-\x1f]+""", stored_text), key=len)[-3:]
         has_words = Q()
         for word in words:
@@ -165,6 +170,7 @@ class SearchFilter:
             returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL + 1),
             is_named=self._name_condition,
         ).alias(both=Concat("start", "returned", output_field=TextField()))
+        # A value is too long for SQL if one more character of it makes a difference.
         is_long = ~Q(start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL))
         is_long |= Q(output__isnull=False) & ~Q(returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL))
         is_masked_or_encoded = Q(
@@ -321,6 +327,7 @@ def _compile_word_number_regexes(word: str, number: str) -> tuple[re.Pattern[str
 
     With them, a search for ``order 41`` does not find the job that has order 7 and amount 41.
     """
+    # This matches the word up to where its value begins, as in order_id=, "order": or order #.
     name = (
         rf"{_lenient_punctuation_pattern(word)}"
         rf"(?:\w*(?:{_QUOTE_PATTERN}:\s?|\s?=\s?|\s#?){_QUOTE_PATTERN}?|(?<!\w))"
@@ -331,6 +338,9 @@ def _compile_word_number_regexes(word: str, number: str) -> tuple[re.Pattern[str
 
 
 def _lenient_punctuation_pattern(text: str) -> str:
+    """Return a regex for ``text`` that accepts other quotes, whitespace and separators."""
+
+    # Each kind of punctuation is one group of the regex below. Any other character is escaped.
     def to_pattern(match: re.Match[str]) -> str:
         return (
             [*_LENIENT_PUNCTUATION_PATTERNS.values()][match.lastindex - 1]
@@ -347,6 +357,7 @@ def _lenient_punctuation_pattern(text: str) -> str:
 
 def _search_term_pattern(text: str) -> str:
     """Return the regex that finds a search term in a job's JSON arguments or in its error."""
+    # A term such as name=value finds that whole value under that name, or in a list there.
     if argument := re.fullmatch(r"(?s)(\w+)\s?=\s?(.+)", text):
         name = argument[1]
         value = _strip_quotes(argument[2])
@@ -365,9 +376,11 @@ def _search_term_pattern(text: str) -> str:
         if len(text) <= _DIGITS_IN_TIME:
             exact = rf"(?<!\d:){exact}(?!:\d)"
         return f"{_IDENTIFIER_START}(?:{exact}|{_hex_id_prefix_pattern(text)})"
+    # An email address must match as a whole, and may be URL-encoded.
     if re.fullmatch(r"[\w.+-]+@[\w-]+\.[\w.-]+", text):
         address = re.escape(text).replace("@", "(?:@|%40)")
         return rf"{_EMAIL_ADDRESS_START}{address}(?!{_IDENTIFIER_CHAR}|-|\.{_IDENTIFIER_CHAR})"
+    # A word with a digit is an identifier, and must match as a whole. Others match anywhere.
     start = _IDENTIFIER_START if re.match(r"(?=\w)\S*\d", text) else ""
     end = _IDENTIFIER_END if re.search(r"\d\S*(?<=\w)$", text) else ""
     return f"{start}(?:{_lenient_punctuation_pattern(text)}{end}|{_hex_id_prefix_pattern(text)})"
@@ -375,6 +388,7 @@ def _search_term_pattern(text: str) -> str:
 
 def _hex_id_prefix_pattern(text: str) -> str:
     """Return a regex for UUIDs and hashes that start with ``text``, if ``text`` is hexadecimal."""
+    # The regex (?!) never matches.
     return _UUID_OR_HASH_LOOKAHEAD + text if _HEX_ID_PREFIX_PATTERN.fullmatch(text) else "(?!)"
 
 
@@ -422,6 +436,7 @@ def _searchable_output(output: str | None, secrets: JobSecrets) -> tuple[str, se
 
 
 def _to_json_without_masks(*values: object) -> str:
+    """Return the values as JSON, separated by commas, with an empty string for each mask."""
     return json.dumps(values, ensure_ascii=False, default=str)[1:-1].replace(f'"{MASK}"', '""')
 
 

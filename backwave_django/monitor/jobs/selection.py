@@ -2,6 +2,9 @@
 
 Users write a condition as a string, in a URL or as an option. The same string selects the same jobs
 everywhere.
+
+A *segment* is a part of a list that one index provides in order. A *tenant* is a schema of
+django-tenants, and its jobs have tags that name it.
 """
 
 from collections import Counter
@@ -147,10 +150,12 @@ class JobConditions:
         texts = {name: normalize_filter_value(name, text) for name, text in self.texts.items()}
         for name in texts.keys() & {SINCE, UNTIL}:
             instant = parse_datetime_or_age(texts[name], option=name, now=self.now, zone=self.zone)
+            # Spell out the offset of a date and time outside UTC. An age such as 2h needs none.
             if instant.utcoffset() and parse_user_datetime(texts[name], option=name):
                 texts[name] = instant.isoformat()
         object.__setattr__(self, "texts", texts)
-        self.to_q_for_state(self.state)  # reads each condition once
+        # These two calls only validate the conditions.
+        self.to_q_for_state(self.state)
         self.search_filter()
 
     def search_filter(self) -> SearchFilter | None:
@@ -185,7 +190,7 @@ class JobConditions:
                 ended = Q(**{f"terminal_at__{lookup}": instant})
                 unfinished = Q(terminal_at__isnull=True, **{f"created_at__{lookup}": instant})
                 for_state = ended if state in TERMINAL_JOB_STATES else unfinished
-                condition &= ended | unfinished if state is None else for_state
+                condition &= (ended | unfinished) if state is None else for_state
         return condition
 
     def scan_range_condition(self, *, by_name: bool = False) -> Q | None:
@@ -195,6 +200,7 @@ class JobConditions:
         search term also narrows the list to some job types.
         """
         state = self.state
+        # These select few enough jobs that only a search for a text or a message needs a scan.
         if self.texts.keys() & _INDEXED_FILTERS or state in {JobState.LEASED, JobState.AWAITING}:
             return self.to_q_for_state(state) if self.search_filter() else None
         exact_type_filter = set() if self.texts.get("type", "").endswith("*") else {"type"}
@@ -205,6 +211,7 @@ class JobConditions:
             return None
         condition = self._condition_for_filters(indexed_filters, state)
         if state is None and (until := self._parse_time_filter(UNTIL)):
+            # IDs begin with their time, so the primary key can skip the jobs that are too new.
             condition &= Q(pk__lt=min_id_for_time(min(until, self.now) + _MAX_CLOCK_SKEW))
         return condition
 
@@ -311,7 +318,7 @@ class JobCountKey(NamedTuple):
     state: str
     is_parent: bool = False
     has_key: bool = False
-    #: The folded error message, if it was read. Sensitive.
+    #: The normalized error message, if it was read. Sensitive.
     message: str = ""
     has_saved: bool = False
     has_schedule: bool = False
@@ -519,6 +526,7 @@ class MatchingJobs:
         """Return the jobs that meet the conditions, with their ID as ``sort_key``."""
         condition = self.wanted.to_q_for_state(self.wanted.state)
         segment = self.wanted.segment_for_indexed_filter()
+        # A segment with columns is that of a job type. One without is that of an indexed filter.
         if segment is None or segment.columns:
             return self._visible_jobs.filter(condition).alias(sort_key=F("pk"))
         # No index serves these two expressions. Otherwise the planner may walk the primary key, or
@@ -564,7 +572,8 @@ def filter_by_current_tenant(jobs: QuerySet[_TaggedModel]) -> QuerySet[_TaggedMo
     """Return the jobs or schedules of the current tenant. The public schema has all of them."""
     for name, value in tenant_tags().items():
         is_same = tag_condition(f"{name}={value}")
-        # Jobs of earlier releases have only the carried tag.
+        # The tag from the CARRY setting must match. Any other tag must match only if the job has
+        # it, because jobs of earlier releases do not.
         jobs = jobs.filter(
             is_same if CARRY_TAG_PREFIX in name else is_same | ~Q(tags__has_key=name)
         )

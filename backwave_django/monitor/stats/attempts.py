@@ -112,6 +112,7 @@ class AttemptHistory(NamedTuple):
     @classmethod
     def empty(cls, span: TimeSpan, clock: datetime) -> AttemptHistory:
         """Return statistics with zero attempts in each period of ``span``, up to ``clock``."""
+        # Round the clock down to a whole step of local time, counted from the midnight ALL_TIME.
         latest_start = (
             clock - (to_local_time(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
         )
@@ -136,6 +137,7 @@ class _AttemptStatsRow(NamedTuple):
     ran: float
 
 
+#: The sums of all measures. The slice has the integers: ``number``, ``succeeded`` and ``failed``.
 _SUM_COLUMNS: Final = (
     ", ".join(
         f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _AttemptStatsRow._fields[4:7]
@@ -147,6 +149,11 @@ _SUM_COLUMNS: Final = (
 def _build_grouped_stats_query(
     name_column: str, histogram_columns: str
 ) -> Statement[_AttemptStatsRow]:
+    """Build the statement that returns rows for each period, followed by those of the totals.
+
+    It leaves out damaged counts, and the ``{bodiless}`` outcomes, whose job function never started.
+    An empty ``queue`` or ``type`` parameter matches all rows.
+    """
     sql = f"""
 WITH part AS (
   SELECT {name_column} AS name, {{steps_since:c.period}} AS age, c.wait_step, c.run_step,

@@ -71,8 +71,8 @@ def _count_sql(select_sql: str) -> str:
 
 
 # A statement can use a partial index only if it repeats the index's condition. So scheduled jobs
-# are counted in two halves, with and without a limit key. Jobs that wait for parents are found by
-# their open edges, because no index has their state.
+# are counted in two halves, with and without a limit key. No index has the state of the jobs that
+# wait for parents, so they are found by their unsettled ``Dependency`` rows.
 _LIMIT_KEY_CONDITIONS: Final = ("limit_key IS NULL", "limit_key IS NOT NULL")
 _SELECT_SCHEDULED_PREFIX: Final = "SELECT due_at FROM {job} WHERE state = 'scheduled' AND "
 _COUNT_LIVE_JOBS: Final = {
@@ -103,6 +103,7 @@ def _select_queue_jobs_sql(condition: str, *, columns: str = "due_at") -> list[s
     ]
 
 
+#: The pause ``t`` of a job type is over, but pumps have not yet made all of its jobs due again.
 _HAS_PAUSE_ENDED: Final = "t.is_finished = {false} AND t.paused_until <= %(now)s"
 # An interrupted job keeps its due time, and with that its place in the queue. But it has only been
 # waiting since its last attempt ended. The job's row has the alias ``due``.

@@ -1,4 +1,8 @@
-"""The shares that have due jobs, and how long they have been waiting."""
+"""The shares that have due jobs, and how long they have been waiting.
+
+In the SQL, a *place* is the first job of one subqueue. See ``Statement`` for the variants
+``without_lateral`` and ``stepwise``.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -83,7 +87,8 @@ SELECT queue, share, min(due_at) AS due_at FROM place WHERE due_at <= %(now)s
 GROUP BY queue, share ORDER BY min(due_at), queue, share LIMIT %(most)s
 """,  # noqa: S608 - constants
     FairShareBacklog,
-    # The + and the last instant of all are explained where claims look for subqueues.
+    # No job is due after the year 9999, so the comparison skips the rest of the subqueue. The +
+    # leaves a value as it is, and only steers SQLite's planner.
     without_lateral=f"""
 WITH RECURSIVE place(id, number) AS (
   SELECT (SELECT j.id FROM {{job}} j WHERE {_IS_SCHEDULED_WITH_LIMIT_KEY} \
