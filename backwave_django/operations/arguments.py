@@ -1,4 +1,8 @@
-"""What all operator actions share: their jobs, actor and time, and the entry in the audit log."""
+"""What all operator actions share: their jobs, actor and time, and the entry in the audit log.
+
+The *actor* is who performs an action. Its ``source`` says through what: for example, "admin",
+"code", or "trial" for the job that finishes a trial requeue.
+"""
 
 from __future__ import annotations
 
@@ -85,8 +89,8 @@ def create_audit_log_entry(
 def validate_queue_name(raw_name: str, *, existing_rows: QuerySet[Any] | None = None) -> str:
     """Validate a queue name, and return it without surrounding whitespace.
 
-    If ``existing_rows`` has a row, which is one for the exact string, the name is returned
-    unchanged.
+    ``existing_rows`` is a query for rows that are stored under the exact string. If it finds one,
+    the name is returned unchanged, so that such a row can still be addressed.
     """
     name = strip_invisible(raw_name)
     if (
@@ -143,7 +147,10 @@ def find_started_at_most_once(job_ids: Iterable[UUID]) -> set[UUID]:
 
 
 def put_lines_in_order(job_ids: Iterable[UUID]) -> Iterator[UUID]:
-    """Yield the jobs of lines last and oldest first, so that batches requeue them in order."""
+    """Yield the jobs, with those that belong to lines at the end, the oldest first.
+
+    A requeued job joins the end of its line, so this keeps the order of a line across batches.
+    """
     jobs = Job.objects.using(get_config().database).filter(if_duplicate=IfDuplicate.WAIT.value)
     in_line: set[UUID] = set()
     for batch in iter_batches(job_ids):

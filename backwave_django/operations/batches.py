@@ -58,6 +58,7 @@ class BulkAction(Struct, kw_only=True):
         """Act on a batch in one transaction, and return a result for each of its jobs."""
         if self.summary is not None:
             yield_to_other_writers(default_store())
+        # After a deadlock, the batch is tried again, and the results of the first try are void.
         forget_failed_try = self.side_effects.savepoint()
 
         def try_batch() -> tuple[tuple[ActionAnswer, ...], OperatorAction, Counter[ActionResult]]:
@@ -68,6 +69,7 @@ class BulkAction(Struct, kw_only=True):
             actor = replace(self.actor, part_of=summary.pk)
             answers = self.apply_action(batch, actor=actor, now=self.now, **options)
             summary.after = counts = self.counts + Counter(answer.result for answer in answers)
+            # The summary gets the most common result, and prefers those that changed a job.
             summary.result = max(counts, key=lambda result: (result.changed, counts[result]))
             summary.save(update_fields=["after", "result"])
             return answers, summary, counts

@@ -35,6 +35,7 @@ def cancel_unfinished(
     # Locking is much quicker than cancelling, during which the later jobs would start.
     lockable = jobs.select_for_update().exclude(state=JobState.LEASED.value).order_by("pk")
     for batch in iter_batches(job for job in unfinished if states[job] == JobState.SCHEDULED):
+        # This query only takes the locks.
         list(lockable.filter(pk__in=batch).values_list("pk"))
     dependents = find_dependents(unfinished, besides=job_ids)
     return {
@@ -75,6 +76,7 @@ def merge_answers(deleted: ActionAnswer, cancelled: ActionAnswer | None) -> Acti
         deleted = replace(deleted, result=ActionResult.REQUESTED, detail=_CALL_AGAIN)
     details = [deleted.detail] if deleted.detail else []
     has_run = cancelled.state not in {JobState.CANCELLED, JobState.EXPIRED, None}
+    # A result has no state if its job no longer exists.
     if has_run and deleted.state is None:
         details.append(_STARTED_FIRST)
     if cancelled.dependents:

@@ -1,4 +1,10 @@
-"""Operator actions on jobs, singly or in bulk."""
+"""Operator actions on jobs, singly or in bulk.
+
+A *batch action* takes a batch of job IDs, and returns a result, or *answer*, for each. The store
+provides the basic ones, and ``_build_batch_action`` wraps them in further steps. A *rerun* enqueues
+a succeeded job again as a new job. A failed job is *outdated* if a newer failed job has its unique
+key and newer arguments.
+"""
 
 from __future__ import annotations
 
@@ -279,6 +285,7 @@ def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     unfinished_jobs = jobs.filter(
         schedule__in=set(schedule_by_job.values()), state__in=unfinished_states
     )
+    # Count the jobs of each schedule that would be unfinished after the requeue.
     counts = Counter(
         (dict(unfinished_jobs.values_list("pk", "schedule")) | schedule_by_job).values()
     )
@@ -373,6 +380,7 @@ def delete(
             deletions.cancel_unfinished, ids, partial(cancel, **options)
         )
     answers = _act_on_listed_jobs("delete", ids, **options)
+    # The states that can be cancelled are the unfinished ones.
     if unfinished is None and (kept := sum(each.state in STATES["cancel"] for each in answers)):
         warn_of_mistake(_UNFINISHED_WARNING, "operations.delete()", kept)
     return tuple(deletions.merge_answers(each, cancelled.get(each.job_id)) for each in answers)
@@ -418,7 +426,7 @@ def on_jobs(
     if action == "move":
         options = _validate_move_options(**options)
     _validate_restart_point(options)
-    # The steps of a job are not those of its parts.
+    # Parts get only these options, because one such as from_step is about the job's own steps.
     part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
     if action == "requeue":
         part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
@@ -443,6 +451,7 @@ def on_jobs(
         action, apply_action, side_effects, job_ids, actor=actor, now=now, chosen=chosen, **options
     ):
         warn_code_of_leftovers(answer, subject=f"job {answer.job_id}", actor=actor)
+        # The caller now knows which jobs have failed, and may read them without a warning.
         for each in (answer, *answer.dependents, *answer.parts):
             note_state(each.job_id, each.state)
         yield answer
@@ -482,6 +491,8 @@ def _run_in_batches(
 ) -> Iterator[ActionAnswer]:
     from backwave_django.operations.batches import BulkAction  # noqa: PLC0415
 
+    # ``may_repeat`` has the jobs that may be requeued although their unique key has succeeded
+    # since. ``None`` stands for all jobs.
     repeat_succeeded = options.pop("repeat_succeeded", None) if action == "requeue" else True
     if action == "requeue":
         options["may_repeat"] = None if repeat_succeeded else ()
@@ -495,10 +506,12 @@ def _run_in_batches(
     )
     for batch in iter_batches(job_ids):
         if bulk.summary is None and chosen is None and len(batch) == 1:
-            options |= {"may_repeat": batch} if repeat_succeeded is None else {}
-            options |= (
-                {"allows_outdated": repeat_succeeded is not False} if action == "requeue" else {}
-            )
+            # A single job that was chosen by its ID needs no summary in the audit log. By default,
+            # it is requeued even if it repeats a success or is outdated.
+            if repeat_succeeded is None:
+                options["may_repeat"] = batch
+            if action == "requeue":
+                options["allows_outdated"] = repeat_succeeded is not False
             yield from apply_action(batch, actor=actor, now=now, **options)
         else:
             yield from bulk.run_batch(batch, **options)

@@ -3,6 +3,9 @@
 A function may declare ``options: Options`` and yet expect a dict, as it had to before version 1.3.
 Its signature cannot tell, but the jobs that the project's code has enqueued show what it gets.
 An enum is the exception, because a string in its place would silently take the wrong branch.
+
+*Plain data* is what JSON can hold, such as a dict or a string, as opposed to an instance of the
+annotated class.
 """
 
 from collections.abc import Iterator, Mapping
@@ -92,6 +95,7 @@ def convert_json_arguments(
     noted = [name for name in after if name in plain and not has_stored_object(before.get(name))]
     kept = [name for name in noted if not typed.names_only_enums(name)]
     arguments, notes = typed.load_edited(stored, given, plain_names=kept)
+    # Try to convert each argument that stays plain, only to tell the operator if it does not fit.
     for name in typed.find_plain(*arguments):
         try:
             typed.load_edited(((), {}), ((), {name: deepcopy(after[name])}))
@@ -125,6 +129,7 @@ def convert_json_scalars(
                 )
                 notes.append(note % {"name": name, "annotation": describe(annotation)})
             return value
+        # Convert the value only if the newest non-empty one from the code has the annotated type.
         passed = (typed.by_name(*call).get(name) for call in _iter_calls_from_code(job_type))
         newest = next((each for each in passed if each not in (None, [], {}, ())), None)
         if newest is not None and fits(newest, annotation):
@@ -156,6 +161,7 @@ def _iter_calls_from_code(job_type: JobType[..., Any]) -> Iterator[Call]:
 def _iter_jobs_from_code(wire_name: str, version: int) -> Iterator[UUID]:
     """Yield the jobs that no operator has enqueued and that have not failed, the newest first."""
     log = OperatorAction.objects.using(get_config().database)
+    # The jobs of a schedule that was edited in the admin have an operator's arguments too.
     edits = log.filter(target_kind="schedule", action__in=["create", "change"], source="admin")
     job_ids = (
         Job.objects.using(get_config().database)
@@ -180,6 +186,7 @@ def _iter_jobs_from_code(wire_name: str, version: int) -> Iterator[UUID]:
 
 
 def _iter_jobs_from_operators(wire_name: str) -> Iterator[str]:
+    """Yield the IDs of the jobs of this type that operators have enqueued, from the audit log."""
     log = OperatorAction.objects.using(get_config().database)
     runs = log.filter(target_kind="job_type", target=wire_name, action="run")
     remaining = rows = runs.order_by("-pk").values_list("pk", "after")

@@ -134,13 +134,14 @@ def _check_override_of_strict_rate(key: str, change: LimitChange) -> None:
     """
     rate = change.get("rate")
     strict = change.get("strict")
-    if (rate is None and strict is not False) or (
-        reason := _explain_inherited_strict_rate(key)
-    ) is None:
+    if rate is None and strict is not False:
+        return  # The change neither sets a rate nor turns strictness off.
+    if (reason := _explain_inherited_strict_rate(key)) is None:
         return
     if strict is False:
         raise InvalidOption("strict", strict, reason)
-    Rate.parse(str(rate), strict=True)  # Not every fraction can be strict.
+    # The new rate will be strict too. This raises an error if it is one that cannot be.
+    Rate.parse(str(rate), strict=True)
 
 
 def _explain_inherited_strict_rate(key: str) -> str | None:

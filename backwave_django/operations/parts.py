@@ -1,4 +1,10 @@
-"""Extends an action on jobs to their parts, or reports the parts that it leaves behind."""
+"""Extends an action on jobs to their parts, or reports the parts that it leaves behind.
+
+A *gather* is one call of ``ctx.gather``. It is *discarded* when its job is requeued from an earlier
+step. Parts can have parts of their own: the ``gatherer`` of a part is the job directly above it,
+and its ``root`` is the selected job at the top. A job is *superseded* if a newer job with its
+unique key has taken its place.
+"""
 
 from __future__ import annotations
 
@@ -100,6 +106,7 @@ class ActionWithParts(Struct):
         """Act on a batch, and return a result for each of its jobs."""
         pending = [job_id for job_id in batch if job_id not in self.changed]
         act = self._delete if self.action == "delete" else self._change
+        # In a bulk action, the actor's ``part_of`` is the ID of the summary in the audit log.
         is_bulk_requeue = self.action == "requeue" and options["actor"].part_of
         refused = _refuse_superseded_parts(pending) if is_bulk_requeue else {}
         pending = [job_id for job_id in pending if job_id not in refused]
@@ -152,7 +159,7 @@ class ActionWithParts(Struct):
         """Delete a job and its parts, or none of them, so that a later try still finds them all."""
         parts = default_store().find_parts([job_id])
         unfinished = [part.id for part in parts if part.state not in TERMINAL_JOB_STATES]
-        tuple(self.act_on_parts("cancel", unfinished))
+        tuple(self.act_on_parts("cancel", unfinished))  # The action runs only as it is iterated.
 
         def delete_all_or_none() -> ActionAnswer:
             (answer,) = self.apply_action([job_id], **options)
@@ -167,6 +174,7 @@ class ActionWithParts(Struct):
         if _are_all_gone(answer.parts):
             self.changed |= {result.job_id: result for result in answer.parts}
             return answer
+        # The rollback has also undone the entry in the audit log, so record the refusal now.
         actor = options["actor"]
         refused = ActionResult.REFUSED
         entry = {"target": str(job_id), "result": refused.value, "part_of_id": actor.part_of}

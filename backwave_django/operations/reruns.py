@@ -1,4 +1,8 @@
-"""Plans a rerun of succeeded jobs: which are enqueued, in which order, and with what warnings."""
+"""Plans a rerun of succeeded jobs: which are enqueued, in which order, and with what warnings.
+
+A *rerun* enqueues a new job with the arguments of one that has succeeded. A *gather* is a call of
+``ctx.gather``, and the job that makes it is the *gatherer* of its parts.
+"""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -98,6 +102,7 @@ def _find_deduplicated_parts(job_ids: Iterable[UUID]) -> set[UUID]:
 
 def _count_readers_of_old_outputs(rerun_ids: set[UUID]) -> dict[str, int]:
     """Return the warnings about jobs that will not get the new outputs, each with its count."""
+    # The dependencies of ``after=`` have no kind, unlike those of lines and gathers.
     dependents = _find_children(rerun_ids, kind=None)
     return {
         _(

@@ -29,7 +29,8 @@ from backwave_django.operations.jobs import (
     tally,
 )
 
-#: This is a tag, because pumps of earlier releases would refuse another option.
+#: Passes ``repeat_succeeded`` to the job that requeues the rest. It is a tag, because pumps of
+#: earlier releases would refuse another option.
 _REPEAT_SUCCEEDED_TAG: Final = "backwave.repeat_succeeded"
 
 

@@ -68,6 +68,7 @@ def retry_workflow(
     """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
     actor = to_actor(actor, reason)
     now = to_time(now)
+    # With this scope, jobs repeat their saved steps, and so may wait for their events again.
     repeats_steps = scope == RetryScope.FAILED_AND_BELOW
     if drop_events and not repeats_steps:
         raise InvalidOption("drop_events", drop_events, "needs the scope 'failed_and_below'")
