@@ -2,6 +2,9 @@
 
 With a handle, you can follow a job or a workflow, read its output, cancel it, and find out why it
 is waiting.
+
+To *note* a state or a failure is to remember that the program has seen it. Reading the missing
+output of a failed job logs a warning unless its failure was noted. See ``known_failures``.
 """
 
 from __future__ import annotations
@@ -197,6 +200,7 @@ class JobHandle(Generic[R_co]):
     @property
     def type(self) -> str:
         """The job's name, as ``find_jobs(type=...)`` takes it. Raises ``JobGone``."""
+        # An instance of a subclass may have assigned its own ``type``, through the setter below.
         own: Mapping[str, str] = getattr(self, "__dict__", {})
         return own["type"] if "type" in own else self._load_record().wire_name
 
@@ -373,6 +377,7 @@ class JobHandle(Generic[R_co]):
         resume_options = {"from_beginning": from_beginning, "from_step": from_step}
         resume_options |= {"drop_events": drop_events, "with_parts": with_parts}
         audit_actor = build_actor(actor, reason)
+        # Only a requeue that an observer has caused can be part of an endless loop.
         record = ports.get_ports().monitor.read_record(self.id) if causing_observers.get() else None
         if record is not None and record.run >= _REQUEUE_LOOP_WARNING_ATTEMPTS:
             message = "an observer requeued job %s after %d attempts: make sure that this loop ends"
@@ -525,6 +530,7 @@ class WorkflowHandle:
             self.refresh()
         record = self._record
         assert record is not None
+        # The caller can now see that some of the jobs have not succeeded.
         if any(map(record.counts.get, _UNSUCCESSFUL_STATES)) and not is_known_failure(self.id):
             note_failures([*record.steps.values(), self.id])
         return record
@@ -724,6 +730,8 @@ def _poll_until_finished(handle: JobHandle | WorkflowHandle, timeout: Duration) 
     max_wait = as_timeout(timeout, option="timeout")
     remaining_seconds = max_wait.total_seconds()
     pause = _FIRST_POLL_SECONDS
+    # Only a test ``Harness`` sets ``advance``, which runs jobs over virtual time instead of
+    # waiting.
     advance = ports.get_ports().advance
     if advance is None:
         _raise_if_in_transaction(subject)

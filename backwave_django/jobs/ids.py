@@ -1,4 +1,8 @@
-"""Ids of jobs, leases and pumps: UUID version 7, so that rows arrive in index order."""
+"""Ids of jobs, leases and pumps: UUID version 7, so that rows arrive in index order.
+
+An ID has the time in milliseconds in its top 48 bits. Apart from the bits for the UUID's version
+and variant, the rest is a counter, which starts at a random number in each millisecond.
+"""
 
 import os
 import threading
@@ -39,6 +43,7 @@ class UUID7Generator:
         self._lock = threading.Lock()
         self._entropy_buffer = b""
         self._entropy_offset = 0
+        # A negative counter means that no ID has been made since this reset.
         self._counter = -1
 
     def new(self) -> UUID:
@@ -46,8 +51,12 @@ class UUID7Generator:
         with self._lock:
             now_ms = self._clock_ns() // 1_000_000
             if now_ms > self._last_ms or self._counter < 0:
-                # Half the range is left free above the start, so that the count cannot run over.
-                self._last_ms = max(now_ms, self._last_ms + (self._counter < 0 <= self._last_ms))
+                # After a fork, the new counter may be lower than the last one, so the time must
+                # advance by at least a millisecond.
+                is_first_after_fork = self._counter < 0 <= self._last_ms
+                self._last_ms = max(now_ms, self._last_ms + (1 if is_first_after_fork else 0))
+                # Keep 73 of 80 random bits. That leaves half the range free above the start, so
+                # that the counter cannot overflow.
                 self._counter = self._take_random_int(10) >> (80 - _COUNTER_BITS + 1)
             else:
                 self._counter += 1 + self._take_random_int(_RANDOM_INCREMENT_BYTES)
@@ -65,6 +74,8 @@ class UUID7Generator:
 def _build_uuid7(milliseconds: int, counter: int) -> UUID:
     high = counter >> 62
     low = counter & 0x3FFF_FFFF_FFFF_FFFF
+    # From the top: 48 bits of time, the version 7, 12 bits of the counter, the variant 2, and the
+    # counter's other 62 bits.
     return UUID(int=milliseconds << 80 | 0x7 << 76 | high << 64 | 0x2 << 62 | low)
 
 

@@ -34,7 +34,11 @@ def note_failures(ids: Iterable[UUID]) -> None:
 
 @contextmanager
 def without_noting_failures() -> Iterator[None]:
-    """Let Backwave read a public property, which a project may override, for its own use."""
+    """Note no failures inside the block.
+
+    Backwave uses this when it reads a handle's public property for its own purposes, which tells
+    the program nothing. It goes through that property because a project may override it.
+    """
     token = _notes_failures.set(False)
     try:
         yield

@@ -53,7 +53,7 @@ class DeclaredObserver(Struct, frozen=True):
     states: frozenset[JobState]
     patterns: tuple[str, ...]
     job_type: JobType[..., Any]
-    #: Returns whether to enqueue a job for an event that matches.
+    #: Returns whether to enqueue a job for an event that matches. The default accepts every event.
     should_enqueue: Callable[[OutcomeEvent], bool] = bool
 
 
@@ -141,6 +141,7 @@ class ObserverRegistry:
         names = {wire_name} if job_type is None else {wire_name, job_type.wire_name}
         aliases = () if job_type is None else job_type.aliases
         declared = self._declared
+        # Nobody observes Backwave's own job for requeues, or the job of an observer.
         if wire_name == REQUEUE_REST_JOB_TYPE or any(
             observer.job_type is job_type for observer in declared
         ):

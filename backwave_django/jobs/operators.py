@@ -29,7 +29,7 @@ from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import build_actor, check_queue, validate_instant
 
-#: A search for one of these states, or for none, says nothing of a failure.
+#: A search for one of these states, or without a state, does not tell the caller of a failure.
 _STATES_WITHOUT_FAILURE: Final = (None, "scheduled", "awaiting", "leased", "running", "succeeded")
 
 
@@ -92,6 +92,7 @@ def find_jobs(
     if validate_bool(with_history, "with_history"):
         return app_ports.monitor.read_histories(ids)
     if "error" in conditions or condition_strings.get("state") not in _STATES_WITHOUT_FAILURE:
+        # The caller has searched for failed jobs, so reading their missing output needs no warning.
         note_failures(ids)
     return [JobHandle(job_id) for job_id in ids]
 
@@ -110,6 +111,7 @@ def _parse_page_request(
         newest_first=validate_bool(newest_first, "newest_first"),
         after=None if after is None else parse_id(after, option="after"),
     )
+    # Without any of the three arguments, the caller has not asked for a page.
     return page if any(page) else None
 
 

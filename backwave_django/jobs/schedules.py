@@ -1,4 +1,8 @@
-"""The schedules that code declares when Django starts, or saves at run time."""
+"""The schedules that code declares when Django starts, or saves at run time.
+
+A *declared* schedule comes from ``@schedule`` or ``add_schedule``, and a *saved* one from
+``save_schedule``. The *owner* of a stored schedule says who may change or retire it.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,7 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave")
 
+#: An arbitrary start for the timetables that are only built to validate a rule.
 _VALIDATION_ANCHOR: Final = datetime(2024, 1, 1, tzinfo=UTC)
 #: The owner of saved schedules. No deploy has it, so ``migrate`` of any release leaves them alone.
 _SAVED_SCHEDULE_OWNER: Final = "backwave.save_schedule"
@@ -78,11 +83,13 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
 
         Raises ``UsageError`` if the job type rejects the arguments, or a date is invalid.
         """
+        # ``self.timezone`` says whether the declaration names a zone. The rule has the normalized
+        # name of that zone, or else "UTC", which must give way to the project's default.
         zone = self.rule.timezone if self.timezone else settings.TIME_ZONE
         rule = ScheduleRule(
             cron=self.rule.cron, every_seconds=self.rule.every_seconds, timezone=zone
         )
-        rule.timetable(anchor=_VALIDATION_ANCHOR)
+        rule.timetable(anchor=_VALIDATION_ANCHOR)  # This raises if the rule is invalid.
         return self.call.schedule_spec(
             self.name,
             rule=add_dates(rule, start_at=self.start_at, end_at=self.end_at),
@@ -333,11 +340,12 @@ def apply_current_job_type_options(row: ScheduleRow) -> ScheduleRow:
     This only affects schedules from ``save_schedule``.
     """
     spec = row.spec
-    if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
+    is_saved_schedule = bool(row.shape)  # Only ``save_schedule`` fills in this column.
+    if not is_saved_schedule or (job_type := registry.declared(spec.wire_name)) is None:
         return row
     keys = match_stored_keys_to_limits(job_type.limits, spec.limit_key)
     limit_key = join_limit_keys((limit, keys.get(limit.key)) for limit in job_type.limits)
-    inherited = spec.split_tags_and_followed_options()[1]
+    _tags, inherited = spec.split_tags_and_followed_options()
     options = {
         option: getattr(job_type, option) for option in _INHERITED_OPTIONS if option in inherited
     }
@@ -352,7 +360,8 @@ def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
     """
     row = apply_current_job_type_options(row)
     spec = row.spec
-    if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
+    is_saved_schedule = bool(row.shape)  # Only ``save_schedule`` fills in this column.
+    if not is_saved_schedule or (job_type := registry.declared(spec.wire_name)) is None:
         return row
     if job_type.unique is not None:
         message = "saved schedules of %s ignore its unique=: remove it, and pass no_overlap=True"
@@ -422,6 +431,7 @@ def build_declared_schedule(
     call = job if isinstance(job, Signature) else _signature_without_arguments(job)
     call.check_schedulable()
     if timezone is None and cron is None:
+        # An interval takes the time zone of its start, if that is a ``ZoneInfo``.
         timezone = getattr(getattr(start_at, "tzinfo", None), "key", None)
     return DeclaredSchedule(
         name=name_and_catch_up[0],
@@ -442,7 +452,9 @@ def _register_schedule(declared: DeclaredSchedule) -> None:
     """
     name = declared.name or declared.call.caller.label
     schema = current_tenant_schema()
-    # A tenant's request may be the first to import a module. Its schedules are not the tenant's.
+    # A declaration inside a tenant is refused, with one exception. Once Django has started, a
+    # tenant's request may happen to be the first to import a module, whose schedules are not the
+    # tenant's.
     if schema is not None and not (apps.ready and is_called_during_import()):
         raise InvalidDeclaration(
             f"schedule {name!r} is declared in the tenant {schema!r}, but would run in the public "
@@ -542,7 +554,7 @@ def _parse_schedule_rule(
         every_seconds=seconds,
         timezone=normalize_timezone_name(timezone or "UTC"),
     )
-    rule.timetable(anchor=_VALIDATION_ANCHOR)
+    rule.timetable(anchor=_VALIDATION_ANCHOR)  # This raises if the rule is invalid.
     return rule
 
 

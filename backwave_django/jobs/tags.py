@@ -41,8 +41,10 @@ class _ContextPropagationHooks:
     Each is ``None`` unless its feature is in use.
     """
 
+    # Returns the current ``CARRY`` values as tags.
     read: Callable[[], dict[str, TagValue]] | None = None
     read_tenant: Callable[[], str | None] | None = None
+    # Takes an insert function and jobs, and inserts them unless another tenant holds a unique key.
     guard: Callable[[InsertJobs, Sequence[NewJob]], tuple[EnqueueResult, ...]] | None = None
 
     def with_tenant_key_check(self, insert: InsertJobs) -> InsertJobs:
@@ -109,6 +111,7 @@ def encode_tags(tags: Mapping[str, TagValue]) -> str:
     )
     if min_size > MAX_TAGS_BYTES:
         raise PayloadTooLarge("tags", min_size, MAX_TAGS_BYTES)
+    # The codec is called only to refuse text that a database cannot store.
     encode(dict(tags), where="tags")
     text = json.dumps(tags, ensure_ascii=False, separators=(",", ":"))
     size = len(text.encode())

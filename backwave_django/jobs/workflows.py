@@ -1,6 +1,8 @@
 """``workflow``, ``chain`` and ``parallel``.
 
 They build graphs of jobs that are inserted atomically.
+
+Here, a *part* is a call or a graph inside another graph. It has nothing to do with ``ctx.gather``.
 """
 
 from __future__ import annotations
@@ -117,6 +119,7 @@ class Workflow:
         self._jobs: list[NewJob] = []
         self._handles: list[JobHandle] = []
         self._named_steps: dict[str, JobHandle] = {}
+        # This is ``None`` before the ``with`` block, true inside it, and false after it.
         self._is_open: bool | None = None
         self._thread_values: _SyncThreadContextSnapshot | None = None
 
@@ -234,13 +237,13 @@ class Workflow:
         return handle
 
     def _insert_workflow(self) -> None:
-        intake = ports.get_ports().enqueue_store
+        store = ports.get_ports().enqueue_store
         steps = {name: handle.id for name, handle in self._named_steps.items()}
         new_workflow = NewWorkflow(id=self.id, name=self.name, steps=steps)
         warn_if_in_other_database_transaction("a workflow")
         note_enqueue(self._jobs)
         try:
-            insert = carry_hooks.with_tenant_key_check(partial(intake.start_workflow, new_workflow))
+            insert = carry_hooks.with_tenant_key_check(partial(store.start_workflow, new_workflow))
             results = telemetry.insert_in_producer_span(self._jobs, insert)
         except SynchronousOnlyOperation:
             raise SynchronousOnlyOperation(
@@ -286,6 +289,7 @@ class Graph:
             part = pending.pop()
             if isinstance(part, Graph):
                 fragments.append("parallel(" if part._is_parallel else "chain(")  # noqa: SLF001 - the same class
+                # Put a comma before each part, and drop the first comma.
                 separated = [item for inner in part._parts for item in (", ", inner)][1:]  # noqa: SLF001 - the same class
                 pending.extend((")", *reversed(separated)))
             else:
@@ -301,7 +305,9 @@ class Graph:
 
         Returns the handles that the next step must wait for.
         """
-        # Each ``then`` nests one level deeper, so recursion would end after a few hundred.
+        # Each ``then`` nests one level deeper, so recursion would overflow the stack after a few
+        # hundred. Instead, ``walkers`` is a stack with one generator for each graph that is being
+        # placed.
         walkers = [self._walk_parts_with_parents(after)]
         last_jobs = None
         while walkers:

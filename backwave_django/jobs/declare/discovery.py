@@ -20,7 +20,8 @@ def import_job_modules(*, excluded_app: AppConfig) -> None:
     for app in apps.get_app_configs():
         if app is not excluded_app:
             _import_app_job_modules(app)
-    # Names that could not be derived while Django started are checked now.
+    # Listing the job types derives and checks the names that had to wait until the apps were
+    # loaded.
     registry.all()
 
 
@@ -30,6 +31,8 @@ def _import_app_job_modules(app: AppConfig) -> None:
             try:
                 import_module(f"{app.name}.{name}")
             except ModuleNotFoundError as error:
+                # A ``jobs`` module must always import. So must a ``tasks`` module if the project
+                # uses Django's tasks, unless the missing package is Celery.
                 if name != "tasks" or (registry.uses_django_tasks and error.name != "celery"):
                     raise
                 # Many packages have tasks for another queue, which the project does not use.

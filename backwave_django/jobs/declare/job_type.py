@@ -1,4 +1,9 @@
-"""``JobType``: the object that ``@job`` returns and registers under a job name."""
+"""``JobType``: the object that ``@job`` returns and registers under a job name.
+
+A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, which is stored with
+the name of its class. A call is *unbound* if its arguments cannot be matched to the function's
+parameters, because a decorator changes them on the way.
+"""
 
 from __future__ import annotations
 
@@ -156,7 +161,8 @@ class JobType(Generic[P, R]):
     listener: AttemptListener | None = None
     #: Whether arguments may be dataclasses, enums and models.
     _takes_typed_values = True
-    #: Whether each payload says how many arguments came by position, even without a decorator.
+    #: Whether each payload says how many arguments came by position, even without a decorator. The
+    #: job types of Django's tasks set this, because their results show ``args`` and ``kwargs``.
     _stores_positions = False
 
     def __init__(
@@ -424,11 +430,15 @@ class JobType(Generic[P, R]):
         Raises ``WrongArguments`` and ``UnserializableValue``.
         """
         parameters = self.parameters
+        # Arguments are stored by name. But a decorator may read ``args[0]``, so the worker must be
+        # able to pass as many by position as the caller did. ``positional_count`` is that number,
+        # ``None`` if it does not matter, or ``UNBOUND_CALL_MARKER`` for an unbound call.
         stores_positional_count = self._stores_positions or (args and parameters.is_decorated)
         positional_count = len(args) if stores_positional_count else None
         try:
             call = parameters.bind(self.wire_name, args, kwargs)
         except WrongArguments as error:
+            # The call does not fit the signature, but a decorator may still accept it.
             call = self._accept_unbound_call(args, kwargs, or_raise=error)
             positional_count = UNBOUND_CALL_MARKER
         else:
@@ -514,6 +524,8 @@ class JobType(Generic[P, R]):
         # arguments. But encryption hides the tags inside a secret.
         may_have_typed_values = has_secrets or '"$object"' in payload
         if may_have_typed_values and has_stored_object((args, kwargs)):
+            # Only a payload with typed values has an offset in its stored version, so only this
+            # branch has to remove it.
             args, kwargs = self._restore_typed_arguments(args, kwargs, to_job_type_version(version))
         elif version < self.version and self._upcasters:
             args, kwargs = self._upcast_arguments(args, kwargs, version)

@@ -94,7 +94,10 @@ def _validate_entry_field(key: str, value: object, field_path: str) -> object:
 def omit_unrecorded_classes(
     committed: Mapping[str, ManifestEntry], current: Mapping[str, ManifestEntry]
 ) -> dict[str, ManifestEntry]:
-    """Return ``current`` without classes where ``committed`` has none, as in version 1.3."""
+    """Return ``current`` without the ``classes`` of the job types that have none in ``committed``.
+
+    Manifests that version 1.3 wrote have no such key.
+    """
     return {
         name: {
             key: entry[key] for key in entry if key != "classes" or key in committed.get(name, ())
@@ -182,6 +185,7 @@ def _iter_argument_changes(
         "parameter ", before.get("parameters", ()), after["parameters"]
     )
     new: dict[str, list[str]] = after.get("classes", {})
+    # If the committed entry has recorded no classes, they count as unchanged.
     old = before.get("classes", new)
     yield from ((f"class {cls} removed", True) for cls in old.keys() - new.keys())
     yield from ((f"class {cls} added", False) for cls in new.keys() - old.keys())
@@ -210,6 +214,8 @@ def _iter_parameter_changes(
     old, new = map(_map_name_to_parameter_string, (before, after))
     takes_var_keyword = any(text.startswith("**") for text in new.values())
     for name in old.keys() - new.keys():
+        # A removal breaks nothing if ``**kwargs`` takes the stored argument. Removing ``*args`` or
+        # ``**kwargs`` itself does not count as breaking either.
         yield f"{prefix}{old[name]} removed", not (takes_var_keyword or name.startswith("*"))
     for name in new.keys() - old.keys():
         is_optional = new[name].endswith(_HAS_DEFAULT_SUFFIX) or name.startswith("*")
@@ -220,6 +226,7 @@ def _iter_parameter_changes(
 
 
 def _map_name_to_parameter_string(parameters: Iterable[str]) -> dict[str, str]:
+    """Map the name of each parameter to its whole text, such as ``"n"`` to ``"n: int = ..."``."""
     return {
         formatted.removesuffix(_HAS_DEFAULT_SUFFIX).partition(":")[0]: formatted
         for formatted in parameters

@@ -250,6 +250,7 @@ def _combine_dependent_options(values: dict[str, Any]) -> dict[str, Any]:
         if values.get("retry") is not None:
             hint = "has no effect with at_most_once: pass retry_on, or remove it"
             raise InvalidOption("retry", values["retry"], hint)
+        # An at-most-once job retries only the exceptions that it lists.
         values["retry_on"] = ()
     kills = values.get("timeout_mode") is TimeoutMode.KILL
     if kills and values.get("own_process") is False:

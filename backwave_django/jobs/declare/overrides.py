@@ -31,7 +31,8 @@ class JobOptionOverrides:
     """
 
     def __init__(self, entries: Mapping[str, Mapping[str, object]]) -> None:
-        # The most specific comes last, so that it takes precedence.
+        # The most specific pattern comes last, so that it takes precedence. An exact name beats any
+        # wildcard, and a longer pattern beats a shorter one.
         patterns = sorted(
             entries, key=lambda pattern: ("*" not in pattern, len(pattern.replace("*", "")))
         )
@@ -80,11 +81,15 @@ def _parse_override_entry(pattern: str, entry: Mapping[str, object]) -> dict[str
 
 
 def _merge_overrides(declared: Declaration, overrides: Mapping[str, Any]) -> Declaration:
+    """Return ``declared`` with ``overrides``, and adjust the options that depend on them."""
     merged = replace(declared, **overrides)
     if merged.at_most_once and merged.retry_on is None:
+        # An at-most-once job retries only the exceptions that it lists.
         merged = replace(merged, retry_on=())
     if declared.at_most_once and not (
         merged.at_most_once or merged.retry_on or "retry_on" in overrides
     ):
+        # The settings have turned ``at_most_once`` off, so the empty ``retry_on`` that it implied
+        # goes too, and all exceptions are retried again.
         merged = replace(merged, retry_on=None)
     return merged if merged.needs_own_process else replace(merged, memory_limit=None)

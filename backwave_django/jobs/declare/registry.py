@@ -102,6 +102,7 @@ class JobTypeRegistry:
         It tells Celery when the process starts and stops working.
         """
         if self.source is None:
+            # ``bool`` serves as a ``ShutdownNotifier`` that does nothing.
             return nullcontext(bool)
         return self.source.worker_lifecycle(is_main=is_main, runs_tasks=runs_tasks)
 
@@ -215,7 +216,7 @@ class JobTypeRegistry:
         return {name: tuple(limit.key for limit in each) for name, each in limits if each}
 
     def stored_name(self, text: str) -> str:
-        """Return the stored form of a job name that somebody has typed as it is shown."""
+        """Return the stored form of a job name, given the form that people see and type."""
         return text if self.declared(text) else stored_job_name(text, self._by_name)
 
     def get_name_and_aliases(self, wire_name: str) -> list[str]:
@@ -343,6 +344,7 @@ def _has_same_function_code(new: AnyJobType, old: AnyJobType) -> bool:
     """
     new_function = inspect.unwrap(new)
     old_function = inspect.unwrap(old)
+    # The two defaults differ, so that objects without code never count as the same.
     return new_function is not old_function and getattr(new_function, "__code__", 0) is getattr(
         old_function, "__code__", 1
     )
@@ -410,6 +412,8 @@ def resolve_stored_job(
     job_type = registry.find(wire_name)
     if job_type is None:
         return UnrunnableJob(UnroutableReason.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))
+    # A stored version may only look newer, because of the offset for typed values. So remove the
+    # offset and compare again.
     if version > job_type.version and (version := to_job_type_version(version)) > job_type.version:
         message = f"the payload has version {version}, this process knows {job_type.version}"
         message += f" of {wire_name!r}"

@@ -43,7 +43,10 @@ def format_about_subject(subject: object) -> str:
 
 
 def unwrap_enum_member(subject: object) -> object:
-    """Return the value of a member that is a string or an integer, whose ``str()`` may differ."""
+    """Return the value of an enum member that is a string or an integer, or else ``subject``.
+
+    The ``str()`` of such a member may be its name instead of its value.
+    """
     return (
         subject.value if isinstance(subject, Enum) and isinstance(subject, str | int) else subject
     )

@@ -238,7 +238,8 @@ class BoundOptions(Generic[P, R]):
             (enqueued,) = _insert_jobs([replace(job, parents=parents)])
             set_enqueued(handle, enqueued)
 
-        # ``_insert_jobs`` does this too, but in a TestCase, it runs only after the attempt.
+        # Tell the running job's context now. ``_insert_jobs`` does that too, but in a ``TestCase``,
+        # commit callbacks run only after the attempt has ended.
         note_enqueue([job])
         call_on_commit(insert_now)
         return handle
@@ -284,7 +285,10 @@ class BoundOptions(Generic[P, R]):
         if (share_source := job_type.share) is not None:
             share = compute_share(share_source, job_type.parameters, args, kwargs)
         about = options.about or _compute_about_subject(job_type, args, kwargs)
-        # Most jobs have only the tags of their type, which are already encoded.
+        # Most jobs have only the tags of their type, which are already encoded. A job needs more if
+        # it has tags of its own, if ``CARRY`` is in use, or if an observer has led to this enqueue.
+        # The last two are stored as tags too, except for schedules in code and the jobs of
+        # observers, which are built with ``include_carried_values=False``.
         tags = job_type.encoded_tags
         has_own_tags = options.tags or job_type.tags_function
         if has_own_tags or carry_hooks.read is not None or causing_observers.get():
@@ -297,6 +301,7 @@ class BoundOptions(Generic[P, R]):
             "id": new_id(),
             "wire_name": wire_name,
             "payload": payload,
+            # A payload with typed values gets a higher number, so that old pumps leave it alone.
             "payload_version": to_stored_version(job_type.version, payload),
             "tags": tags,
             "limit_key": limit_key,

@@ -68,8 +68,10 @@ class Limit:
         default=_NOT_GIVEN, kw_only=True
     )
     strict: bool = field(default=False, kw_only=True)
+    # The number and the parsed rate.
     cap: LimitSpec = field(init=False, repr=False, compare=False)
-    #: Whether the numbers belong to the job type, whatever its keys are.
+    #: Whether the limit has the deprecated form, in which a function returns the whole key. Only
+    #: the job type then shows which number and rate apply to a job.
     is_by_job_type: bool = field(default=False, init=False, repr=False)
     #: Whether the declaration says, with ``by=None``, that all jobs share the key.
     _is_explicitly_shared: bool = field(default=False, init=False, repr=False, compare=False)
@@ -146,6 +148,7 @@ def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
     for inner, outer in permutations(value, 2):
         if conflict := _describe_limit_conflict(inner, outer):
             raise InvalidOption(name, inner.key, conflict)
+    # This raises if the keys are too long to be stored together.
     join_limit_keys((limit, limit.key) for limit in value)
     return tuple(value)
 
@@ -155,6 +158,8 @@ def _describe_limit_conflict(inner: Limit, outer: Limit) -> str | None:
     if inner.key == outer.key:
         return "is listed twice: give each limit its own key"
     pairs = zip(inner.cap, outer.cap, strict=True)
+    # The pattern of ``outer`` matches the key of ``inner``, and has a number or a rate that
+    # ``inner`` lacks.
     if outer.covers(inner.key) and any(
         inner_value is None and outer_value is not None for inner_value, outer_value in pairs
     ):
@@ -175,6 +180,7 @@ def join_limit_keys(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
     present_keys = [(limit.by is not None, key) for limit, key in keys if key is not None]
     fixed_keys = sorted(key for is_per_value, key in present_keys if not is_per_value)
     ordered_keys = [*fixed_keys, *(key for is_per_value, key in present_keys if is_per_value)]
+    # Stored strings sort by their first ``common`` keys: the fixed ones, or else the first key.
     stored = join_keys(ordered_keys, common=len(fixed_keys) or 1)
     if stored is not None and (excess := len(stored) - MAX_LIMIT_KEY_CHARS) > 0:
         total_chars = sum(map(len, ordered_keys))

@@ -68,6 +68,7 @@ class UniquenessOptions(Struct, frozen=True):
     key: str | Callable[..., str | None]
     if_duplicate: IfDuplicate
     debounce: Debounce | None = None
+    #: Whether ``if_duplicate`` is the default only because the declaration names no policy.
     is_policy_implied: bool = False
 
 
@@ -91,7 +92,7 @@ class Options(Struct, frozen=True, kw_only=True):
     about: str | None = None
 
     def merged_with(self, options: OptionValues, rule: UniquenessOptions | None = None) -> Options:
-        """Return a copy with the ``options`` options added or replaced. Raises ``InvalidOption``.
+        """Return a copy with ``options`` added or replaced. Raises ``InvalidOption``.
 
         ``rule`` holds the job type's options for unique keys.
         """
@@ -138,7 +139,7 @@ class Options(Struct, frozen=True, kw_only=True):
         return not self.if_duplicate and (rule.is_policy_implied if rule else bool(self.unique))
 
     def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
-        """Return the ID and the edge mode of each parent.
+        """Return the ID of each parent with ``after_mode``, which says whether it must succeed.
 
         The IDs are read at the time of this call, because a handle's ID can change.
         """

@@ -15,9 +15,13 @@ from django.dispatch import receiver
 
 from backwave_django.conf import get_config
 
+#: Matches between the words of ``apiKey`` and of ``APIKey``.
 _CAMEL_CASE_BOUNDARY: Final = re.compile(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z]{2})")
+#: A run of letters, or a run of digits.
 _WORD_PATTERN: Final = re.compile(r"[^\W\d_]+|\d+")
-#: These patterns read the words of a name, in lower case and joined by spaces.
+#: A name that may be that of a secret. This pattern and the following ones read the words of a
+#: name, in lower case and joined by spaces. The lookaheads spare "secretary", "tokenize" and
+#: "author".
 _SECRET_NAME_PATTERN: Final = re.compile(
     r"""(?x)
     pass(?:w|phrase|code) | secret(?!ar) | token(?!i[sz]) | credential | cookie | signature
@@ -25,6 +29,7 @@ _SECRET_NAME_PATTERN: Final = re.compile(
     | (?:pass|pwd|keys?)\b | key(?:data|file|pair|store) | (?:api|access)key
     """
 )
+#: The phrases that only look like secrets. They are removed from a name before it is judged.
 _HARMLESS_NAME_PATTERN: Final = re.compile(
     r"""(?x) \b(?:
     (?: s\ 3 | object | file | storage | cache | idempotency | unique | limit | primary | foreign
@@ -127,6 +132,7 @@ def _classify(name: str) -> _NameKind:
 
 @cache
 def _list_stems() -> tuple[str, ...]:
+    """Return substrings of which each secret name has one, including the names in ``MASKS``."""
     hidden = (max(_to_lowercase_words(name).split(), key=len) for name in get_config().masks.hide)
     return (*_SENSITIVE_NAME_STEMS, *hidden)
 

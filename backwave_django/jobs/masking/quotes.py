@@ -6,6 +6,10 @@ steps return are masked before they are stored too, because lists of jobs read n
 
 A doubtful name does not justify an unreadable error. The value of ``key="reports/may.csv"`` is
 therefore masked only under its name, while that of ``key="sk_live_4eC39Hq"`` is masked everywhere.
+
+The *forms* of a secret are the strings to search for: the secret itself, and the parts of it that
+are often quoted alone. A *declared* secret is named in the job type's ``secret`` option, and a
+*guessed* one only has a name that suggests a secret. An *ordinary* value does not look generated.
 """
 
 from __future__ import annotations
@@ -42,7 +46,8 @@ from backwave_django.jobs.payload.codec import MASKING_DECODER, decode, decode_c
 from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt
 from backwave_django.jobs.payload.extended_types import SECRET_TAG, Secret
 
-#: What no generator of tokens produces: a file name, or words and short numbers with separators.
+#: What no generator of tokens produces. The three alternatives are a file name, words and short
+#: numbers with separators between them, and an email address.
 _ORDINARY_VALUE_PATTERN: Final = re.compile(
     r"""(?x)
       (?!.*://) [\w ./=(),+:-]+ \. (?: [a-z]{2,7} | [a-z]{2}\d | [A-Z]{3,4} )
@@ -110,6 +115,8 @@ class JobSecrets:
         secrets = [value for key, value in items if names_a_credential(key)]
         passwords = [value for key, value in items if names_a_password(key)]
         if is_secret(name, result):
+            # The name of a step such as "password" describes its result, but "reset password" does
+            # not.
             is_one_word = name.isalpha() and name.islower()
             (passwords if is_one_word and names_a_password(name) else secrets).append(result)
         doubtful = [value for key, value in items if not names_a_credential(key)]
@@ -181,6 +188,8 @@ class JobSecrets:
             for name, value in arguments.items()
             if name in names or isinstance(value, Secret)
         ]
+        # A whole declared secret is masked however short it is, while ``list_forms`` drops short
+        # ones.
         whole = {str(value) for value in values if type(value) in {str, int}}
         if self._wire_name == MAIL_TYPE and isinstance(mail := arguments.get("message"), dict):
             values.append(mail.get("body"))
@@ -210,6 +219,8 @@ def _iter_likely_secrets(value: object, *, is_credential: bool) -> Iterator[str]
     if isinstance(value, dict):
         for key, item in value.items():
             name = str(key)
+            # Inside a credential, everything is secret except details such as ``user``. Elsewhere,
+            # the item's own name decides.
             is_sure = not names_a_detail(name) if is_credential else names_a_credential(name)
             yield from _iter_likely_secrets(item, is_credential=is_sure)
     elif isinstance(value, list | tuple):

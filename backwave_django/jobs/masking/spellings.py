@@ -3,6 +3,9 @@
 Such text is often escaped, as in a URL, in JSON or in HTML, and each library escapes different
 characters. So the text is decoded and searched for the plain secret, rather than searched for each
 spelling of it.
+
+The *forms* of a secret are the strings to search for: the secret itself, and the parts of it that
+are often quoted alone.
 """
 
 import html
@@ -39,6 +42,7 @@ _FRAME_LOCATION_PATTERN: Final = re.compile(r'(?m)^[ |]+File "[^"\n]*", line \d+
 def _build_utf8_regex(prefix: str) -> str:
     """Return a regex for the escaped bytes of one character, each of which follows ``prefix``."""
     digit = "[0-9a-f]"
+    # In UTF-8, the first byte says whether one, two or three continuation bytes follow.
     tail = f"(?:{prefix}[89ab]{digit})"
     return f"{prefix}(?i:[cd]{digit}{tail}|e{digit}{tail}{{2}}|f{digit}{tail}{{3}}|{digit}{{2}})"
 
@@ -52,6 +56,8 @@ def _decode_backslash_escape(escape: str) -> str:
     return "'" if escape[1] == "'" else str(json.loads(f'"{escape}"'))
 
 
+#: A Unicode escape of JSON or Python, including a surrogate pair, or the escape of a quote, a slash
+#: or a control character.
 _BACKSLASH_ESCAPE: Final = (
     r"\\u(?i:d[89ab][0-9a-f]{2}\\u)?(?i:[0-9a-f]{4})|\\U00(?:0[0-9a-f]|10)[0-9a-f]{4}"
     r"""|\\["'\\/bfnrt]"""
@@ -79,6 +85,7 @@ class KnownSecrets:
 
     def update(self, forms: Collection[str]) -> None:
         """Add the forms of more secrets; see ``list_forms``."""
+        # ``_find`` reads each plus sign in a text as a space, so the secrets must be spelled alike.
         if "+" in "".join(forms):
             forms = [form.replace("+", " ") for form in forms]
         words = {form for form in forms if len(form) < _MIN_CHARS_INSIDE_WORDS}
@@ -97,13 +104,21 @@ class KnownSecrets:
         findings = (
             Finding("", start, end, ())
             for start, end in spans
+            # Keep a match only if it extends past the last frame location that starts at or before
+            # it.
             if end > locations[bisect_right(locations, (start, len(text))) - 1][1]
         )
         return replace_findings(text, findings)
 
     def _find(self, text: str, *, depth: int, seen: set[str]) -> Iterator[tuple[int, int]]:
+        """Yield the start and the end of each secret, also in the decoded versions of ``text``.
+
+        ``depth`` is how often the text has been decoded, and ``seen`` has the texts already
+        searched.
+        """
         searched = text.replace("+", " ")  # A query may spell a space as a plus sign.
         yield from self._strings.find(searched)
+        # Base64 takes four characters for three bytes, so a shorter run cannot hold any secret.
         min_run = self._strings.shortest * 4 // 3
         if len(text) >= min_run and any(
             len(run) >= min_run for run in _BASE64_RUN_PATTERN.findall(text)
@@ -162,6 +177,8 @@ def _decode_escapes(
     text: str, regex: str, decoder: Callable[[str], str]
 ) -> tuple[str, Callable[[int], int]]:
     """Return ``text`` decoded, and a function that maps an index in that to one in ``text``."""
+    # ``indexes`` has the place of each decoded character in the result. ``shifts[n]`` is how much
+    # shorter the text has become through the first n escapes.
     indexes = []
     shifts = [0]
 

@@ -19,6 +19,8 @@ class StringSet:
     def __init__(self, *, min_chars: int) -> None:
         self._prefix_chars = min_chars
         self._strings: set[str] = set()
+        # The first ``min_chars`` characters of each string. This stays empty while the strings can
+        # be looked up whole.
         self._prefixes: set[str] = set()
         self._lengths: set[int] = set()
         #: The length of the shortest string.
@@ -48,6 +50,7 @@ class StringSet:
         return self._find_separately(text)
 
     def _find_separately(self, text: str) -> Iterator[tuple[int, int]]:
+        # Iterate over a copy, because another thread may add strings.
         for string in tuple(self._strings):
             end = 0
             while (start := text.find(string, end)) >= 0:

@@ -19,7 +19,10 @@ from backwave_django.jobs.payload.extended_types import MASK
 _MAX_ESCAPE_DEPTH: Final = 8
 #: A text without these has no names, no credentials and no escapes.
 _SEPARATOR_PATTERN: Final = re.compile(r"""[=@"']""")
+#: A value that is only a number: it ends at a separator, and is not the start of a longer value.
 _NUMBER_PATTERN: Final = re.compile(r"\d{1,12}(?:\.\d++)?(?=\.?(?:[\s;&)\]}]|\Z)|,(?!\w++(?!=)))")
+#: A name up to the start of its value: a ``key`` as in ``{"name": ``, a ``pair`` as in ``("name",
+#: ``, or a ``parameter`` as in ``name=``.
 _NAME_PATTERN: Final = re.compile(
     r"""(?x)
       (?: \A | [{,] ) \s*+ b? (?P<key> "(?>(?:[^"\\\n]++|\\.)*)" | '[^'\n]*+' ) \s*+ : \s*+
@@ -30,17 +33,23 @@ _NAME_PATTERN: Final = re.compile(
 #: A string in JSON or in Python. If it was cut off, it extends to the end.
 _QUOTED: Final = r""""(?>(?:[^"\\]++|\\.|"")*)"?|'(?>(?:[^'\\]++|\\.|'')*)'?"""
 _QUOTED_PATTERN: Final = re.compile(f"(?s)b?(?:{_QUOTED})")
+#: An opening or a closing bracket. Strings match too, so that the brackets in them are skipped.
 _BRACKET_PATTERN: Final = re.compile(rf"(?s){_QUOTED}|(?P<open>[\[{{(<])|(?P<close>[\]}})>])")
+#: The start of a list, a dictionary, a tuple or the ``repr()`` of an object.
 _CONTAINER_START_PATTERN: Final = re.compile(r"[\w.]*\(|[\[{<]")
+#: A string in double quotes where a key or a value can begin.
 _JSON_STRING_PATTERN: Final = re.compile(r'(?:\A|[:,=\[(])\s*+"(?P<content>(?:[^"\\]++|\\.)*)')
 #: The quote that closes the string around a value.
 _CLOSING_QUOTE: Final = r"""["'](?:[\s,:)\]}]|\Z)"""
 _PERCENT_ENCODED_PATTERN: Final = re.compile(r"[\w.~+*/%-]*")
+#: A value of an ODBC connection string, such as ``{a;b}``, in which ``}}`` stands for a brace.
 _ODBC_BRACES_PATTERN: Final = re.compile(r"\{(?>(?:[^}]++|\}\})*)\}")
 _SCALAR_PATTERN: Final = re.compile(r"[^\s,)\]}]*")
+#: A value in ``?a=1&b=2``.
 _QUERY_VALUE_PATTERN: Final = re.compile(rf"(?:(?!{_CLOSING_QUOTE})[^\s&])*")
 #: A value in ``a=1;b=2``, where it may contain spaces.
 _SEMICOLON_VALUE_PATTERN: Final = re.compile(rf"(?:(?!{_CLOSING_QUOTE})[^;\n])*")
+#: A value that is followed by ``;name=``, which shows that semicolons are the separators.
 _SEMICOLON_AHEAD_PATTERN: Final = re.compile(r"[^;=\n]{0,200}=*;[\w ]+=")
 #: A value in ``a=1 b=2``, where a backslash escapes a space.
 _SPACED_VALUE_PATTERN: Final = re.compile(
@@ -67,6 +76,8 @@ def mask_text(text: str) -> str:
 
 def mask_traceback(text: str) -> str:
     """Mask the messages in a traceback, and leave its source lines as they are."""
+    # The group matches the ``File "..."`` lines with their source lines, which so get the odd
+    # indexes.
     parts = re.split(r'(?m)((?:^[ |]+File ".*\n(?:^(?: +\|)? {4}.*\n)*)+)', text)
     return "".join(part if index % 2 else mask_text(part) for index, part in enumerate(parts))
 
@@ -127,12 +138,15 @@ def _read_value(text: str, name: str, name_match: re.Match[str]) -> Finding:
     """Return the value that follows a name, which may be empty."""
     start = name_match.end()
     if quoted := _match(_QUOTED_PATTERN, text, start):
+        # Skip the opening quote, and the ``b`` of a bytes literal.
         content_start = start + (2 if quoted[0] == "b" else 1)
         content = text[content_start : start + len(quoted)].removesuffix(text[content_start - 1])
         return Finding(name, content_start, content_start + len(content), (_unescape(content),))
     end = _find_end_of_container(text, start)
     if name_match["parameter"] is None:
         end = end or start + len(_match(_SCALAR_PATTERN, text, start))
+        # This is the unquoted value of a dictionary's key or of a pair. Its mask gets the quotes of
+        # the name, so that JSON stays valid.
         strings = (
             _unescape(item.strip("\"'")) for item in _QUOTED_PATTERN.findall(text[start:end])
         )

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 _HOST_PREFIX_PATTERN: Final = re.compile(r"""://|(?<![^\s"])'?(?:\w+:/(?=[\w.-]*:)|\w*//)""")
 #: A URL ends at whitespace, at the quote that closes its string, or where the next URL begins.
 _URL_END_PATTERN: Final = re.compile(r"""[\s"]|'(?![\w@])|://""")
+#: The start of a query, such as ``?name=``.
 _QUERY_PATTERN: Final = re.compile(r"\?[\w.\[\]-]+=")
 _REST_OF_PASSWORD_PATTERN: Final = re.compile(r"[^@\n]{0,200}@")
 #: The rest of a password such as ``12/ab``, followed by a host with a port or a database.
@@ -43,6 +44,9 @@ def _find_end_of_credentials(text: str, start: int) -> int:
     """Return the index of the ``@`` before the host of the URL whose authority is at ``start``.
 
     The result is less than ``start`` if the URL has no credentials.
+
+    The *authority* is the part of a URL before the first ``/``, ``?`` or ``#``. It normally has the
+    form ``user:password@host:port``.
     """
     url_end = _URL_END_PATTERN.search(text, start)
     url = text[start : url_end.start() if url_end else None]
@@ -53,13 +57,20 @@ def _find_end_of_credentials(text: str, start: int) -> int:
     end = start + len(credentials) if at_sign else -1
     last_at_sign = start + _QUERY_PATTERN.split(url, maxsplit=1)[0].rfind("@")
     if host is None:
+        # What stands in the place of the host is invalid. If it has a colon, it is probably
+        # ``user:`` and the start of a password, which goes on to a later ``@``.
         if ":" not in authority:
             return end
         rest = _REST_OF_PASSWORD_PATTERN.match(text, authority_end)
-        return last_at_sign if last_at_sign >= authority_end else rest.end() - 1 if rest else end
+        if last_at_sign >= authority_end:
+            return last_at_sign
+        return rest.end() - 1 if rest else end
     is_bare_name = "." not in host and ":" not in host and host != "localhost"
     if at_sign and is_bare_name and ":" not in address:
+        # As in ``user:p@ss/word@host``, the supposed host may be the middle of the password.
         return max(end, last_at_sign)
+    # As in ``user:12/ab@host/db``, even a valid address may be the start of the credentials. A web
+    # address is exempt, because an ``@`` is common in its path.
     may_be_password = at_sign or (is_bare_name and ":" in address)
     if may_be_password and not text.endswith(("http://", "https://"), 0, start):
         rest = _PASSWORD_BEFORE_HOST_PATTERN.match(text, authority_end)

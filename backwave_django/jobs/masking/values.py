@@ -18,6 +18,7 @@ from backwave_django.jobs.payload.extended_types import MASK, Secret
 
 _TEXT_TYPES: Final = (str, bytes)
 _SEQUENCE_TYPES: Final = (list, tuple)
+#: What the first item of a pair must look like to count as a name, such as that of an HTTP header.
 _PAIR_NAME_PATTERN: Final = re.compile(r":?[\w.\[\]-]{1,100}")
 
 
@@ -123,6 +124,7 @@ def iter_masked_items(value: object) -> Iterator[tuple[str, object]]:
 
 def may_have_masked_items(text: str) -> bool:
     """Return false if nothing is masked in the value with this JSON or ``repr()``. This is fast."""
+    # An ``@`` may end a URL's credentials. The other marks begin escapes, which may hide a name.
     return may_contain_secret_name(text) or any(
         mark in text for mark in ("@", "%", "\\u", "$bytes")
     )
@@ -150,6 +152,8 @@ def get_celery_kwargsrepr(call: Any) -> str | None:
     """
     try:
         message = json.loads(call[CELERY_MESSAGE_KEY])
+        # Only a task whose arguments are solely in the message's ``body``, without ``masks``,
+        # qualifies.
         if call["args"] or call["kwargs"] or "body" not in message or "masks" in message:
             return None
         kwargsrepr = str(message["headers"].get("kwargsrepr") or "{}")

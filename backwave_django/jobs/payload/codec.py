@@ -16,6 +16,9 @@ masks and searches need none of their classes.
 The text is JSON that every supported database can store, ``jsonb`` included, and holds neither NUL
 nor lone surrogates. Each writer receives the number of bytes left, and stops when none remain, so a
 refusal costs no more than the limit.
+
+A *tag* is a JSON object with one key, such as ``{"$uuid": "..."}``, that stands for a type that
+JSON lacks. ``extended_types``, imported here as ``tags``, writes and reads them.
 """
 
 import json
@@ -190,6 +193,7 @@ def decode_call(
 def decode_call_as_passed(text: object) -> tuple[list[object], dict[str, object]]:
     """Return a payload's args and kwargs, split as the caller originally passed them."""
     args, kwargs, positional_count = decode_call_with_positional_count(text)
+    # Positional arguments are stored by name where possible, and come first among the keywords.
     names = list(kwargs)[: max(0, positional_count - len(args))]
     return [*args, *(kwargs.pop(name) for name in names)], kwargs
 
@@ -299,6 +303,8 @@ def _write_event(event: OutcomeEvent, depth: int, bytes_left: int) -> str:
 
 def _write_object(stored: tags.StoredObject, depth: int, bytes_left: int) -> str:
     pairs = [f'"class":{_quote_json_string(stored.path)}']
+    # The first field is the path, written above. The others are written unless they have their
+    # default.
     for name in stored.__struct_fields__[1:]:
         if (part := getattr(stored, name)) != getattr(_EMPTY_OBJECT, name):
             write = _WRITERS_BY_TYPE.get(type(part), _write_unregistered_type)

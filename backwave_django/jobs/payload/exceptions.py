@@ -139,9 +139,17 @@ def _get_exception_attributes(error: BaseException) -> dict[str, object]:
 def _serialize_exception(
     error: BaseException, budget: Iterator[int], depth: int = 0
 ) -> dict[str, Any]:
+    """Return an exception as a dict that the codec can store.
+
+    ``args`` and ``attributes`` have the plain values, and ``enums`` says which of them are enum
+    members. ``packed`` has the other values, each with its index or name. ``lost`` names those that
+    cannot be stored, and ``members`` has the exceptions of a group. Each nested value takes one
+    item from ``budget``, which so limits their total number.
+    """
     all_attributes = list(_get_exception_attributes(error).items())
     attributes = dict(all_attributes[:_MAX_TOP_LEVEL_VALUES])
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    # The second argument of a group is its list of exceptions, which is stored under ``members``.
     values = [
         *enumerate(error.args[: 1 if members else _MAX_TOP_LEVEL_VALUES]),
         *attributes.items(),
@@ -163,6 +171,8 @@ def _serialize_exception(
         # Django fills the message in later. Params may hold a model, or choose a lazy plural.
         with suppress(KeyError, TypeError, ValueError):  # They do not fit the message.
             message = error.messages[0]
+            # Store the finished message if the params are lost, or if the template is empty without
+            # them. In the second case, Django formats it again, so percent signs are doubled.
             if "params" in lost:
                 packed += [["message", ["plain", message]], ["params", ["plain", None]]]
             elif not str(error.message):
@@ -337,6 +347,7 @@ def _restore_args_and_attributes(
         try:
             object.__setattr__(error, name, value)
         except AttributeError:
+            # The attribute is read-only. It is lost only if the constructor gave it another value.
             lost += [name] if getattr(error, name, None) != value else []
 
 

@@ -10,6 +10,9 @@ negative zero loses its sign. Such floats are tagged.
 
 A tag may come twice in its object. The first then holds a note, such as the zone of a datetime.
 JSON parsers keep the last of two equal keys, so releases that know no notes still read the value.
+
+A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. It is stored as a
+``StoredObject``, with the name of its class.
 """
 
 import base64
@@ -306,6 +309,7 @@ def decode_tagged_object(pairs: list[tuple[str, Any]]) -> object:
         raise UndecodablePayload(f"unknown tag {reprlib.repr(key)}")
     try:
         value = read(content)
+        # If the tag came twice, ``pairs[0][1]`` is its note.
         if len(pairs) > 1 and isinstance(value, datetime):
             return _restore_time_zone(_restore_fold_and_zone_name(value, pairs[0][1]), pairs[0][1])
         if len(pairs) > 1 and isinstance(value, time):
@@ -349,6 +353,7 @@ def _get_zone_metadata(value: datetime | time) -> dict[str, Any]:
         if zone.tzname(None) != timezone(zone.utcoffset(None)).tzname(None):
             note["name"] = zone.tzname(None)
     elif zone is not None and (write := fallback_writer.get()):
+        # The zone is reduced to its offset. This call only lets the fallback writer know of that.
         write(zone)
     return note
 
@@ -419,6 +424,7 @@ def _read_event(content: object) -> OutcomeEvent:
         **known_fields
         | {"state": JobState(known_fields["state"]), "cause": Cause(known_fields["cause"])}
     )
+    # The reader learns how that job ended, so reading its missing output needs no warning.
     note_state(event.job_id, event.state)
     return event
 

@@ -21,6 +21,7 @@ _MAX_INPUT_CHARS: Final = 200_000
 
 
 def _get_public_path(value: object) -> str:
+    """Return the top-level package and the name of a value's class, as in ``httpx:Request``."""
     return f"{type(value).__module__.partition('.')[0]}:{type(value).__name__}"
 
 
@@ -102,7 +103,8 @@ def load_validation_error(fields: dict[str, Any], unpack: Callable[[Any], object
         line | {key: unpack(line[key]) for key in line.keys() & {"input", "ctx"}}
         for line in fields["errors"]
     ]
-    # Some messages depend on whether JSON was validated, which the exception does not reveal.
+    # Some messages depend on whether JSON was validated, which the exception does not reveal. So
+    # choose the mode that reproduces more of the stored messages.
     mode = max(("python", "json"), key=lambda m: sum(has_standard_message(x, m) for x in lines))
     for line in lines:
         if not has_standard_message(line, mode):

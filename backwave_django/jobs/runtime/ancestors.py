@@ -61,7 +61,8 @@ class JobAncestors:
     def parents(self, *, is_rerun: bool) -> tuple[JobHandle, ...]:
         """Read the jobs that this job waited for directly."""
         records = ports.get_ports().ancestors.parents(self._job.job_id) if self._is_stored else ()
-        if is_rerun:  # A deleted parent leaves no trace.
+        # A rerun repeats a succeeded job, whose parents may have been deleted without a trace.
+        if is_rerun:
             message = "job %s is a rerun, so ctx.parents has only the parents that still exist: %d"
             logger.warning(message, self._job.job_id, len(records))
         return tuple(self._to_handle(record) for record in records)

@@ -6,6 +6,10 @@ repeat calls that have failed. So an attempt that fails forgets the exception th
 and those that the function has not handled. An exception is handled once a wait, a checkpoint or a
 call from another place in the code is saved after it. A loop that only collects the failures of
 its calls has not handled them.
+
+Each exception is saved under a *key*, made of the call's name and the number of its failure. A
+*site* is the place in the code from which a call is made. A *signal* is an exception with which a
+job steers its attempt, such as ``Snooze``. A *position* is what ``ctx.checkpoint`` saves.
 """
 
 from collections import Counter
@@ -89,6 +93,8 @@ class RememberedCall(Struct, frozen=True):
 
 
 class _RaisedStepError(Struct):
+    """An exception of a remembered call, with how far the attempt had got when it was raised."""
+
     name: str
     site: CallSite
     #: How many calls had started when the exception was raised.
@@ -130,9 +136,13 @@ class RememberedCalls:
         checkpoints.begin_step(name)
         self._started_names.add(name)
         self._call_sites.append(site)
+        # A call from this site handles the exceptions of all other sites, so only its own are kept.
+        # ``site[1:]`` leaves out the asyncio task.
         self._collected_errors_by_site = {
             site[1:]: self._collected_errors_by_site.get(site[1:], set())
         }
+        # Replay the next saved exception of this call, and pass over those that a retry has
+        # cleared.
         while saved_error := checkpoints.take(
             ReplayMarker.RAISED.key(name, self._failure_counts[name] + 1)
         ):
@@ -148,6 +158,7 @@ class RememberedCalls:
     def replay(self, call: RememberedCall) -> Any:
         """Return the saved result of a remembered call, or raise its saved exception."""
         assert call.saved is not None, "only a saved call is replayed"
+        # A result is saved under the call's own name, and an exception under a longer key.
         if call.saved.name == call.name:
             self._checkpoints.on_step_result(call.name, call.saved.value)
             return self._checkpoints.decode(call.saved.value, where=f"result of {call.name!r}")
@@ -159,9 +170,8 @@ class RememberedCalls:
                 "class, or requeue the job from that step"
             ) from decode_error
         waiting = self._checkpoints.saved.rows.get(WAITING_CHECKPOINT)
-        if lost_names and (
-            waiting is None or call.saved.run >= waiting.run
-        ):  # Not after each wait.
+        # Warn only until the job has reached a later wait, and not again after each one.
+        if lost_names and (waiting is None or call.saved.run >= waiting.run):
             warn(
                 "step %r raised a copy of its %s, which lacks %s: read that inside the call",
                 call.name,
@@ -324,11 +334,14 @@ class RememberedCalls:
 
         This applies to exceptions that caused ``error``, or that the job has not handled.
         """
+        # The fatal exceptions are those that the attempt fails with. They are always erased.
         fatal_keys = {key for key in _iter_saved_error_keys(error) if key in self._errors_by_key}
         if not fatal_keys and error.__context__ is not None:  # It was raised without ``from``.
             fatal_keys = self._checkpoints.trailing_error_keys.intersection(
                 _iter_saved_error_keys(error.__context__)
             )
+        # An exception counts as handled if it came before the first fatal call began, or before a
+        # wait. The later ones are undecided.
         first_fatal_index = min(
             (self._errors_by_key[key].errors_before_call for key in fatal_keys), default=0
         )
@@ -367,6 +380,9 @@ class RememberedCalls:
             for position_row in saved.values()
             if position_row.name == POSITION_CHECKPOINT or position_row.name.startswith(LOOP_PREFIX)
         ]
+        # An exception is unhandled if only a loop has gone on after it, and no position has been
+        # saved since. If an earlier attempt saved it, it must also be newer than all saved
+        # positions, and than all steps that this replay has not reached.
         return {
             key
             for key in keys.intersection(
@@ -392,8 +408,13 @@ class RememberedCalls:
         return {
             key
             for key, raised in self._errors_by_key.items()
+            # The slice has the call that followed the exception, if there was one.
             for next_site in sites[raised.calls_started : raised.calls_started + 1]
+            # That call, the failed one and the last one were all made in the same asyncio task.
             if next_site[0] == raised.site[0] == sites[-1][0]
+            # The code jumped back to the same or an earlier line, as a loop does. And the last
+            # call's site was first used no later than the failed site's last use, so it belongs to
+            # that loop too.
             if next_site <= raised.site and last_site_first_index <= last_index_by_site[raised.site]
         }
 

@@ -158,6 +158,7 @@ class AttemptSignals:
         """
         if self.cancel_reason is not None:
             return f"stop requested: {self.cancel_reason}"
+        # A shutdown only ends a sleep that would outlast it.
         return (
             "the pump is shutting down" if self.stopping and until > self._shutdown_deadline else ""
         )

@@ -59,6 +59,7 @@ def read_carried_tags() -> dict[str, TagValue]:
 def read_carried_tags_with_tenants() -> dict[str, TagValue]:
     """Return the current ``CARRY`` values as job tags, with django-tenants."""
     tenants = import_tenants_module()
+    # This function is only installed as the reader of ``CARRY`` if django-tenants is in use.
     assert tenants is not None, "see wiring"
     with tenants.in_commit_callback_tenant():
         return read_carried_tags()
@@ -73,6 +74,7 @@ def tenant_tags() -> dict[str, TagValue]:
     if tenants is None or (schema := tenants.current_non_public_schema()) is None:
         return {}
     values = read_carried_tags()
+    # A value identifies the tenant if the public schema does not have the same one.
     with tenants.in_public_schema():
         tenant_specific = {
             CARRY_TAG_PREFIX + name: values[CARRY_TAG_PREFIX + name]
@@ -138,6 +140,7 @@ def warn_if_key_ignores_carried_values(key: str, *, wire_name: str, tags: str) -
         for name in decoded_tags
         if name.startswith(CARRY_TAG_PREFIX)
     ]
+    # Look for any carried value in the key, with no letter or digit directly before or after it.
     if values and not re.search(rf"(?<![^\W_])({'|'.join(values)})(?![^\W_])", key):
         warn_once(
             "%s holds a limit key that does not name its tenant, so it stops all tenants: "
@@ -226,6 +229,8 @@ def _reject_thread_local_state(name: str, reader_path: str) -> Iterator[None]:
     value_before = Context().run(read)
     connections_before = _snapshot_connection_state()
     yield
+    # An empty ``Context`` sees no context variables. If the value has changed there, and is not
+    # kept on a database connection, it must be in a thread-local.
     if _snapshot_connection_state() == connections_before and Context().run(read) != value_before:
         raise ConfigurationError(
             f'BACKWAVE["CARRY"]["{name}"] keeps its value in the thread, but async jobs share '

@@ -2,6 +2,10 @@
 
 A step is a remembered call or a wait. Each attempt runs the job function from the top, and gets the
 saved result of each step that an earlier attempt has finished. That is a replay.
+
+Positions, results and exceptions are all saved as ``Checkpoint`` rows. A *marker* is such a row
+with bookkeeping for replays, which is queued and then written with the next save. Saving
+*progress*, which means a new position or step, resets the job's failure counts.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -179,6 +183,8 @@ class AttemptCheckpoints:
         row, waiting = (
             self.saved.rows.get(name) for name in (POSITION_CHECKPOINT, WAITING_CHECKPOINT)
         )
+        # If the position was saved before the job's last wait, resuming from it could jump over
+        # that wait. Note the wait's name, so that ``check_no_wait_is_skipped`` can detect this.
         if (
             row
             and waiting
@@ -340,6 +346,8 @@ class AttemptCheckpoints:
             yield
         except (UsageError, SynchronousOnlyOperation) as error:
             if self.ending_error is None and not isinstance(error, JobGone):
+                # This records the error that ends the attempt. The job function still sees the
+                # original one.
                 self.make_fatal_replay_error(str(error)).__cause__ = error
             raise
 
@@ -377,6 +385,7 @@ class AttemptCheckpoints:
         trailing_error_keys = set(self.trailing_error_keys)
         if last_error is not None and [last_error] in self._queued_markers:
             self._commit_with_reconnect(last_error.name, self._save_queued_markers)
+            # The commit has cleared these keys, but no step has followed their exceptions yet.
             self.trailing_error_keys.update(trailing_error_keys)
 
     @contextmanager

@@ -515,6 +515,7 @@ class JobContext:
         return set()
 
     def _note_effect(self, effect: str) -> None:
+        """Note something that a replay would repeat, unless it is inside a remembered call."""
         if self.started_steps is None or not self.started_steps.calls.is_inside_call:
             self._effects_outside_steps.add(effect)
 
@@ -572,6 +573,7 @@ class JobContext:
         Raises ``InvalidOption`` or ``PayloadTooLarge``, in which case no tags are added.
         """
         added = {**self._added_tags, **validate_tags({**(tags or {}), **keyword_tags})}
+        # This raises if the tags cannot be stored together.
         encode_tags({**self.tags, **added})
         self._added_tags = added
 

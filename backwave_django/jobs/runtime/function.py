@@ -112,7 +112,7 @@ class JobFunction:
             return async_to_sync(self.acall)(args, kwargs, ctx, guard)
         result = self.call(args, kwargs, ctx, guard)
         if result is not None and inspect.iscoroutine(result):
-            # An async function under a decorator that is not.
+            # A synchronous decorator has wrapped an async function, and returned its coroutine.
             return async_to_sync(_await_guarded)(result, guard)
         return result
 
@@ -182,9 +182,10 @@ def _find_run_function(code: Any) -> Callable[..., Any]:
 def _reject_instance_method(function: Callable[..., Any]) -> None:
     enclosing_scope = function.__qualname__.rpartition(".")[0]
     is_in_class = enclosing_scope and not enclosing_scope.endswith("<locals>")
-    if is_in_class and [parameter.name for parameter in get_function_parameters(function)[:1]] == [
-        "self"
-    ]:
+    if not is_in_class:
+        return
+    parameters = get_function_parameters(function)
+    if parameters and parameters[0].name == "self":
         raise InvalidDeclaration(
             f"{function.__qualname__} is a method and would run without self: decorate a "
             "function, or a class with a run(self) method"

@@ -92,7 +92,10 @@ def service(kind: object = None, /) -> Any:
 
 
 class ParameterInjector:
-    """Fills one parameter of a job function with a service, or with the ``JobContext``."""
+    """Fills one parameter of a job function with a service, or with the ``JobContext``.
+
+    Without ``find_service_type``, the parameter gets the context.
+    """
 
     def __init__(self, find_service_type: Callable[[], Any] | None) -> None:
         # Annotations may name classes that are defined further down: looked up at first use.
@@ -186,7 +189,7 @@ def _resolve_annotated_type(
         raise not_injectable_error(
             label, parameter.name, "annotate it with the type of the service"
         )
-    # Only this annotation: another one may name what exists for the type checker alone.
+    # Resolve only this annotation, because another may name a type that only type checkers import.
     single_annotation = types.SimpleNamespace(__annotations__={parameter.name: annotation})
     try:
         function_globals = inspect.unwrap(function).__globals__

@@ -1,4 +1,9 @@
-"""The signature of a job function, and the parameters that callers pass."""
+"""The signature of a job function, and the parameters that callers pass.
+
+A *wrapper* is the function that a decorator puts around the job function. An *injected* parameter
+gets a service or the context from the attempt. A *callback* is a function in an option such as
+``unique=``, which gets some of the job's arguments.
+"""
 
 from __future__ import annotations
 
@@ -65,6 +70,8 @@ class JobParameters:
 
     Arguments are kept by name wherever they have one, so that a payload outlives a change of their
     order. Defaults are not kept: the job function that runs later uses its own.
+
+    With ``bound``, callers do not pass the first parameter, which is ``self`` or a task's context.
     """
 
     def __init__(self, function: Callable[..., Any], *, label: str, bound: bool = False) -> None:
@@ -82,7 +89,7 @@ class JobParameters:
             for wrapper_parameters in parameters_by_wrapper[:1]
             for p in wrapper_parameters
             if p.kind in _POSITIONAL_KINDS
-        )[bound:]
+        )[1 if bound else 0 :]
         #: The keyword-only parameters of the wrappers, with their defaults.
         self.wrapper_keyword_defaults: Final = {
             p.name: p.default
@@ -151,6 +158,7 @@ class JobParameters:
         has_var_positional = any(p.kind is Parameter.VAR_POSITIONAL for p in parameters)
         if hasattr(self._function, "__signature__") or not (self._wrappers or has_var_positional):
             return {}
+        # Positions are counted as callers see them, so without a bound first parameter.
         hidden = [
             (index - self._is_bound, p) for index, p in iter_hidden_parameters(self._function)
         ]
@@ -183,6 +191,8 @@ class JobParameters:
             self._bind_to_signature(args, kwargs)
         except TypeError as error:
             raise WrongArguments(wire_name, f"{error}; it takes {self.display_signature}") from None
+        # If some arguments go to ``*args``, all stay positional. Otherwise only the positional-only
+        # ones do.
         positional_count = (
             len(args) if len(args) > len(self.ordered) else len(self._positional_only_names)
         )
@@ -203,6 +213,8 @@ class JobParameters:
         """Return ``call`` with its first ``count`` arguments passed by position."""
         args = list(call.args)
         kwargs = dict(call.kwargs)
+        # An injected parameter is passed by name, so no argument after it can be passed by
+        # position.
         for name in self.ordered[: self._first_injected_index][len(args) : count]:
             if name not in kwargs or name in self._positional_only_names:
                 break
@@ -278,7 +290,9 @@ class JobParameters:
 
         An example of such a callback is the function in ``unique=``.
         """
-        # Otherwise, each call has its own names.
+        # With ``**kwargs`` or a decorator, the names depend on each call, and cannot be checked
+        # here. Otherwise, select the arguments of a made-up call, which raises if the callback does
+        # not fit.
         if not (self._has_var_keyword or self.is_signature_uncertain or self.hidden_parameters):
             names = dict.fromkeys(self.signature.parameters)
             ResolvedArguments(self.ordered, self.ordered, names, self).select_for_callback(function)
@@ -376,12 +390,16 @@ class ResolvedArguments(NamedTuple):
             name: position for name, (position, _) in self.parameters.hidden_parameters.items()
         }
         job_names.update(self.parameters.wrapper_keyword_defaults, hidden_positions)
+        # Positions are meaningful if each name that the callback shares with the job has the same
+        # position in both.
         is_in_order = all(
             name not in job_names
             or self.positional_names[position : position + 1] == (name,)
             or hidden_positions.get(name) == position
             for position, name in enumerate(names[: len(self.positional_values)])
         )
+        # Track which of the job's arguments the callback takes by itself. Its ``*args`` and
+        # ``**kwargs`` get only the others.
         args = []
         used_names = {*names, *keyword_only_names}
         used_positions = {hidden_positions[name] for name in used_names & hidden_positions.keys()}

@@ -65,6 +65,8 @@ class AttemptProgress:
         if message or done is not None:
             self._shows_failure_message = False
             self.message_for_loops = message
+        # Without a count, continue from this attempt's last report, or else from that of an earlier
+        # attempt.
         if done is None:
             done, last_total, last_message = self._last
             if self.stored is None and total is None:
@@ -86,7 +88,7 @@ class AttemptProgress:
         else:
             done, total, _message = self._last
             self._last = done, total, ""
-            self.report(None, None, "", None)
+            self.report(None, None, "", None)  # This sends the last report again.
 
     def restore(self, count: tuple[int, int | None, str] | None, stored_data: str | None) -> None:
         """Report the progress of an earlier attempt again, unless this one has counted further."""
@@ -105,9 +107,11 @@ class AttemptProgress:
             if _has_fraction(done) and not int(done):
                 warn_once(_FRACTION_WARNING, self._wire_name)
             return int(done), None
+        # A total of 1 may mean one item, or the whole of a fraction, as in ``progress(0.75, 1)``.
+        # Once it has meant the whole, ``progress(1, 1)`` is reported as a percentage too.
         was_percentage = self._last[1] == total and self.stored and self.stored.total == _PERCENT
-        is_share = total == 1 and (was_percentage or _has_fraction(done))
-        if is_share or (_has_fraction(total) and 0 < float(total) < _PERCENT):
+        is_fraction_of_one = total == 1 and (was_percentage or _has_fraction(done))
+        if is_fraction_of_one or (_has_fraction(total) and 0 < float(total) < _PERCENT):
             # Without round(), 0.29 would be 28 %.
             return int(round(_PERCENT * float(done) / float(total), 6)), _PERCENT
         return int(done), int(total)

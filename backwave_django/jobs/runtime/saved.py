@@ -58,6 +58,8 @@ class CheckpointReadCache:
     def _prefetch_from(self, first: StoredCheckpoint) -> None:
         if sum(row.size for row in self._prefetched.values()) > _MAX_PREFETCHED_CHARS:
             self._prefetched.clear()
+        # Read ahead the rows that were saved later. The pieces of an input that was too large for a
+        # payload are stored as checkpoints too, and are left out.
         later_rows = (
             row
             for row in self._unread.values()

@@ -27,8 +27,10 @@ from backwave_django.jobs.payload.codec import decode, encode, encode_with_fallb
 from backwave_django.jobs.payload.values import restore_objects
 from backwave_django.logs import warn_in_job as warn
 
-#: White space before a string that is safe. JSON escapes these characters inside of strings.
+#: This white space stands before each string from ``mark_safe``. Other JSON readers ignore it, and
+#: it cannot occur inside a string, where JSON escapes these characters.
 _SAFE_STRING_MARKER: Final = "\r\t\r"
+#: The marker, followed by one JSON string.
 _MARKED_SAFE_STRING: Final = re.compile(_SAFE_STRING_MARKER + r'("(?>(?:[^"\\]++|\\.)*)")')
 
 
@@ -52,6 +54,7 @@ def _encode_with_special_values(value: object, *, where: str, limit: int) -> str
     simplified_types: set[str] = set()
 
     def write_special_value(special_value: Any) -> str | None:
+        """Return the JSON of a handle, an answer, a task's result or a safe string, or ``None``."""
         if type(special_value) is JobHandle:
             return tags.wrap_in_tag_with_metadata(
                 "uuid", f'"{special_value.id}"', note={"created": special_value.created}
@@ -120,6 +123,7 @@ def _restore_saved_object(pairs: list[tuple[str, Any]]) -> object:
     match pairs:
         case [("$safe", str(text))]:
             return SafeString(text)
+        # A tag that comes twice has its extra data first, and then its value.
         case [("$uuid", dict(note)), ("$uuid", str(subject_id))]:
             return _restore_from_id_and_metadata(subject_id, note)
         case [("$int", dict(note)), ("$int", str(digits))]:

@@ -31,7 +31,8 @@ class _ServiceRegistryCache:
         self._building_thread_id: int | None = None
 
     def registry(self) -> svcs.Registry:
-        # Factories and values may be expensive to register twice: the others wait.
+        # Registering factories and values may be expensive, so one thread does it while the others
+        # wait.
         if self._registry is None:
             if self._building_thread_id == threading.get_ident():
                 raise ConfigurationError(

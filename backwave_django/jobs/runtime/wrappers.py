@@ -39,6 +39,10 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
     These are the parameters of wrappers, and of a function below a wrapper without
     ``functools.wraps``. A keyword-only parameter gets a position that no call reaches.
     """
+    # Walk from the outermost wrapper inwards. ``offset`` turns a position in the current function
+    # into one in the caller's arguments. Parameters before ``first_visible_position`` get their
+    # values from a wrapper, not from the caller. ``is_hidden`` is true below a wrapper without
+    # ``functools.wraps``.
     offset = 0
     first_visible_position = 0
     is_hidden = False
@@ -62,19 +66,24 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
         calls = [
             item for item in _find_forwarding_calls(function) if wrapped in (None, item.function)
         ]
+        # If the wrapper passes ``*args`` on in different ways, the positions below it are unknown.
         if any(item != calls[0] for item in calls):
             return
         is_hidden |= wrapped is None
         function, position = calls[0] if calls else (wrapped, positional_count)
+        # The wrapper adds or drops arguments in front of ``*args``, which shifts the later
+        # positions.
         if position != positional_count:
             first_visible_position = max(first_visible_position, positional_count + offset)
             offset = positional_count + offset - position
 
 
 def _find_forwarding_calls(wrapper: FunctionType) -> list[_ForwardingCall]:
+    """Return the calls in a wrapper's source that pass its ``*args`` to a closure variable."""
     code = wrapper.__code__
     try:
         source = inspect.getsource(code)
+        # The source of a nested function is indented, so it only parses inside a block.
         tree = ast.parse(f"if True:\n{source}" if source[:1].isspace() else source)
         closure_variables = inspect.getclosurevars(wrapper).nonlocals
     except (OSError, SyntaxError, ValueError):

@@ -88,6 +88,7 @@ def declare_task_keywords(
     wire_name = getattr(function, DECLARATION_ATTRIBUTE, Declaration()).wire_name
     declaration = _build_task_declaration(wire_name, earlier | options)
     registered = registry.declared(wire_name or f"{function.__module__}.{function.__qualname__}")
+    # The function's job type is already registered, so new options would not reach it.
     if options.keys() - earlier.keys() and getattr(registered, "__wrapped__", None) is function:
         raise InvalidDeclaration(
             f"{function.__qualname__} is already a task with other options: use another function"
@@ -108,6 +109,7 @@ def _get_retry_of_queue(queue: str) -> Retry:
     if conf.get_setting_problems():  # The system checks report them.
         return Retry()
     groups = conf.get_config().groups.values()
+    # Use the first group that serves the queue, or else the first group of all.
     return next((group for group in groups if queue in group.queues), next(iter(groups))).retry
 
 
@@ -189,6 +191,7 @@ def find_task_job_by_path(path: str) -> JobType[..., Any] | None:
     try:
         module = import_module(module_name)
     except ModuleNotFoundError as error:
+        # The missing module is the task's own or one of its packages, and not one that it imports.
         if error.name is not None and f"{module_name}.".startswith(f"{error.name}."):
             return None
         raise

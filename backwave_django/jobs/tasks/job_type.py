@@ -66,7 +66,8 @@ class DjangoTaskJobType(JobType[P, R]):
     def _build_task_context(
         self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> TaskContext[..., Any]:
-        # No pump has begun a function that is called as plain Python.
+        # ``on_start`` sets ``ctx.task_result``, but it does not run for a function that is called
+        # directly.
         result = ctx.task_result or build_attempt_result(
             self.task, ctx, args, kwargs, at=ctx.due_at
         )

@@ -45,7 +45,8 @@ _COUNTED_OUTCOME_KINDS: Final = ATTEMPT_USING_KINDS | {
 }
 #: The errors to report for attempts that end with neither an exception nor success.
 _ERRORS_BY_OUTCOME_KIND: Final = {
-    # Earlier releases stored no failure with it.
+    # An attempt has lapsed if its lease ended without a report. Earlier releases stored no failure
+    # for such an attempt.
     OutcomeKind.LAPSED: ("JobLost", "the attempt ended with its process"),
     OutcomeKind.CANCELLED: ("Cancelled", "the attempt was cancelled"),
 }
@@ -134,6 +135,7 @@ def build_attempt_result(
     """
     job = ctx.leased
     return _build_task_result(
+        # A leased job has the stored priority, which is negated.
         copy_unvalidated(task, queue_name=job.queue, priority=-job.priority),
         backend=task.backend,
         id=str(job.job_id),
@@ -243,6 +245,7 @@ def _list_worker_ids(attempts: Sequence[PastAttempt], history: JobHistory) -> li
     """Return the pump ID of each attempt, or ``""`` for an attempt that has no record."""
     record = history.record
     ids = [str(attempt.pump_id or "") for attempt in attempts]
+    # ``spent`` counts only the failed attempts, so a success adds one.
     ended_count = record.spent + (record.state is JobState.SUCCEEDED)
     unknown_ids = [""] * (ended_count - len(ids))
     running_ids = [str(history.pump_id or "")] if record.state is JobState.LEASED else []

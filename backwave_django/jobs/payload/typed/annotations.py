@@ -42,6 +42,7 @@ def resolve_annotations(owner: Any) -> dict[str, Any]:
 
 def _resolve_each(owner: Any, namespace: dict[str, Any]) -> dict[str, Any]:
     def resolve(annotation: object) -> Any:
+        # ``get_type_hints`` fails as a whole for one bad annotation, so it gets one at a time.
         holder = SimpleNamespace(__annotations__={"it": annotation})
         try:
             # With separate locals, typing does not reuse what a name meant in another module.
@@ -117,7 +118,10 @@ def iter_classes(annotation: Any, aliases: tuple[Any, ...] = ()) -> Iterator[typ
 
 
 def describe(annotation: Any, aliases: tuple[Any, ...] = ()) -> str:
-    """Spell an annotation with its constraints, but without modules, alike in each process."""
+    """Return an annotation as text that is the same in each process.
+
+    The text has its constraints, but no module names. ``aliases`` are those being expanded.
+    """
     if (target := unwrap_alias(annotation)) is not annotation and annotation not in aliases:
         return describe(target, (*aliases, annotation))
     origin, parameters = split_generic(annotation)

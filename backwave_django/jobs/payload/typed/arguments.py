@@ -1,4 +1,8 @@
-"""Applies ``dump`` and ``load`` to the arguments of a call."""
+"""Applies ``dump`` and ``load`` to the arguments of a call.
+
+A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, and *plain data* is
+anything else, such as a dict. *Notes* are remarks about a conversion for the person who caused it.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import Enum
@@ -47,6 +51,7 @@ class TypedArguments:
         self._annotations = resolve_annotations(function) if uses_annotations else {}
         self._wire_name = wire_name
         self._names = names
+        # The cache drops a warning that repeats an earlier one with the same arguments.
         self._warn_once = lru_cache(logger.warning)
 
     def dump(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
@@ -164,6 +169,7 @@ class TypedArguments:
 
 
 def _apply_edits(stored: Arguments, edited: Arguments) -> Arguments:
+    """Apply ``apply_edits`` to a call, whose positional arguments get temporary names for that."""
     before, after = (
         {f"{UNNAMED_ARGS_KEY}{index}": value for index, value in enumerate(args)} | kwargs
         for args, kwargs in (stored, edited)

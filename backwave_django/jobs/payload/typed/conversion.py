@@ -2,6 +2,9 @@
 
 Pydantic gets every annotation that names one of its classes. The others are taken apart here,
 because msgspec supports no unions of dataclasses.
+
+A *typed* class is a dataclass, an enum, a msgspec struct or a Pydantic model. Anything else is
+*plain*.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -72,6 +75,8 @@ def lacks_annotated_class(value: Any, annotation: Any) -> bool:
         return all(lacks_annotated_class(value, member) for member in members)
     if origin is Annotated:
         return lacks_annotated_class(value, parameters[0])
+    # In a container, look at the items: by position in a tuple of fixed length, and at both the
+    # values and the keys of a dict.
     if parameters and not names_typed_class(origin) and type(value) in {list, tuple, dict}:
         if origin is tuple and parameters[-1] is not ...:
             return any(map(lacks_annotated_class, value, parameters))
@@ -114,7 +119,8 @@ class Converter:
     def __init__(self, *, is_dry_run: bool = False) -> None:
         self.notes: set[str] = set()
         self._is_dry_run = is_dry_run
-        # Without these, each level of nested unions would double the work.
+        # The results of ``try_member``, by the IDs of the value and the member. Without this cache,
+        # each level of nested unions would double the work.
         self._attempts: dict[tuple[int, int], _Attempt] = {}
 
     @cached_property
@@ -191,6 +197,8 @@ class Converter:
         members = split_generic(union)[1]
         typed = list(filter(names_typed_class, members))
         plain = [member for member in members if member not in typed]
+        # The admin shows an object with the name of its class. If that name is still there, it
+        # decides.
         label = value.get(CLASS_KEY) if type(value) is dict else None
         if named := [member for member in typed if get_class_name(member) == label]:
             return self._convert_to_first(value, named)
@@ -202,6 +210,7 @@ class Converter:
             with suppress(ValueRefused):
                 return convert_with_msgspec(value, join_union(plain))
         if not typed:
+            # ``None`` is tried last, so that a refusal describes one of the other members.
             return self._convert_to_first(value, sorted(plain, key=lambda each: each is NoneType))
         if plain:
             with suppress(ValueRefused):
@@ -213,6 +222,7 @@ class Converter:
             with suppress(UnsupportedByPydantic):
                 return self._let_pydantic_choose(value, union)
             if len(models) < len(typed):  # It can still choose among its own classes.
+                # Replace Pydantic's classes by one union of them, in the place of the first.
                 typed[typed.index(models[0])] = join_union(models)
                 typed = [member for member in typed if member not in models[1:]]
         return self._convert_to_first(value, typed)

@@ -33,6 +33,7 @@ def describe_classes(annotations: Iterable[Any]) -> dict[str, list[str]]:
 
 def _describe_class(cls: Any) -> list[str] | None:
     if issubclass(cls, Enum):
+        # A member is spelled like a parameter with a default, so that adding one breaks no job.
         return [f"{name} = ..." for name in cls.__members__]
     layout = find_layout(cls)
     if layout is None or not (is_typed_class(cls) or issubclass(cls, tuple)):

@@ -1,4 +1,9 @@
-"""Replaces the typed values in a value with ``StoredObject``, or refuses them."""
+"""Replaces the typed values in a value with ``StoredObject``, or refuses them.
+
+A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. A *layout* describes
+the fields of such a class. Each field is stored with a checksum of its annotation, which shows
+``load`` whether a deploy has changed that annotation.
+"""
 
 from collections import deque
 from contextlib import suppress
@@ -54,7 +59,11 @@ def dump(
 
 
 class _Dumper:
-    """``expected`` has the classes that a value's field names, or is ``None`` outside fields."""
+    """Walks through one value, and counts a lower bound of its size on the way.
+
+    In each method, ``expected`` has the classes in the annotation of the field that holds the
+    value. It is ``None`` if the value is not inside a field.
+    """
 
     def __init__(self, wire_name: str | None, *, limit: int, keeps_choices: bool) -> None:
         self._finder = classes.ClassFinder(wire_name)
@@ -73,7 +82,10 @@ class _Dumper:
         if cls is dict and _is_plain_dict(value, is_in_field=expected is not None):
             return {key: at_key(key, self.dump, value[key], expected, depth + 1) for key in value}
         is_plain_choice = issubclass(cls, Choices) and not self._keeps_choices
+        # A dict only gets here if the codec cannot take its keys, so it is stored as an object too.
         is_typed = cls is dict or (classes.is_typed_class(cls) and not is_plain_choice)
+        # The codec writes or refuses these values itself. Inside a field, other classes such as
+        # sets and paths are stored as objects.
         if not is_typed and (expected is None or cls is OutcomeEvent or _becomes_str(cls)):
             return value
         self._spend(_OBJECT_BYTES)
@@ -117,6 +129,8 @@ class _Dumper:
         if isinstance(value, set | frozenset):  # A schedule needs the same text in each process.
             return sorted(dumped, key=repr)
         with suppress(ValueError, LookupError):
+            # The constructor must give an equal value back. It would lose the ``maxlen`` of a
+            # deque.
             if type(value)(content) == value and not (isinstance(value, deque) and value.maxlen):
                 return dumped
         raise ValueRefused(f"this {type(value).__name__} would not come back the same")
@@ -152,6 +166,7 @@ class _Dumper:
             if (data := _serialize_custom_type(item, field, layout)) is _NOT_SERIALIZED:
                 raise
             return data, ""
+        # The codec would turn a subclass of ``str`` into a plain string, which Pydantic may avoid.
         is_simplified = layout.pydantic_config is not None and _has_str_subclass(item)
         data = _serialize_custom_type(item, field, layout) if is_simplified else _NOT_SERIALIZED
         return (dumped, field.checksum) if data is _NOT_SERIALIZED else (data, "")
@@ -190,6 +205,7 @@ def _name_flags(value: Any) -> str:
 
 
 def _is_sentinel(value: object) -> bool:
+    """Return whether a value is equal only to itself, as ``msgspec.UNSET`` is."""
     return type(value).__eq__ is object.__eq__
 
 

@@ -1,6 +1,11 @@
 """Lets upcasts and forms edit typed values as plain data, even if they fit no class any more.
 
 Whatever an edit leaves alone keeps its class and its value.
+
+A *typed value* is a dataclass, an enum member or a model, which is stored as a ``StoredObject``, or
+*object* for short. ``to_plain`` turns objects into dicts. After the edit, ``apply_edit`` compares
+the result with the original, and wraps its parts in ``Edited``, ``Rebuilt`` and ``Replaceable``.
+These tell ``load`` what to do with each part.
 """
 
 from collections.abc import Callable
@@ -121,6 +126,7 @@ def apply_edit(original: Any, edited: Any) -> Any:
 
 def apply_edits(original: dict[str, Any], edited: dict[str, Any]) -> dict[str, Any]:
     """Apply the edit of each value in a dict. A value keeps its class under a new name too."""
+    # A new name counts as a rename if its value looks the same as that of a name that has gone.
     removed = {repr(to_plain(item)): item for name, item in original.items() if name not in edited}
     return {
         name: apply_edit(original[name], item)
@@ -162,6 +168,7 @@ def _has_unclear_copy(original: Any, edited: Any) -> bool:
         if type(item) is StoredObject and item.fields is not None:
             paths.setdefault(repr(to_plain(item)), set()).add(item.path)
     class_count = len(set().union(*paths.values()))
+    # Nothing can be mixed up without objects, or if all have one class and the list has not shrunk.
     if not class_count or (class_count == 1 and len(edited) >= len(original)):
         return False
     return any(type(item) is dict and len(paths.get(repr(item), ())) != 1 for item in edited)

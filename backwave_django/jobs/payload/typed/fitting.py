@@ -90,6 +90,7 @@ class Fitter:
         return fitted
 
     def _fit_union(self, value: Any, union: Any) -> Any:
+        """Return a value that a member of the union allows, converting it only if none does yet."""
         members = split_generic(union)[1]
         if any(fits(value, member, pydantic_config=self._config) for member in members):
             return value
@@ -98,6 +99,7 @@ class Fitter:
             return self._convert_without_loss(value, union)
         candidates = []
         errors = []
+        # ``None`` is tried last, so that the first error describes one of the other members.
         for member in sorted(members, key=lambda each: each is NoneType):
             try:
                 candidates.append((member, self.fit(deepcopy(value), member)))
@@ -109,6 +111,7 @@ class Fitter:
             candidates = [
                 each for each in candidates if fits(chosen, each[0], pydantic_config=self._config)
             ]
+            # Prefer a result that equals the library's.
             candidates.sort(key=lambda each: each[1] != chosen)
         if not candidates:
             raise errors[0] if errors else ValueRefused("it fits several members of its union")
@@ -117,6 +120,8 @@ class Fitter:
     def _fit_collection(self, value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
         cls = self._choose_container(value, origin, _COLLECTION_CLASSES[origin])
         if origin is not tuple or not parameters or parameters[-1] is ...:
+            # All items have one type, except in a tuple of fixed length. Repeat that type for each
+            # item.
             parameters = (parameters[:1] or (Any,)) * len(value)
         if len(parameters) != len(value):
             raise ValueRefused(f"it has {len(value)} items instead of {len(parameters)}")
@@ -129,6 +134,7 @@ class Fitter:
 
     def _fit_mapping(self, value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
         cls = self._choose_container(value, origin, origin)
+        # A parameter that the annotation leaves out counts as ``Any``.
         key_type, item_type = (*parameters, Any, Any)[:2]
         fitted = {
             at_key(key, self._fit_key, key, key_type): at_key(key, self.fit, item, item_type)
@@ -157,7 +163,8 @@ class Fitter:
     def _fit_typed_dict(self, value: dict[Any, Any], cls: Any) -> Any:
         types = resolve_annotations(cls)
         for name in sorted(cls.__required_keys__ - value.keys()):
-            if split_generic(types[name])[0] is not NotRequired:  # It was written as a string.
+            # Python counts a ``NotRequired`` key as required if its annotation is a string.
+            if split_generic(types[name])[0] is not NotRequired:
                 raise ValueRefused(f"{cls.__name__} needs the key {name!r}, which is missing")
         return {key: at_key(key, self.fit, value[key], types.get(key, Any)) for key in value}
 

@@ -25,6 +25,8 @@ def map_keys_to_fields(cls: Any) -> dict[str, str]:
         keys |= {field.encode_name: field.name for field in msgspec.structs.fields(cls)}
     for name, field in getattr(cls, "__pydantic_fields__", {}).items():
         alias = field.validation_alias or name
+        # An alias is a string, an ``AliasPath`` whose first item is the key, or ``AliasChoices`` of
+        # these.
         for choice in getattr(alias, "choices", [alias]):
             keys[getattr(choice, "path", [choice])[0]] = name
     return keys
@@ -67,7 +69,11 @@ def copy_without_class_keys(data: Any, annotation: Any) -> Any:
 
 
 def note_pasted_text(value: Any) -> Iterator[str]:
-    """Yield a note for each mask or class name of the admin's that a converted value still has."""
+    """Yield a note for the operator about each piece of text that was copied from the admin.
+
+    The admin shows asterisks for secrets, and adds the name of its class to each object. Neither
+    is meant to reach a job.
+    """
     cls: Any = type(value)
     items: Any = value if cls in {list, tuple} else ()
     if cls is str and MASK in value:

@@ -1,4 +1,9 @@
-"""The fields of a class, and how to read and restore the state of its instances."""
+"""The fields of a class, and how to read and restore the state of its instances.
+
+A *layout* does that for one kind of class: a dataclass, a msgspec struct, a named tuple or a
+Pydantic model. A field's *checksum* covers its name and annotation. It is stored with each value,
+and shows whether a deploy has changed the annotation since.
+"""
 
 import dataclasses
 import sys
@@ -87,6 +92,7 @@ class Layout:
     def read(self, value: Any) -> State:
         """Return the state of an instance. Raises ``ValueRefused``."""
         try:
+            # ``restore`` creates instances in this way, so check now that it will work.
             object.__new__(self.cls)
         except TypeError:
             problem = f"{self.cls.__name__} inherits from a built-in type"
@@ -150,6 +156,8 @@ class _NamedTupleLayout(Layout):
             name: Field(
                 name,
                 annotations.get(name, Any),
+                # ``make_default`` is called with the earlier fields, which ``get`` takes as an
+                # unused fallback.
                 partial(defaults.get, name) if name in defaults else None,
             )
             for name in self.cls._fields
@@ -191,6 +199,7 @@ class _ModelLayout(Layout):
                 private[name] = declared.default_factory()
             elif declared.default is not PydanticUndefined:
                 private[name] = declared.get_default()
+        # Set Pydantic's own attributes directly, so that no validator runs a second time.
         instance = object.__new__(self.cls)
         object.__setattr__(instance, "__dict__", fields | attributes)
         object.__setattr__(instance, "__pydantic_fields_set__", state.fields.keys() - state.unset)

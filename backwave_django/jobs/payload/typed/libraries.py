@@ -32,17 +32,23 @@ def convert_with_msgspec(value: Any, annotation: Any) -> Any:
     try:
         return msgspec.convert(value, annotation, dec_hook=_convert_custom_type, str_keys=True)
     except (msgspec.ValidationError, TypeError, NameError) as error:
+        # Remove the value from a message such as "Invalid enum value 'x' - at `$.kind`", but keep
+        # the path.
         problem = re.sub(r"(?s)(Invalid (?:enum )?value) .*?( - at `\$.*)?$", r"\1\2", str(error))
         raise ValueRefused(f"it is not a valid {describe(annotation)} ({problem})") from None
 
 
 def _convert_custom_type(cls: type, value: Any) -> Any:
+    """Convert a value to a class that msgspec does not support, or else return it unchanged."""
     if isinstance(value, cls):
         return value
     if is_pydantic_class(cls) or is_secret_class(cls):
         return convert_with_pydantic(value, cls)
     if issubclass(cls, str) and isinstance(value, str):
         return cls(value)
+    # Classes such as paths and IP addresses are built from one plain value. Subclasses count
+    # because an annotation says ``Path``, while only ``PosixPath`` or ``WindowsPath`` has an
+    # unwrapper.
     return cls(value) if any(map(find_unwrapper, (cls, *cls.__subclasses__()))) else value
 
 
@@ -51,6 +57,8 @@ def convert_with_pydantic(value: Any, annotation: Any, *, config: Any = None) ->
     from pydantic import PydanticUserError, ValidationError  # noqa: PLC0415
 
     try:
+        # The value is validated as the only item of a list, because Pydantic accepts a ``config``
+        # for a list of models, but not for a model itself.
         return _get_list_validator(annotation, config)([value])[0]
     except PydanticUserError as error:
         problem = f"Pydantic cannot validate {describe(annotation)} ({error.code})"
@@ -58,6 +66,8 @@ def convert_with_pydantic(value: Any, annotation: Any, *, config: Any = None) ->
     except ValidationError as error:
         first = error.errors()[0]
         refusal = ValueRefused(f"it is not valid ({first['msg']})")
+        # ``steps`` has the innermost part of the path first. So reverse Pydantic's location, and
+        # drop its first item, which is the index in our own list.
         refusal.steps += map(format_path_segment, first["loc"][:0:-1])
         raise refusal from None
 

@@ -1,4 +1,10 @@
-"""Turns each ``StoredObject`` in a decoded value into an instance of its class as it is now."""
+"""Turns each ``StoredObject`` in a decoded value into an instance of its class as it is now.
+
+A *layout* describes the fields of a class. Each field was stored with a *checksum* of its
+annotation, so a field whose checksum is missing has changed, or has a custom type that Pydantic
+serialized. ``Edited``, ``Rebuilt`` and ``Replaceable`` mark what an upcast or a form has done to a
+value: see ``edits``.
+"""
 
 from contextlib import suppress
 from copy import deepcopy
@@ -59,7 +65,11 @@ def load(
 
 
 class _Loader:
-    """``expected`` has the classes that a value's field or parameter names."""
+    """Walks through one decoded value, and restores the objects in it.
+
+    In each method, ``expected`` has the classes in the annotation of the field or parameter that
+    holds the value.
+    """
 
     def __init__(self, wire_name: str | None, converter: Converter) -> None:
         self._converter = converter
@@ -114,6 +124,8 @@ class _Loader:
     def _find_current_class(self, stored: StoredObject, expected: tuple[type, ...]) -> Any:
         """Return the stored class, unless the annotation names one other class in its place."""
         candidates = set(filter(classes.is_typed_class, expected))
+        # The class is replaced only if the annotation leaves no choice, and the value has fields or
+        # is an enum member.
         if len(candidates) != 1 or Any in expected or (stored.fields is None and not stored.member):
             return self._find_class(stored, expected)
         (annotated,) = candidates
@@ -142,6 +154,8 @@ class _Loader:
         unset = []
         class_name = layout.cls.__name__
         fields: dict[str, Any] = {}
+        # The stored values of the fields that were converted to a new type without their
+        # validators.
         originals: dict[str, object] = {}
         for name, field in layout.fields.items():
             if name in remaining:
@@ -185,6 +199,7 @@ class _Loader:
             if not item.is_renamed or fits(value, field.annotation, pydantic_config=config):
                 return value  # Pydantic validates it with the whole object.
             return _load_pydantic_field(value, field, layout, stored, originals)
+        # The value still fits if the annotation is unchanged, or has only been widened to a union.
         if field.checksum in stored.types or field.narrower_checksums & {*stored.types.split()}:
             return value
         if config is None:
@@ -216,6 +231,7 @@ def _load_pydantic_field(
     checksums = set(stored.types.split())
     if checksums <= {each.checksum for each in layout.fields.values()}:  # None has changed.
         return convert(value, field.annotation)
+    # Some field was stored without a checksum, so this one may have been serialized by Pydantic.
     if len(checksums) < len(stored.fields or ()):
         with suppress(ValueRefused):
             converted = convert(deepcopy(value), field.annotation)
@@ -254,6 +270,11 @@ def _is_custom_type(cls: Any) -> bool:
 def _validate_changes(
     layout: Layout, state: State, stored: StoredObject, *, added: list[str], notes: set[str]
 ) -> State:
+    """Return the state after validating the fields that were edited, or ``added`` by a deploy.
+
+    Remarks for the operator, such as that a validator has changed an edited value, go into
+    ``notes``.
+    """
     if issubclass(layout.cls, Struct | tuple):  # Restoring these calls their constructors.
         return state
     edited = {name: item for name, item in (stored.fields or {}).items() if type(item) is Edited}
@@ -274,6 +295,7 @@ def _validate_changes(
             raise
         notes.add(f"{class_name} keeps its stored values, which validation would change or refuse")
         return state  # Each of its values was validated when the object was created.
+    # Report a change by validation, unless it has only converted the input to the field's type.
     notes.update(
         f"validating {class_name} changed its edited field {name!r}"
         for name in edited.keys() & layout.fields.keys()

@@ -1,4 +1,8 @@
-"""Runs the validators of an object whose fields are no longer those that it was created with."""
+"""Runs the validators of an object whose fields are no longer those that it was created with.
+
+A ``Layout`` describes the fields of a class, and a ``State`` has the values of one instance. A
+*derived* field is a dataclass field with ``init=False``, which the class computes itself.
+"""
 
 from collections.abc import Collection
 from contextlib import suppress
@@ -118,6 +122,7 @@ def _create_anew(layout: Layout, state: State, *, keys: dict[str, str] | None = 
     }
     # Pydantic does not validate defaults, so they need not be valid.
     omitted = derived | {name for name in defaults if defaults[name] is state.fields[name]}
+    # A Pydantic model knows which fields its caller passed, so only the others are left out.
     if hasattr(layout.cls, "model_fields_set"):
         omitted &= set(state.unset)
     arguments = {name: item for name, item in state.fields.items() if name not in omitted}

@@ -4,6 +4,10 @@ A loop gives each row once, across attempts, or it is refused before its first c
 has a position of its own, and each position has a digest that tells whether it belongs to the rows
 that a later attempt passes. A loop that has finished before a later step gives no more rows, even
 if its source has new ones.
+
+A *digest* is a checksum of the finished rows, or of a queryset's filters. It may carry a ``note``
+with further data, as an ``IntWithMetadata``. A queryset is *pageable* if it can be read in the
+order of its primary key. Other sources are resumed by counting rows.
 """
 
 from __future__ import annotations
@@ -134,7 +138,8 @@ class ResumableChunkLoops:
         position, digest = self._checkpoints.position_and_digest(position_key)
         saved = self._checkpoints.saved.rows
         is_finished = ReplayMarker.FINISHED.key(position_key) in saved
-        # The source only tells several loops without names apart, and it may have changed since.
+        # A finished loop can be skipped without reading its source, which may have changed since.
+        # Only if the job has several loops without names is the source needed, to tell them apart.
         is_unambiguous = is_named or f"{LOOP_PREFIX}2" not in saved
         if isinstance(rows, QuerySet):
             ordered = _order_by_primary_key(rows)
@@ -186,6 +191,9 @@ class ResumableChunkLoops:
                 if self._unnamed_count == 1
                 else f"{LOOP_PREFIX}{self._unnamed_count}"
             )
+            # A marker names the remembered call inside which this number's loop ran. If that is
+            # another call, and it is saved, the replay skips it with its loop, so the number is
+            # passed over.
             enclosing_call_marker = checkpoints.take(key := ReplayMarker.WITHIN.key(name))
             if enclosing_call_marker is None:
                 if call is not None:
@@ -216,6 +224,8 @@ class ResumableChunkLoops:
                 # A later attempt skips saved outer chunks, with their unfinished inner loop.
                 message = "chunks() loops cannot be nested: make the outer one a plain loop"
                 raise UsageError(message)
+            # Assume that the job will leave the loop early. The flag is restored if it reaches the
+            # end.
             had_left_loop, checkpoints.has_left_loop = checkpoints.has_left_loop, True
             checkpoints.in_loop = True
             try:
@@ -377,6 +387,8 @@ def _iter_unpageable_chunks(
     )
     found = remaining.find(getattr(saved_digest, "note", {}).get(_REMAINING_KEY), expected_at=done)
     chunks = _iter_chunks_by_offset(iter(rows), size, done=done, saved_digest=saved_digest, key=key)
+    # The unfinished rows have moved if there are some, and they no longer start at the saved
+    # offset.
     has_moved = found is not None and found.start not in {done, found.stop}
     try:
         first = [] if has_moved else list(islice(chunks, 1))  # This checks the finished rows.
@@ -410,6 +422,8 @@ def _verify_compound_rows(
     uncertainty: str | None = "the position has no digest of these rows"
     if isinstance(saved_digest, IntWithMetadata) and "fields" in saved_digest.note:
         uncertainty = fingerprint.compare_with_saved(saved_digest.note, next_rows)
+    # ``None`` means that the rows differ, ``""`` that they are the same, and any other text says
+    # why that is uncertain.
     if uncertainty is None:
         raise UsageError(
             f"{_ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}"
@@ -431,6 +445,8 @@ def _can_page_tracked_queryset(tracked: QuerySet[Any], position: object) -> bool
     has_offset_position = isinstance(position, dict) and _ROW_COUNT_KEY in position
     with suppress(UsageError):
         _check_pageable(tracked)
+        # Paging is ruled out by a position that counts rows, by values that are grouped or
+        # distinct, and by an order other than that of the primary key.
         if not (
             has_offset_position
             or (not _yields_models(tracked) and (query.distinct or query.group_by is not None))

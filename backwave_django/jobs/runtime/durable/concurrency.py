@@ -153,6 +153,8 @@ class StepScheduler:
             number = next(self._wait_numbers)
             pending = await self._begin_step(begin)
             waits = self._waits()
+            # With other tasks, the scheduler decides when this wait continues. The marker's row ID
+            # records the order in which the waits ended, for replays.
             if not self._is_only_running_task():
                 key = ReplayMarker.OVER.key(pending.wait.name)
                 saved = self._checkpoints.saved.rows.get(key)
@@ -196,6 +198,8 @@ class StepScheduler:
         self, name: str, run: Callable[[RememberedCall], Coroutine[Any, Any, T]], site: CallSite
     ) -> Any:
         call = await self._begin_step(self._calls.begin, name, site)
+        # A new call need not park if the replay is over, or if there is nothing to replay. Nor does
+        # a call that is nested in another one, or that has no other task beside it.
         can_run_now = call.saved is None and (
             self._has_replayed or not self._checkpoints.saved.rows
         )
@@ -259,6 +263,7 @@ class StepScheduler:
             raise
 
     def _on_call_cancelled(self, call: RememberedCall) -> None:
+        """Save a cancellation by the job itself, or warn if the pump has caused it."""
         if not (self._signals.stopping or self._signals.cancel_reason):
             self._calls.record_cancellation(call, began_at=self._began_at)
         elif self._signals.cancel_reason is not CancelReason.OPERATOR:
@@ -360,9 +365,11 @@ class StepScheduler:
                 or busy_tasks
                 or self._is_blocked_by_background_task()
             ):
+                # Nothing can be resumed yet, but some task is still working.
                 await self._wait_for_state_change(pause, busy_tasks)
                 pause = min(2 * pause, _POLL_INTERVAL_SECONDS)
             else:
+                # Only waits are left, so the attempt ends.
                 waits = [step.wait for step in self._parked.values() if step.wait is not None]
                 self._reject_enclosing_timeouts(
                     waits, self._get_job_tasks() - self._background_tasks
@@ -391,6 +398,7 @@ class StepScheduler:
             previous_state = state
 
     def _find_busy_tasks(self, job_tasks: set[Task]) -> set[Task]:
+        """Return the tasks that are working outside any step, and not just waiting for others."""
         busy_tasks = set()
         for task in (
             job_tasks
@@ -455,7 +463,9 @@ class StepScheduler:
             return []
         ended_at, *_ties, task = min(ended_waits)
         if not is_idle and self._last_wait_end is not None:
-            # A job that wakes late gives the first of two waits the lead that it really had.
+            # A job that wakes late finds several waits over at once. The task of the earlier wait
+            # keeps its head start: the next is resumed only after as much time as lay between their
+            # ends.
             lead_seconds = (
                 ended_at - self._last_wait_end[0]
             ).total_seconds() or _POLL_INTERVAL_SECONDS

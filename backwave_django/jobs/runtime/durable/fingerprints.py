@@ -86,14 +86,19 @@ class RowFingerprint:
             *map(_row_to_field_strings, next_rows[:_KEY_SEARCH_SAMPLE_ROWS]),
         ]
         columns = list(zip_longest(*rows, fillvalue=""))
+        # A key is a field whose checksum is unchanged, and whose values all differ.
         key_columns = [
             column
             for column, old, new in zip(columns, saved["fields"], current["fields"], strict=False)
             if old == new and len(set(column)) == len(column)
-        ][isinstance(self._source, enumerate) :]
+        ]
+        if isinstance(self._source, enumerate):
+            key_columns = key_columns[1:]  # The first one is the counter of ``enumerate``.
         has_own_key = not all(map(_is_counter_column, key_columns))
         has_shrunk = self._length is not None and self._length < (saved["length"] or 0)
         if current["fields"] == saved["fields"]:
+            # Equal checksums prove nothing if the rows have no key, and either all look alike or
+            # have values that cannot be compared.
             are_rows_identical = len(rows) > 1 and all(row == rows[0] for row in rows)
             if has_own_key or not (
                 are_rows_identical
@@ -101,10 +106,13 @@ class RowFingerprint:
             ):
                 return ""
             return None if has_shrunk else "these rows cannot be compared"
+        # Some values have changed. The loop continues only if the source has not shrunk, and a key
+        # or the rows around the position show that the rows are still in their places.
         has_same_neighbors = (
             current["last"] == saved["last"] or saved["next"] == current["next"] is not None
         )
         source_name = getattr(self._source, "__qualname__", type(self._source).__name__)
+        # ``zip`` may pair the rows with a sequence that stays the same however they move.
         is_key_credible = has_own_key and source_name != "zip"
         has_unchanged_key = bool(key_columns) and (
             has_same_neighbors or is_key_credible or source_name in _SOURCES_WITHOUT_COUNTER
@@ -121,6 +129,7 @@ def _crc32_of_string(text: str, previous_digest: int = 0) -> int:
 
 
 def _is_counter_column(column: Sequence[str]) -> bool:
+    """Return whether the numbers in a column change by the same amount from row to row."""
     with suppress(ValueError):
         numbers = [int(re.sub(r"\D", "", text)) for text in column]  # also of "INV-7"
         return len({b - a for a, b in pairwise(numbers)}) <= 1
@@ -162,6 +171,8 @@ def _get_member_values(value: Any) -> Sequence[Any] | None:
     if isinstance(value, Mapping):
         return [value[key] for key in sorted(value, key=str)]
     value_type: Any = type(value)
+    # An object without a ``repr()`` of its own, or a dataclass or the like, is read by its
+    # attributes.
     if value_type.__repr__ is object.__repr__ or hasattr(value_type, "__match_args__"):
         names = getattr(value, "__dict__", ()) or getattr(value, "__slots__", ())
         return [getattr(value, name, None) for name in sorted(names)]

@@ -59,6 +59,7 @@ def consume_islices_on_replay(calls: Iterable[Any]) -> dict[int, object]:
             unconsumed = {
                 key: iterator for key, iterator in unconsumed.items() if key not in consumed
             }
+            # This exhausts the iterator without keeping its items.
             deque(source, maxlen=0)
     return unconsumed
 
@@ -89,6 +90,7 @@ class GatherSnapshot(Struct, frozen=True):
     records: Sequence[JobRecord]
 
     def __iter__(self) -> Iterator[Checkpoint]:
+        """Yield the snapshot's JSON in numbered pieces, each as a checkpoint to save."""
         text = encode(
             [_record_to_dict(record) for record in self.records], where=self.name, limit=maxsize
         )

@@ -37,7 +37,10 @@ class RemainingRows:
         self._digests = list(accumulate(reversed(identities), _add_row, initial=query_digest))
 
     def after(self, offset: int) -> list[int]:
-        """Describe the rows from ``offset`` on: their number, their checksum, and the first's."""
+        """Describe the rows from ``offset`` on.
+
+        The result has their number, their checksum, and the checksum of the first of them.
+        """
         count = len(self._identities) - offset
         return [count, self._digests[count], _add_row(0, self._identities[offset]) if count else 0]
 
@@ -49,7 +52,9 @@ class RemainingRows:
         if not count:
             return slice(0, 0) if digest == self._query_digest else None
         last_start = len(self._identities) - count
-        # Of equal rows, such as those of values("status"), only the likeliest places are tried.
+        # Rows may be equal, as with values("status"), so only the likeliest starts are tried: the
+        # saved offset, the start that puts the rows at the end, and the first match of the first
+        # row.
         starts = (n for n, row in enumerate(self._identities) if _add_row(0, row) == first)
         for start in (expected_at, last_start, next(starts, -1)):
             found = slice(start, start + count)

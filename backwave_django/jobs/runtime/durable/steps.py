@@ -103,6 +103,9 @@ class DurableSteps:
         elif ending_error.__cause__ is error:
             return  # The function has not caught its usage error, which fails it like any other.
         elif isinstance(ending_error, GiveUp) or _is_only_cancellation(error):
+            # A step's decision to give up wins over any later error. And a mere cancellation is
+            # only the way in which a step has stopped the function, so the step's own exception is
+            # the outcome.
             raise ending_error from ending_error.__cause__
 
     async def ahandle_job_error(self, error: BaseException) -> None:

@@ -41,6 +41,7 @@ def is_waiting_for_tasks(task: Task, tasks: Set[Task]) -> bool:
     """
     if (blocker := get_awaited_future(task)) is None:
         return False
+    # The future of ``asyncio.gather`` has its tasks in ``_children``.
     awaited = (
         [blocker] if isinstance(blocker, asyncio.Task) else getattr(blocker, "_children", None)
     )
@@ -57,6 +58,8 @@ def is_waiting_for_tasks(task: Task, tasks: Set[Task]) -> bool:
         callers = [frame for frame in frames if not _is_stdlib_frame(frame)]
         if callers and _is_third_party_frame(callers[-1]):
             return False
+        # ``fs`` has the futures of ``asyncio.wait``. Locks and queues have none, and count as
+        # waiting.
         awaited = innermost.f_locals.get("fs", ())
     return all(future in tasks or future.done() for future in awaited)
 
@@ -98,6 +101,8 @@ def _iter_timeout_seconds(tasks: Collection[Task]) -> Iterator[float]:
         if isinstance(owner, asyncio.Timeout):
             applies_to_tasks = getattr(owner, "_task", None) in tasks
         else:
+            # Before Python 3.12, ``asyncio.wait_for`` sets a timer with this callback.
+            # ``asyncio.wait`` does too.
             is_timeout = getattr(callback, "__name__", "") == "_release_waiter"
             applies_to_tasks = is_timeout and arguments[0] in blockers
         if applies_to_tasks:

@@ -70,8 +70,8 @@ _DESCRIPTIONS_BY_WAIT_KIND: Final = {
     WaitKind.GATHER: "waiting for the jobs of {name!r}",
 }
 
-#: Each gets a wait's name, its calls if it is a gather, the set in which the attempt notes its
-#: ``effects``, and ``is_replay``. A ``Harness`` adds one.
+#: Functions that are called at each wait. They get its name, its calls if it is a gather, the set
+#: of ``effects`` that the job has had outside its steps, and ``is_replay``. A ``Harness`` adds one.
 wait_listeners: Final[list[Callable[..., None]]] = []
 
 
@@ -110,6 +110,7 @@ class PendingWait(Struct, eq=False):
     def ended_at(self, now: datetime) -> datetime | None:
         """Return when the wait ended, or ``None`` if it is still going on."""
         if self.wait.until is None:
+            # Only a gather has no end time. It ends with the last of its parts.
             end_times = [part.terminal_at for part in self.parts]
             return None if None in end_times else max(filter(None, end_times), default=now)
         if self.event is not None:
@@ -347,7 +348,8 @@ class DurableWaits:
             self._save_wait(
                 WaitKind.GATHER, name, encode([job_id.hex for job_id in ids], where=name)
             )
-            # The save has locked the lease, so a cancellation is seen here, or finds the parts.
+            # The save has locked the lease. So a cancellation has either come before and is seen
+            # here, or comes after the commit and finds the parts.
             if self._store.is_cancel_requested():
                 raise self._checkpoints.record_ending_error(Cancelled("stop requested: operator"))
             if ids:
@@ -374,7 +376,8 @@ class DurableWaits:
         Returns the value that ends up saved: the timeout marker or the event's value.
         """
         checkpoints = self._checkpoints
-        # As progress, this would lock the job, which a sender does before it saves its event.
+        # The timeout is saved with ``differs=False``. Counting it as progress would lock the job's
+        # row, which the sender of an event locks before it saves that event.
         with checkpoints.save_transaction(with_markers=False):
             if checkpoints.try_save(Checkpoint(key, EVENT_TIMED_OUT), differs=False):
                 return EVENT_TIMED_OUT
