@@ -68,6 +68,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
     def what(self, entry: OperatorAction) -> SafeString | str:
         """Return an entry's target, with a link if that is a job, a failure or many jobs."""
         if entry.target_kind == "jobs":
+            # The entry of a bulk action has the number of jobs for each result.
             number = sum(entry.after.values())
             text = ngettext("%(count)s job", "%(count)s jobs", number) % {
                 "count": format_number(number)

@@ -1,4 +1,8 @@
-"""The Failures page: each error with its jobs, its first occurrence and its actions."""
+"""The Failures page: each error with its jobs, its first occurrence and its actions.
+
+In a *trial requeue*, an operator requeues only the first few jobs of a failure. The rest follow if
+those succeed.
+"""
 
 from __future__ import annotations
 
@@ -61,10 +65,12 @@ class FailureListRow(Struct, frozen=True):
     row: monitor.FailureGroupSummary
     first_seen: object
     last_seen: object
+    #: When the failure came back after it had stopped.
     back: object
     acknowledged: object
     bars: Sequence[HourlyFailureBar]
     jobs_url: str
+    #: The description of the trial requeue, if there is one, and the job that requeues the rest.
     trial: str
     rest: Job | None
     sample_url: str
@@ -183,6 +189,7 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
                     number=format_number(message.number),
                     text=_truncate_message(message.text) or _("No message"),
                     jobs_url=f"{url}&message={message.code}",
+                    # If all jobs have this message, the failure's own actions do the same.
                     job_actions=_permitted_bulk_actions(request, message)
                     if row.total.number > message.number
                     else (),
@@ -231,6 +238,8 @@ def traceback_excerpt(sample: monitor.FailureSample) -> str:
     frames = [number for number, line in enumerate(lines) if line.startswith('  File "')]
     if not frames:
         return _truncate_message(sample.message or "")
+    # Start at the last frame but one, or at the only frame. The error is the first line after the
+    # last frame that is not indented.
     start = frames[-2:][0]
     end = next((n for n in range(frames[-1], len(lines)) if lines[n][:1].strip()), len(lines))
     return "\n".join([*lines[start:end], _truncate_message("\n".join(lines[end:]))])

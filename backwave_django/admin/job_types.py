@@ -193,6 +193,7 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
 
     def url_after_action(self, request: HttpRequest, key: str) -> str:
         """Return the URL of the job that was enqueued, if the user may see it."""
+        # After "Run one job now", the key is the new job's ID. Otherwise, it is the type's name.
         if parse_id_or_none(key) is not None and has_perm(request, "view_job"):
             return self.url("change", key, model="job")
         return super().url_after_action(request, key)

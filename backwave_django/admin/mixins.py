@@ -37,6 +37,7 @@ class RelatedJobRow(Struct, frozen=True):
     badge: object
     when: object
     reason: str
+    #: How many jobs about the same row are in line behind this one, and are not listed.
     behind: int
     mail_subject: str
 
@@ -96,6 +97,10 @@ class BackwaveJobsAdminMixin:
 def _jobs_section_context(
     site: admin.AdminSite, reference: str, *, pauses: bool, sensitive: bool
 ) -> dict[str, Any]:
+    """Return the template context for the jobs about the row that ``reference`` names.
+
+    ``pauses`` and ``sensitive`` say whether the user may see the details of pauses, and job data.
+    """
     clock = monitor.database_clock()
     related_jobs: Sequence[monitor.JobWithStateReason] | None = None
     texts = _SensitiveTexts()
@@ -114,6 +119,7 @@ def _jobs_section_context(
             _build_job_row(site, related_job, clock, labels, texts)
             for related_job in related_jobs or ()
         ],
+        # The link to the full list of these jobs.
         "every": f"{changelist_url}?{urlencode({'about': reference})}",
         "live": any(related_job.job.terminal_at is None for related_job in related_jobs or ()),
     }

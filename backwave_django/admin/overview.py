@@ -133,6 +133,7 @@ def _split_alert_rows(rows: Sequence[AlertRow]) -> tuple[list[AlertRow], list[Al
     counts: Counter[str] = Counter()
     ranks = []
     for position, row in enumerate(rows):
+        # Bad alerts rank first, and among equals, those whose code has appeared least often.
         ranks.append((not row.bad, counts[row.code], position))
         counts[row.code] += 1
     shown = {position for *_rank, position in sorted(ranks)[:MAX_ALERTS]}
@@ -165,6 +166,7 @@ class _DashboardBuilder:
             "found": overview,
             "alerts": first_rows,
             "more_alerts": more_rows,
+            # No pump is running, although at least one group is expected to have one.
             "lacks_workers": not overview.pumps
             and not all(map(may_group_be_absent, get_config().groups)),
             "tiles": list(self._build_tiles()),
@@ -216,7 +218,8 @@ class _DashboardBuilder:
     def _build_alert_row(self, alert: Alert) -> AlertRow:
         headline, stop, text = alert.text.partition(". ")
         links = tuple(self._alert_links(alert))
-        # These remedies only repeat their buttons.
+        # The remedy is left out if it only repeats the first link: for "failing" if that link is
+        # the requeue button, and for "paused" if there is any link.
         has_button = alert.code in {"failing", "paused"} and any(
             link.action or alert.code == "paused" for link in links[:1]
         )
@@ -241,6 +244,8 @@ class _DashboardBuilder:
         alerted_subjects = {alert.about for alert in overview.alerts}
         for view in overview.queues if self._visible_sections["queue"] else ():
             waited = overview.clock - (view.counts.oldest_due or overview.clock)
+            # The wait needs no note if the queue's window is closed, if no pump serves the queue,
+            # or if the queue has an alert.
             is_explained = (
                 view.opens_at or not view.pumps or ("queue", view.name) in alerted_subjects
             )
@@ -250,6 +255,7 @@ class _DashboardBuilder:
             if view.is_full:
                 cause = _("All of its pumps' slots are in use.")
             headline = text % {"queue": view.name, "span": format_approximate_duration(waited)}
+            # A full queue gets the links of the alert "starved", which include the running jobs.
             links = tuple(self._queue_links("starved" if view.is_full else "", view.name))
             yield AlertRow(headline, cause, "", bad=False, links=links, key=f"due {view.name}")
 
@@ -369,6 +375,7 @@ class _DashboardBuilder:
     def _admin_url(self, model: str, page: str, *keys: object) -> str:
         return reverse(
             f"admin:{APP_LABEL}_{model}_{page}",
+            # No URL pattern accepts an empty key, so a space stands in for it.
             args=[quote(str(key)) or " " for key in keys],
             current_app=getattr(self._request, "current_app", None),
         )

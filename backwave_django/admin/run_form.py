@@ -1,4 +1,8 @@
-"""The form that asks for the arguments of one job, built from the signature of its function."""
+"""The form that asks for the arguments of one job, built from the signature of its function.
+
+A *plain* parameter is annotated with a class, but the project's code passes it plain data, such as
+a dictionary. Its value is therefore not converted to that class.
+"""
 
 from __future__ import annotations
 
@@ -168,6 +172,7 @@ def bind_form_arguments(
         name: None if value is _JSON_NULL else value
         for name, parameter in signature.parameters.items()
         if parameter.kind not in _VARIADIC_KINDS
+        # An empty field is left out, so that the default applies, unless there is no default.
         for value in [values[_ARGUMENT_FIELD_PREFIX + name]]
         if value is not None or parameter.default is Parameter.empty
     }
@@ -209,6 +214,7 @@ def coerce_json_arguments(
 
     given: Any
     if isinstance(arguments, list):
+        # Surplus arguments get the name "", which no parameter has, so they stay as they are.
         named = zip_longest(job_type.parameters.ordered[: len(arguments)], arguments, fillvalue="")
         given = tuple(convert(name, value) for name, value in named), {}
     elif isinstance(arguments, dict):
@@ -257,9 +263,12 @@ def _build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field
     }
     for name, field in fields.items():
         default = field.initial
-        if isinstance(default, str) and mask_call(job_type.wire_name, (), {name: default})[1] != {
-            name: default
-        }:
+        # A default that masking would change contains a secret, so the form must not show it.
+        call = {name: default}
+        if (
+            isinstance(default, str)
+            and mask_call(job_type.wire_name, (), {name: default})[1] != call
+        ):
             field.initial = None  # An empty field stands for the default.
         if name in job_type.secret and type(field) is forms.CharField:
             field.widget = forms.PasswordInput(attrs={"autocomplete": "new-password"})
@@ -268,6 +277,7 @@ def _build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field
 
 def _resolve_parameter_type(parameter: Parameter, namespace: dict[str, Any]) -> tuple[object, bool]:
     """Return the type of an argument, if one is known, and whether it may be ``None``."""
+    # Each annotation is resolved on its own, so that one that fails does not affect the others.
     holder = SimpleNamespace(__annotations__={"it": parameter.annotation})
     try:
         annotation = get_type_hints(holder, globalns=namespace)["it"]
@@ -276,9 +286,9 @@ def _resolve_parameter_type(parameter: Parameter, namespace: dict[str, Any]) -> 
     if get_origin(annotation) not in {Union, UnionType}:
         return annotation, False
     non_none_types = [member for member in get_args(annotation) if member is not NoneType]
-    return non_none_types[0] if len(non_none_types) == 1 else None, len(non_none_types) < len(
-        get_args(annotation)
-    )
+    may_be_none = len(non_none_types) < len(get_args(annotation))
+    only_type = non_none_types[0] if len(non_none_types) == 1 else None
+    return only_type, may_be_none
 
 
 def _list_allowed_values(annotation: object, *, takes_enums: bool) -> list[object]:

@@ -52,6 +52,7 @@ def build_job_list_context(
     wanted = request.GET.get("state", "").strip()
     state_name = match_ignoring_case(wanted, JobState)
     state = JobState(state_name) if state_name else None
+    # Without a state in the URL, all jobs count. With an unknown state, none does.
     count = sum(number for each, number in record.counts.items() if each is state or not wanted)
     page = Paginator(range(count), PAGE_SIZE).get_page(request.GET.get("page"))
     members = read_workflow_members(

@@ -129,6 +129,8 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "The jobs run again with all attempts available, and wait for each other as before."
         ),
+        # A workflow is stranded if a job was cancelled because of a parent that has been requeued
+        # since.
         applies_to=lambda found: found.status in _FAILURE_STATUSES or found.stranded,
         form=RetryWorkflowForm,
         warnings=warn_of_at_most_once_members,

@@ -117,6 +117,7 @@ class ActionForm(forms.Form):
 
     def format_command_flags(self) -> str:
         """Return what the form's current values add to the equivalent command."""
+        # A ticked checkbox has the value ``True``, but its flag is listed under "true".
         return "".join(
             texts.get("true" if (value := self[name].value()) is True else value, "")
             for name, texts in self.get_command_flags().items()
@@ -343,11 +344,12 @@ class RowActionsAdmin(ReadOnlyAdmin):
         is_confirmed = request.POST.get(NEWEST_LOG_ID_FIELD, "").isdecimal()
         form = action.form(request.POST if is_confirmed else None, target=target, request=request)
         form.fields["reason"].required = action.reason_required
+        is_bulk_action = target is not None and description.row is None
         if form.is_valid():
             actor = operations.actor_for(request.user, reason=form.cleaned_data["reason"])
             run = partial(action.run, target, form.cleaned_data, actor=actor, now=now)
             try:
-                if target is not None and description.row is None:
+                if is_bulk_action:
                     message = run()  # many rows: the operation skips those that have changed
                 else:
                     run_on_row = partial(self._run_unless_row_changed, actor=actor, now=now)
@@ -359,7 +361,6 @@ class RowActionsAdmin(ReadOnlyAdmin):
                     messages.warning(request, note)
                 return self._report_and_redirect(request, action, message, description)
         row = description.row
-        is_bulk_action = target is not None and row is None
         label = action.plural if is_bulk_action else action.label
         context = {
             "title": label if row is None else f"{label}: {row}",
@@ -400,6 +401,7 @@ class RowActionsAdmin(ReadOnlyAdmin):
             target=key,
             pk__gt=int(request.POST[NEWEST_LOG_ID_FIELD]),
         )
+        # The entries with this time and actor are those that ``run`` has just written.
         changes = later_entries.filter(result__in=_RESULTS_THAT_CHANGED).exclude(
             at=now, actor_name=actor.name
         )

@@ -213,6 +213,7 @@ class WorkflowChangeList(KeysetChangeList):
         """Return a page of the workflows that have the status, and all words in their names."""
         rows = self.queryset.defer("steps")
         term = strip_invisible(self.query)
+        # If the term is an ID, ``WorkflowAdmin.get_search_results`` has already filtered by it.
         words = [] if parse_id_or_none(term) else _fold_case(term).replace('"', " ").split()
         matching = rows
         if wanted := self.params.get(STATUS_PARAM, "").strip():

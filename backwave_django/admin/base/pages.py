@@ -1,6 +1,9 @@
 """The base classes of the admin pages.
 
 No user can edit rows here, not even a superuser.
+
+A *tenant* is a customer's schema in django-tenants. The tables hold the jobs of all tenants, so
+these pages exist only in the public schema.
 """
 
 from __future__ import annotations

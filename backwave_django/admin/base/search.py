@@ -69,10 +69,13 @@ def guess_filter_for_term(term: str) -> str:
 
     That is ``"tag"``, ``"about"``, or ``""`` for neither.
     """
+    # A tag looks like ``customer=42``, and the row that a job is about like ``shop.order:42``.
     label, colon, _key = normalize_about_query(term).partition(":")
     is_row = colon and label in {model._meta.label_lower for model in apps.get_models()}  # noqa: SLF001 - documented
+    # The name of a job type may look like a row too.
     is_about = is_row and registry.declared(strip_invisible(term)) is None
     condition = "tag" if "=" in term else "about" if is_about else ""
+    # So may a unique key or the name of a wait, which the ordinary search finds.
     return "" if not condition or _job_ids_by_unique_key_or_wait(term).exists() else condition
 
 
@@ -85,7 +88,8 @@ def search_term_condition(term: str) -> Q:
     from backwave_django.monitor.jobs.short_ids import short_id_condition  # noqa: PLC0415 - not needed at startup
 
     named_ids = _job_ids_by_unique_key_or_wait(term)
-    # A list of IDs lets the database use the primary key. A scan soon finds more frequent jobs.
+    # A list of IDs lets the database use the primary key. If there are too many IDs for a list,
+    # the jobs are so frequent that a scan soon finds them.
     ids = list(named_ids[: _MAX_INLINED_IDS + 1])
     by_name = Q(pk__in=ids if len(ids) <= _MAX_INLINED_IDS else named_ids)
     if by_id := short_id_condition(term):

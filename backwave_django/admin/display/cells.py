@@ -67,6 +67,7 @@ def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> Sa
     A job that waits for its next attempt after a failure shows as retrying, as in the list's tabs.
     """
     is_delayed = job.state == JobState.SCHEDULED and job.due_at > (now or timezone.now())
+    # A job has a fingerprint while its last attempt is a failure.
     if is_delayed and job.fingerprint is not None:
         return state_badge(_RETRYING, _("retrying"))
     return state_badge(job.state, waiting)
@@ -113,6 +114,7 @@ def format_percentage(part: int, total: int) -> str:
 
 def _format_two_significant_digits(number: float) -> str:
     """Return a number with two significant digits."""
+    # The second format turns the "1.2e+02" of the first into "120".
     return number_format(f"{float(f'{number:.2g}'):g}")
 
 
@@ -121,9 +123,9 @@ def format_exact_time(moment: datetime) -> str:
 
     The time in UTC is appended if it differs.
     """
-    to_local_time = monitor.to_local_time(moment)
-    text = date_format(to_local_time, "Y-m-d H:i:s T")
-    if not to_local_time.utcoffset():
+    local_time = monitor.to_local_time(moment)
+    text = date_format(local_time, "Y-m-d H:i:s T")
+    if not local_time.utcoffset():
         return text
     return f"{text}, {moment:%Y-%m-%d %H:%M:%S} UTC"
 

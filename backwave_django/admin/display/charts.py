@@ -1,6 +1,9 @@
 """The geometry and labels of bar charts. Templates draw them as SVG.
 
 Coordinates are strings, because templates would localize numbers.
+
+An ``AttemptHistory`` lists its periods newest first, so the charts draw them in reverse. As in all
+SVG, ``y`` grows downwards.
 """
 
 from __future__ import annotations
@@ -87,6 +90,8 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
     """Return the chart of attempts: successes above the zero line, failures below it."""
     max_succeeded = max(runs.succeeded for runs in history.periods)
     max_failed = max(runs.failed for runs in history.periods)
+    # These are the counts that fit above and below the zero line. An empty side gets no room, and a
+    # side that is much smaller than the other is enlarged.
     above, below = (
         peak and max(peak, max(max_succeeded, max_failed) // MAX_AXIS_RATIO + 1)
         for peak in (max_succeeded, max_failed)
@@ -104,6 +109,7 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
                 y = zero_line - height if kind == "good" else zero_line
                 bars.append(make_bar((index * BAR_PITCH, y), (BAR_PITCH - 1, height), kind, title))
     notes = tuple(f"{format_period_time(history, mark.at)} {mark.text}" for mark in marks)
+    # A mark is a thin line of full height, at the time of something that happened.
     for mark, note in zip(marks, notes, strict=True):
         x = (mark.at - history.total.at) / history.span.step * BAR_PITCH
         bars.append(make_bar((x, 0), (history.span.steps / 50, CHART_HEIGHT), "mark", note))
@@ -134,10 +140,12 @@ def duration_percentiles_chart(
         p50, p95 = (cells.format_short_duration(length(runs, part)) for part in (0.5, 0.95))
         return f"p50 {p50}, p95 {p95}"
 
+    # A period without attempts counts as a microsecond, so that nothing is divided by zero.
     longest = max(length(runs, 0.95) or timedelta.resolution for runs in history.periods)
     bars = []
     for index, runs in enumerate(reversed(history.periods)):
         title = f"{format_period_time(history, runs.at)}: {describe(runs)}"
+        # The bar of the median is drawn over that of the 95th percentile. A kind is a CSS class.
         for kind, quantile in (("tail", 0.95), ("plan", 0.5)):
             if period_length := length(runs, quantile):
                 height = max(CHART_HEIGHT * period_length / longest, 1)
@@ -163,6 +171,7 @@ def _build_time_series_chart(
         bars=tuple(bars),
         ticks=tuple(
             format_period_time(history, period.at)
+            # Four evenly spaced periods get a label, beginning with the oldest.
             for period in history.periods[:: -history.span.steps // 4]
         ),
         levels=tuple((f"{y:g}%", text) for y, text in levels.items()),
@@ -298,13 +307,13 @@ def upcoming_runs_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -
     frequent_count = 0
     for view in schedules:
         runs = monitor.next_runs(view, clock=clock, count=HOURS_PER_DAY, until=end)
+        # With 24 runs in a day, the schedule counts as hourly or more frequent.
         if len(runs) == HOURS_PER_DAY:
             frequent_count += 1
             continue
         for run in runs:
-            names.setdefault(
-                min(int((run - begin) / QUARTER_HOUR), QUARTER_HOURS_PER_DAY - 1), []
-            ).append(view.schedule.name)
+            quarter_hour = min(int((run - begin) / QUARTER_HOUR), QUARTER_HOURS_PER_DAY - 1)
+            names.setdefault(quarter_hour, []).append(view.schedule.name)
     if not names:
         return None
     busiest_index = max(names, key=lambda index: len(names[index]))

@@ -2,6 +2,8 @@
 
 Each column holds up to ``MAX_ROWS`` boxes. In a column with more jobs, the jobs of one type and
 state share a box, but the first failed jobs keep their own.
+
+A *node* is one job of the workflow here, and an *edge* leads from a parent to its child.
 """
 
 from __future__ import annotations
@@ -170,6 +172,7 @@ def _select_visible_columns(
     unfinished = (
         index for index, column_states in enumerate(states) if column_states - {JobState.SUCCEEDED}
     )
+    # Centre on the first failure, or else on the first job that has not succeeded.
     middle = next(failed, next(unfinished, 0))
     start = min(max(middle - MAX_COLUMNS // 2, 0), len(columns) - MAX_COLUMNS)
     return columns[start : start + MAX_COLUMNS]
@@ -193,6 +196,7 @@ def _sort_by_parents(
     columns: Sequence[list[NodeGroup]], parents: Mapping[UUID, Sequence[UUID]]
 ) -> list[list[NodeGroup]]:
     """Sort the boxes in each column by the position of their parents, so that few lines cross."""
+    # The vertical position of each job so far, in rows from the middle of its column.
     heights: dict[UUID, float] = {}
     ordered = []
     for column in columns:
@@ -242,6 +246,7 @@ def _build_edge_svg_paths(
         to_x, to_y, _width, state = positions[child]
         from_x = left + width
         middle = (from_x + to_x) / 2
+        # This is a curve from the parent's right side to the child's left side.
         path = f"M{from_x:g} {from_y:g}C{middle:g} {from_y:g} {middle:g} {to_y:g} {to_x:g} {to_y:g}"
         class_by_path[path] = "open" if state in {"awaiting", "cancelled"} else "done"
     return class_by_path.items()

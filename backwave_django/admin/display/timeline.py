@@ -56,6 +56,7 @@ def draw_attempts_timeline(detail: monitor.JobDetail, *, clock: datetime) -> Dia
     for segment in segments[-MAX_ATTEMPTS_SHOWN:]:
         waited = monitor.format_duration(segment.waited)
         ran = monitor.format_duration(segment.ran)
+        # The line that stands for the wait must be at least as long as its label.
         length = (
             max(
                 len(waited) * CHAR_WIDTH,
@@ -89,7 +90,7 @@ def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterat
         if ran is None or outcome.started_at is None:
             continue  # the job ended without running
         yield TimelineAttempt(
-            waited=max(outcome.started_at - waiting_since, ran * 0),
+            waited=max(outcome.started_at - waiting_since, timedelta(0)),
             ran=ran,
             state=_display_state_for_outcome(outcome),
             title=_("Attempt %(number)d: %(result)s")
@@ -100,7 +101,7 @@ def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterat
         started_at = detail.lease.acquired_at
         title = monitor.state_label(JobState.LEASED)
         yield TimelineAttempt(
-            max(started_at - waiting_since, clock - clock),
+            max(started_at - waiting_since, timedelta(0)),
             clock - started_at,
             JobState.LEASED,
             title,

@@ -1,4 +1,10 @@
-"""The admin's actions on jobs."""
+"""The admin's actions on jobs.
+
+Each action works on a ``JobSelection``, called ``target``. ``target.selection`` is ``None`` if the
+user picked the jobs one by one, and is set if they chose all jobs that match some conditions.
+``target.kinds`` counts the jobs by their properties, such as having a unique key or saved steps,
+which lets a warning skip its query if no job can be affected.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +97,8 @@ def _describe_results(
 ) -> ActionMessage:
     """Return the message that counts an action's results.
 
-    ``waiting`` is the number of jobs that follow if a trial requeue succeeds.
+    A trial requeue takes only the first few jobs. ``waiting`` is the number of jobs that follow if
+    those succeed.
     """
     has_changed = any(each.result.changed for result in results for each in (result, *result.parts))
     if len(results) == 1 and results[0].detail and not has_changed:
@@ -117,6 +124,7 @@ def _describe_results(
         )
         texts.append(_format_count(text, waiting))
     texts += describe_parts_and_events(results)
+    # A rerun leaves the old jobs unchanged, so repeating it would select the same jobs again.
     if has_more and has_changed and not any(result.rerun_as for result in results):
         texts.append(_("More jobs match: repeat the action to continue."))
     elif has_more:
@@ -137,6 +145,7 @@ def describe_parts_and_events(results: Sequence[ActionAnswer | WorkflowAnswer]) 
             "The action included %(count)s part.", "The action included %(count)s parts.", changed
         )
         yield _format_count(text, changed)
+    # These are the parts that the action did not include, and those that it could not change.
     if left := len(parts.left) + parts.counts.total() - changed:
         text = ngettext("%(count)s part was left out.", "%(count)s parts were left out.", left)
         yield _format_count(text, left)
@@ -184,7 +193,8 @@ def _warn_jobs_cannot_start(target: JobSelection) -> Iterator[str]:
 
 
 def _warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
-    # Only the jobs that conditions select have been counted by these properties.
+    # For jobs that were picked one by one, ``kinds`` does not record ``has_at_most_once`` or
+    # ``has_saved``, so the database must be asked.
     is_listed = target.selection is None
     may_have_any = is_listed or any(kind.has_at_most_once for kind in target.kinds)
     if may_have_any and (started := find_started_at_most_once(target.ids())):
@@ -379,12 +389,14 @@ def _make_job_action(
     def run(target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
         from backwave_django.operations import reruns  # noqa: PLC0415
 
+        # An empty field is passed as ``None``.
         options: Any = {
             key: None if values[key] == "" else values[key] for key in _OPERATION_FIELDS & {*values}
         }
         conditions = None if target.selection is None else target.filter_values
         is_applied = _already_applied_condition(name, target, options, actor_and_now["now"])
         job_ids = target.ids_to_requeue() if name == "requeue" else target.ids(without=is_applied)
+        # The form has a number if the user chose a trial requeue.
         if name == "requeue" and values.get("number"):
             trial_results, waiting = trial_requeues.start_trial_requeue(
                 list(job_ids), chosen=target.filter_values, **options, **actor_and_now

@@ -1,6 +1,9 @@
 """The admin of jobs: a list whose cost does not grow with the table, and a page for each job.
 
 Every process imports this module, so it imports the list and the job's page only on demand.
+
+``JobChangeList.get_results`` attaches further values to each listed job, such as ``badge`` and
+``error``. The columns read them with ``getattr``.
 """
 
 from __future__ import annotations
@@ -198,7 +201,8 @@ class JobAdmin(RowActionsAdmin):
         if job_id is not None and self.get_queryset(request).filter(pk=job_id).exists():
             return HttpResponseRedirect(self.row_url(job_id))
         name = guess_filter_for_term(term)
-        # To those who search arguments, ``a=b`` is an argument as well as a tag.
+        # A term that looks like a filter moves to that filter, unless the filter is in use. For
+        # users who may search arguments, ``a=b`` stays a search, because it may be an argument too.
         if (
             name
             and not query.get(name)
@@ -275,6 +279,7 @@ class JobAdmin(RowActionsAdmin):
         conditions = parse_job_conditions(request, now=as_of)
         filters = dict(conditions.texts)
         rows = self.get_queryset(request)
+        # For users who may search arguments, the conditions already include the search term.
         if conditions.named is None and (term := get_search_term(request).strip()):
             rows = rows.filter(search_term_condition(term))
             filters[SEARCH_FILTER_KEY] = term

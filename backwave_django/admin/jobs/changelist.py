@@ -1,4 +1,8 @@
-"""The list of jobs: exactly the matching jobs, at a cost that does not grow with the table."""
+"""The list of jobs: exactly the matching jobs, at a cost that does not grow with the table.
+
+A *segment* is a part of the list that one index returns in order. The scheduled jobs have three
+tabs, called *timings*: due, delayed and retrying.
+"""
 
 from __future__ import annotations
 
@@ -165,6 +169,8 @@ class JobChangeList(KeysetChangeList):
         """Return the column headers. One of them has a link that sorts by it."""
         headers = super().headers
         column = self._sortable_column
+        # By default, the newest jobs come first, but scheduled jobs are not sorted by any one
+        # column.
         order = self.order or ("" if column == "due" else f"-{column}")
         link = self.get_query_string({ORDER_VAR: f"-{column}" if order == column else column})
         direction = {column: "ascending", f"-{column}": "descending"}.get(order)
@@ -206,6 +212,7 @@ class JobChangeList(KeysetChangeList):
         self.tenants_note = selection.describe_selected_tenants(
             self.wanted.tenants_matching_about()
         )
+        # This is the range of jobs to scan, or ``None`` if an index finds the matches directly.
         scan_condition = self.wanted.scan_range_condition(by_name=bool(self.term.strip()))
         if scan_condition is not None and (search_filter := self.wanted.search_filter()):
             return self._read_text_search_page(search_filter, scan_condition, cursors)
@@ -240,7 +247,8 @@ class JobChangeList(KeysetChangeList):
             **cursors,
         )
         self.skipped_note = describe_skipped_masked_arguments(search_filter.skipped)
-        # Indexes find the jobs of a unique key or a type however old they are.
+        # If the scan ran out of time, and only the search and the tab narrow the list, fill the
+        # page with the jobs whose unique key or type matches. Indexes find those at any age.
         if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
             rows = self.queryset.filter(search_term_condition(self.term))
             free_rows = self.page_size - len(page.rows)
@@ -254,6 +262,8 @@ class JobChangeList(KeysetChangeList):
         """Return a note on how far an unfinished search got."""
         assert self.page.stopped is not None
         values = self.page.stopped.values
+        # The cursor has a time if the list is sorted by one. Otherwise, the job's ID contains its
+        # time.
         stopped_at = next((value for value in values if isinstance(value, datetime)), None)
         text = _("The search got as far as the jobs of %(time)s. More jobs may match.")
         return text % {"time": cells.format_exact_time(stopped_at or get_id_timestamp(values[-1]))}
@@ -379,6 +389,7 @@ def parse_job_conditions(request: HttpRequest, *, now: datetime) -> monitor.JobC
     term = strip_invisible(get_search_term(request))
     name_condition = None
     if not can_view_sensitive_data(request):
+        # Either of these conditions is refused, because it would reveal sensitive data.
         for name in conditions.keys() & {SEARCH, MESSAGE}:
             raise InvalidOption(
                 name, "...", _("your account lacks the “Can view sensitive job data” permission")

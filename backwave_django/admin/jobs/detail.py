@@ -42,14 +42,16 @@ from backwave_django.monitor.jobs.superseded import read_cause_labels
 
 LabelledValue: TypeAlias = "tuple[str, object]"
 
+#: Matches a string without its last word, or all of it if that word has over 200 characters.
 _BEFORE_LAST_WORD: Final = re.compile(r'(?s).*[\s"](?=[^\s"]{0,200}\Z)|.*')
+#: Matches the start of some JSON, up to a string that has no closing quote.
 _BEFORE_UNCLOSED_STRING: Final = re.compile(r'(?:[^"]++|"(?>(?:[^"\\]++|\\.)*)")*')
 
 
 class DisplayedPayloadOrOutput(Struct, frozen=True):
     """A job's payload or output for display.
 
-    If it is ``hidden``, ``text`` is only its shape.
+    If it is ``hidden``, ``text`` has only the types of its values.
     """
 
     text: str
@@ -95,6 +97,7 @@ class DependencyRow(Struct, frozen=True):
     name: str
     url: str | None
     badge: object
+    #: Whether the dependency is still to be settled.
     open: bool
 
 
@@ -151,10 +154,12 @@ class JobPageBuilder:
             if self._may_see_sensitive
             else "",
             **self._live_context(clock),
+            # The page of a running or due job refreshes every second.
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": draw_attempts_timeline(detail, clock=clock),
             "attempts": attempts,
             "last_error": last_error if self._may_see_sensitive else None,
+            # If the latest attempt has failed, the page shows its error at the top.
             "is_failing": detail.lease is None and bool(attempts and attempts[0] is last_error),
             "created": cells.relative_time_html(job.created_at, now=clock),
             "relations": self._build_relations(),
@@ -275,6 +280,7 @@ class JobPageBuilder:
         workflows = monitor.read_gather_workflow_ids(steps)
         for step in steps:
             status: object = step.status
+            # A step that gathers parts links to the list of those parts.
             if step.part and (workflow_id := workflows.get(step.part)):
                 url = f"{self._admin.url('changelist')}?{urlencode({'workflow': str(workflow_id)})}"
                 status = format_html('<a href="{}">{}</a>', url, status)
@@ -350,7 +356,7 @@ class JobPageBuilder:
             and tenants.TENANT_ID_TAG in tags
             and tenants.is_per_tenant_model(reference)
         ):
-            return reference  # The row of the public schema with this key is another one.
+            return reference  # A link would lead to the public schema's row, not to the tenant's.
         url = related_object_admin_url(self._admin.admin_site, self._request, reference)
         return format_html('<a href="{}">{}</a>', url, reference) if url else reference
 
@@ -373,6 +379,7 @@ def render_payload_or_output(
 
 
 def _render_step_result(step: monitor.DurableStepView, secrets: JobSecrets) -> str:
+    # Only the start of a long result has been read from the database.
     prefix = step.result
     if prefix in {"", "null"}:
         return ""

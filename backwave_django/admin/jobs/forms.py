@@ -1,4 +1,8 @@
-"""The forms on the confirmation pages of actions on jobs."""
+"""The forms on the confirmation pages of actions on jobs.
+
+``target.selection`` is ``None`` if the user picked the jobs one by one, and is set if they chose
+all jobs that match some conditions. Each form removes the fields that do not apply to its jobs.
+"""
 
 from __future__ import annotations
 
@@ -80,6 +84,7 @@ class RequeueForm(_PartsForm):
         "drop_events",
         "repeat_succeeded",
     )
+    #: Offers a trial requeue, in which the other jobs follow only if the first few succeed.
     number = forms.ChoiceField(label=gettext_lazy("Jobs"), required=False)
     from_beginning = forms.BooleanField(
         label=gettext_lazy("Start from the beginning"),

@@ -54,6 +54,7 @@ class BoundedJobIds:
     def __iter__(self) -> Iterator[UUID]:
         deadline = monotonic() + ACTION_TIME_LIMIT.total_seconds()
         for number, job_id in enumerate(self._ids):
+            # The time limit applies only between batches.
             ends_batch = number and not number % bounds.MAX_BATCH
             if number == MAX_JOBS_PER_ACTION or (ends_batch and monotonic() >= deadline):
                 self.has_more = True
@@ -124,6 +125,7 @@ class JobSelection(Struct, frozen=True, dict=True):
 
     @cached_property
     def _parts_by_action(self) -> dict[str, list[UUID]]:
+        """The cache of ``find_parts``, which starts empty."""
         return {}
 
     def find_parts(self, action: str) -> list[UUID]:

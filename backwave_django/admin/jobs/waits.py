@@ -1,4 +1,7 @@
-"""The admin's actions on a job that waits: send its event, or end its wait."""
+"""The admin's actions on a job that waits: send its event, or end its wait.
+
+A wait of the kind ``SNOOZE`` is what the pages call a sleep: a wait for a time.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final

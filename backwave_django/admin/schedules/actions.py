@@ -61,6 +61,7 @@ def _save_schedule(
     spec = build_operator_schedule_spec(
         name=values["name"],
         wire_name=values["wire_name"],
+        # The form has no arguments if the user may not see them. The stored ones are kept then.
         arguments=values["arguments"]
         if row is None or "arguments" in values
         else restore_schedule_arguments(row),
@@ -172,6 +173,8 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         permission="delete_schedule",
         label=gettext_lazy("Delete schedule"),
         effect=gettext_lazy("You cannot undo this. Jobs that the schedule has enqueued remain."),
+        # Only a schedule that the code still declares cannot be deleted. One with a ``shape`` was
+        # saved at run time, and a retired one is no longer declared.
         applies_to=lambda view: (
             not view.is_defined_in_code
             or bool(view.schedule.shape)

@@ -1,4 +1,7 @@
-"""Schedules: when each runs, and how its last runs ended."""
+"""Schedules: when each runs, and how its last runs ended.
+
+A schedule is *retired* once the code no longer declares it.
+"""
 
 from __future__ import annotations
 
@@ -55,6 +58,7 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
 
         first_name = request.GET.get("from", "").strip()
         views = monitor.read_schedule_views(clock=clock, begin=first_name)
+        # The list is partial if it starts at a name, or if the table has more rows than were read.
         is_partial_list = bool(first_name) or (
             len(views) >= MAX_EXTRA_SCHEDULES and self.get_queryset(request)[len(views) :].exists()
         )

@@ -65,6 +65,7 @@ def restore_masked_arguments(submitted: object, row: Schedule) -> object:
 
 
 def _restore(submitted: object, shown: Any, stored: Any) -> object:
+    """Restore the secrets in one value, given what the form showed and what is stored for it."""
     if MASK not in repr(submitted):
         return submitted
     if submitted == shown:
@@ -96,5 +97,6 @@ def _find_origin(index: int, submitted: list[object], shown: list[object]) -> in
         return shown.index(item)
     if len(submitted) != len(shown):
         return None
+    # The item has kept its place if it is unchanged, or if it is the only one that was changed.
     changed = [place for place, before in enumerate(shown) if submitted[place] != before]
     return index if index not in changed or changed == [index] else None

@@ -138,6 +138,7 @@ class ScheduleForm(ActionForm):
             "wire_name": row.wire_name,
             "arguments": render_masked_arguments(row),
             "cron": row.cron or "",
+            # The number of seconds is shown without trailing zeros: "90", not "90.000000".
             "every": "" if every is None else f"{every:.6f}".rstrip("0").rstrip("."),
             "timezone": row.timezone,
             "start_at": _format_local_time(row.start_at, row.timezone),
@@ -201,6 +202,7 @@ def _format_local_time(instant: datetime | None, zone: str) -> str:
         local = instant.astimezone(load_timezone(zone))
     except (InvalidOption, OverflowError):  # a zone, or a date in it, that this machine lacks
         return instant.isoformat(" ")
+    # ``fold`` marks the second occurrence of a local time, after the clocks were set back.
     return (local if local.fold else local.replace(tzinfo=None)).isoformat(" ")
 
 

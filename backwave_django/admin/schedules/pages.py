@@ -21,6 +21,7 @@ from backwave_django.core.strings import readable_job_name
 from backwave_django.monitor import ScheduleView, redaction, remedies
 from backwave_django.monitor.formats import format_number
 
+#: The CSS class and the icon for each status. A retired schedule is no longer declared in code.
 _STATUS_BADGES: Final = {
     "active": ("pulse-live", "▶"),
     "paused": ("paused", "‖"),
@@ -43,6 +44,7 @@ class ScheduleListRow(Struct, frozen=True):
     name: str
     wire_name: str
     queue: str
+    #: The rule in words, and as it was written, such as a cron expression.
     rule: str
     raw: str
     badge: object
@@ -99,6 +101,7 @@ def schedule_page_context(
 def _status_notes(view: ScheduleView) -> Iterator[str]:
     if view.problem:
         yield view.problem
+    # A schedule that is paused although it is enabled falls under the pause of everything.
     if view.status is monitor.ScheduleStatus.PAUSED and view.schedule.enabled:
         text = _("All queues and schedules are paused. To resume them, run: %(command)s")
         yield text % {"command": remedies.format_manage_command("backwave_resume") + " --all"}
@@ -130,6 +133,7 @@ def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tu
     yield _("Overlap"), overlap if row.no_overlap else _("allowed")
     yield _("Skipped"), _describe_skipped_runs(view)
     if view.is_defined_in_code:
+        # Only a schedule that code has saved at run time has a ``shape``.
         yield _("Saved by") if row.shape else _("Declared in code by"), row.owner
     yield _("Created"), cells.relative_time_html(row.created_at, now=clock)
     if row.retired_at is not None:
