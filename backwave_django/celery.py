@@ -198,7 +198,8 @@ class Task(_CeleryStandIn):
         self._options = {**options, **retry_kwargs}
         self._policy = self._build_retry_policy()
         retry_on = tuple(options.get("autoretry_for", ()))
-        timeouts = (backwave.JobTimedOut,) if Exception in retry_on else ()  # as it is in Celery
+        # In Celery, a timeout is an ``Exception``, so a task that retries on those retries on it.
+        timeouts = (backwave.JobTimedOut,) if Exception in retry_on else ()
         self.job: backwave.JobType[..., Any] = backwave.job(
             self.name,
             queue=options.get("queue") or "default",
@@ -220,6 +221,7 @@ class Task(_CeleryStandIn):
         wants_retries = {"autoretry_for", "max_retries"} & options.keys() or options.get(
             "acks_late"
         )
+        # ``co_names`` has the names that the function uses, so it shows a call of ``self.retry``.
         if not wants_retries and "retry" not in inspect.unwrap(self.run).__code__.co_names:
             return backwave.Retry(max_attempts=1)
         backoff = options.get("retry_backoff")
@@ -251,9 +253,9 @@ class Task(_CeleryStandIn):
             return output
 
         parameters = get_function_parameters(self.run)
-        vars(body)["__signature__"] = inspect.Signature(
-            parameters[bool(self._options.get("bind")) :]
-        )
+        # With ``bind``, the first parameter is the task itself, and not an argument of the job.
+        first_argument = 1 if self._options.get("bind") else 0
+        vars(body)["__signature__"] = inspect.Signature(parameters[first_argument:])
         return body
 
     def _run_with_request(
@@ -274,6 +276,7 @@ class Task(_CeleryStandIn):
     ) -> NoReturn:
         """End this attempt and try again later; with no retries left, raise ``exc``."""
         limit = self.max_retries if max_retries is None else max_retries
+        # The job's attempts were fixed when the task was declared, so a call cannot ask for more.
         if limit >= self._policy.max_attempts:
             raise backwave.InvalidOption("max_retries", limit, "declare it with @shared_task")
         if self.request.called_directly or self.request.retries >= limit:
@@ -314,7 +317,8 @@ class Task(_CeleryStandIn):
                 deadline = now + as_delay(deadline, option="expires")
             deadline = validate_instant("expires", deadline)
             due = due_at or now + as_delay(delay or 0, option="countdown")
-            if deadline <= validate_instant("eta", due):  # Celery revokes such a task.
+            if deadline <= validate_instant("eta", due):
+                # Celery revokes a task that expires before it is due, so the job expires at once.
                 delay = None
                 due_at = None
                 deadline = now - timedelta(seconds=1)
@@ -331,6 +335,7 @@ class Task(_CeleryStandIn):
         call = (tuple(args or ()), dict(kwargs or {}))
         task_id = str(new_id())
         if not self.job.parameters.is_signature_uncertain:
+            # This raises an error if the arguments do not fit the function.
             self.job.parameters.bind(self.name, *call)
         try:
             state_and_result = (

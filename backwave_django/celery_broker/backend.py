@@ -1,4 +1,8 @@
-"""The result backend ``backwave://``."""
+"""The result backend ``backwave://``.
+
+A *chord* is a group of tasks, called its *header* or its members, and a task that runs after all of
+them, called its *body*. An *errback* is a task that Celery calls after a failure.
+"""
 
 from __future__ import annotations
 
@@ -72,6 +76,7 @@ class Backend(KeyValueStoreBackend):
         data = ensure_bytes(value)
         is_final = state == states.SUCCESS
         keep_for = timedelta(seconds=float(seconds)) if seconds else None
+        # If possible, the pump stores a final result on the task's behalf.
         if not (is_final and try_defer_result_to_pump(name, data, keep_for=keep_for)):
             call_with_reconnect(
                 partial(tables.write_value, name, data, is_final=is_final, keep_for=keep_for)
@@ -88,7 +93,8 @@ class Backend(KeyValueStoreBackend):
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: Any = None, **kwargs: Any
     ) -> Any:
-        # The base class reads the stored state first, which the write checks here.
+        # The base class first reads the stored state, so as not to overwrite a success. Here, the
+        # write itself checks that.
         meta = self._get_result_meta(result, state, traceback, kwargs.get("request"))
         meta["task_id"] = task_id
         self.set(self.get_key_for_task(task_id), self.encode(meta), state)
@@ -122,6 +128,7 @@ class Backend(KeyValueStoreBackend):
         last_values: dict[str, bytes | None] = dict.fromkeys(task_ids)
         started_at = time.perf_counter()
         delay = _FIRST_POLL_SECONDS
+        # Waiting for this event is only a way to sleep.
         never_set = threading.Event()
         while True:
             yield from self._poll_results_once(last_values, on_message)

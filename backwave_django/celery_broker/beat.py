@@ -25,7 +25,8 @@ from backwave_django.jobs.schedules import build_declared_schedule, schedules
 from backwave_django.store import celery_results as tables
 
 _DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
-#: The same scheduler under another name. A project that names any keeps its ``celery beat``.
+#: The default scheduler under another name. A project can set it to keep running ``celery beat``,
+#: because pumps run the entries only while ``beat_scheduler`` has its default value.
 _NAMED_SCHEDULER: Final = "celery.beat.PersistentScheduler"
 _DAYS_PER_WEEK: Final = 7
 _BACKEND_CLEANUP_TASK: Final = "celery.backend_cleanup"
@@ -54,7 +55,7 @@ def get_beat_entries(app: Any) -> dict[str, Any]:
 
 
 def _backend_needs_cleanup(app: Any) -> bool:
-    # Only the class, because the app would keep a backend that is made now.
+    # Look up only the backend's class, because the app would keep an instance that is made now.
     backend, _url = backends.by_url(app.backend_cls or app.conf.result_backend, app.loader)
     return backend is not DisabledBackend and not backend.supports_autoexpire
 
@@ -102,7 +103,7 @@ def publish_beat_entry(name: str) -> None:
     if app is None:
         raise GiveUp(f"beat_schedule has no entry {name!r}: run migrate to remove its schedule")
     fields = get_beat_entries(app)[name]
-    # Beat adds a header to the options.
+    # The options are copied, because beat adds a header to them.
     options = {
         key: copy.copy(candidate) for key, candidate in (fields.get("options") or {}).items()
     }
@@ -115,12 +116,14 @@ def publish_beat_entry(name: str) -> None:
         if seconds and isinstance(seconds, int | float):
             options[key] = seconds - waited
     entry = beat.ScheduleEntry(**{**fields, "name": name, "options": options, "app": app})
-    # Celery needs both days to match and cron either, so the schedule has only one of them.
+    # Celery runs an entry if both the day of the month and the weekday match, but cron if either
+    # does. So a schedule with a day of the month leaves out the weekday, which is checked here.
     zone = _get_rule_timezone(entry.schedule, app)
     weekday = (ctx.scheduled_for or ctx.due_at).astimezone(zone).isoweekday() % _DAYS_PER_WEEK
     is_manual_run = ctx.scheduled_for is None
     if is_manual_run or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
         with tables.transaction():
+            # The marker keeps another attempt of this job from publishing the task again.
             if tables.try_create_marker(task_ended_marker_key(ctx.job_id)):
                 _BeatEntryPublisher(app, lazy=True).publish(entry)
 
@@ -167,6 +170,7 @@ def _format_cron_expression(rule: Any) -> str:
 
 
 def _format_cron_field(values: set[int], all_values: range) -> str:
+    """Return the cron field that selects ``values``: ``*``, a step such as ``*/5``, or a list."""
     for step in range(1, len(all_values) // 2 + 1):
         if values == set(all_values[::step]):
             return "*" if step == 1 else f"*/{step}"

@@ -29,7 +29,8 @@ from backwave_django.store import celery_results as tables
 
 logger: Final = SafeLogger("backwave")
 
-#: The names have no punctuation, so that each collation sorts them between these two.
+#: The key of a command is "command0", its time and a random part. It has no punctuation, so that
+#: each collation sorts it between these two.
 _COMMAND_KEYS_START = "command0"
 _COMMAND_KEYS_END = "command1"
 _COMMAND_TTL: Final = timedelta(hours=1)
@@ -90,6 +91,7 @@ def listen_for_commands(app: Any) -> Iterator[None]:
 
 def _run_new_commands(app: Any, handled_keys: set[str]) -> None:
     names = tables.list_names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)
+    # Forget the commands whose rows have been deleted.
     handled_keys.intersection_update(names)
     accepted = serialization.prepare_accept_content(app.conf.accept_content)
     for name, value in sorted(

@@ -81,6 +81,8 @@ def call_with_reconnect(call: Callable[[], T]) -> T:
             return call_outside_event_loop(call)
         except DatabaseError as error:
             ctx = current()
+            # Only a running job waits for the database, and only while its lease has a finite time
+            # left.
             may_wait = ctx is not None and timedelta(0) < ctx.lease_left < timedelta.max
             in_transaction = jobs_connection().in_atomic_block or is_autocommit_off()
             is_permanent = not (in_transaction or is_transient(error))
@@ -88,6 +90,8 @@ def call_with_reconnect(call: Callable[[], T]) -> T:
                 lambda: is_table_missing("backwave_celeryvalue")
             ):
                 raise type(error)(_MISSING_TABLES_MESSAGE) from error
+            # A new connection cannot continue a transaction, or cure a permanent error. A caller
+            # that may not wait gets one more try.
             if in_transaction or is_permanent or (has_tried and not may_wait):
                 raise
         call_outside_event_loop(lambda: jobs_connection().close())
@@ -129,6 +133,7 @@ def _get_second_connection() -> BaseDatabaseWrapper | None:
     from backwave_django.pumps.sessions.connections import thread_connections  # noqa: PLC0415
 
     first = jobs_connection()
+    # These are the attempt's connections to that database, which the pump has lent to it.
     lent = [loan.wrapper for loan in thread_connections.lent if loan.wrapper.alias == first.alias]
     if first not in lent:
         return None

@@ -1,6 +1,9 @@
 """Serves Celery's remote control commands from the tables.
 
 The pumps of one host count as one worker.
+
+A *marker* is a row that records a fact by its key alone, such as that a task ID was revoked. A
+*stamp* is a header of Celery by which several tasks can be revoked at once.
 """
 
 from __future__ import annotations
@@ -95,9 +98,8 @@ def count_due_tasks(queue: str) -> int:
             now=ports.get_ports().now(),
         )
     except DatabaseError:
-        if is_table_missing(
-            "backwave_job"
-        ):  # A project's own check may ask before the first migrate.
+        # A project's own check may ask before the first migrate.
+        if is_table_missing("backwave_job"):
             return 0
         raise
 
@@ -116,7 +118,7 @@ def _parse_signal_number(signal: str | int | None) -> int:
 
 def _terminate_job(job_id: UUID, signal: int) -> None:
     """Cancel a running job, and store the ``signal`` that its Celery task is to receive."""
-    # The ID tells a repeated request from the one before.
+    # The new ID makes each request distinct, so that a repeated signal is sent again.
     value = f"{signal} {new_id()}".encode()
     tables.write_value(
         termination_signal_key(job_id), value, is_final=False, keep_for=timedelta(hours=1)
@@ -136,6 +138,8 @@ def _pumps_by_worker_name(command: dict[str, Any]) -> dict[str, list[PumpView]]:
     for view in views:
         if view.liveness not in ENDED_PUMP_STATES:
             workers.setdefault(f"celery@{view.pump.hostname}", []).append(view)
+    # A pool that replaces its processes may have none for a moment. A pump that has just stopped
+    # then answers for its host.
     for view in views if pool and (pool.max_jobs or pool.max_memory) else ():
         if view.pump.stopped_at and now - view.pump.stopped_at < _PROCESS_REPLACEMENT_GRACE:
             workers.setdefault(f"celery@{view.pump.hostname}", [view])

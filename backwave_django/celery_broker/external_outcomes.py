@@ -2,6 +2,10 @@
 
 An observer calls the same methods of the task's ``Request`` as a worker's main process. So Celery
 itself decides, by the task's options, about results, hooks, errbacks, chords and another run.
+
+The *tracer* is Celery's function that runs a task and stores its result. An *errback* is a task
+that Celery calls after a failure. The marker under ``task_ended_marker_key`` records that a task's
+end has already been handled.
 """
 
 from __future__ import annotations
@@ -56,6 +60,7 @@ def report_outcome_to_celery(event: OutcomeEvent) -> None:
         return  # Without its ID, there is no result to store.
     job_type = registry.find(event.wire_name)
     is_known = isinstance(job_type, CeleryTaskJobType)
+    # A ``Request`` needs a task. If this process lacks the real one, a built-in task stands in.
     task = (
         job_type.task
         if isinstance(job_type, CeleryTaskJobType)
@@ -67,13 +72,15 @@ def report_outcome_to_celery(event: OutcomeEvent) -> None:
     except Exception as error:  # Its body is refused, so only the headers say what it was.
         task.backend.mark_as_failure(message.headers.get("id", str(event.job_id)), error)
         return
-    report = (
-        (_report_time_limit if event.cause is Cause.TIMED_OUT else _report_failure)
-        if is_known
-        else _report_unregistered_task
-    )
+    report: Callable[[Any, OutcomeEvent], None]
     if event.state is JobState.CANCELLED or event.cause is Cause.EXPIRED:
         report = _report_revoked
+    elif not is_known:
+        report = _report_unregistered_task
+    elif event.cause is Cause.TIMED_OUT:
+        report = _report_time_limit
+    else:
+        report = _report_failure
     _show_stack_in_sentry(history)
     headers = {"id": request.id, "task": task.name} | message.headers | {"retries": retries}
     _report_and_enqueue_follow_ups(report, request, event, replace(message, headers=headers))
@@ -152,7 +159,8 @@ def _report_unregistered_task(request: Any, _event: OutcomeEvent) -> None:
 def _report_time_limit(request: Any, _event: OutcomeEvent) -> None:
     seconds = request.time_limits[0] or request.task.time_limit
     info = _make_exception_info(error := exceptions.TimeLimitExceeded(seconds))
-    # In a worker, both calls store the failure, and so the errbacks are called twice.
+    # A Celery worker makes both of these calls, and each stores the failure. So the errbacks are
+    # called twice, here as in a worker.
     request.on_failure(info, return_ok=True)
     request.on_timeout(False, seconds)  # noqa: FBT003 - Celery's
     is_requeued = request.task.acks_late and not request.task.acks_on_failure_or_timeout
@@ -178,7 +186,10 @@ def _report_failure(request: Any, event: OutcomeEvent) -> None:
     error: Exception = BackwaveError(text)
     if is_lost or event.error_class in _PROCESS_EXIT_ERRORS:
         error = exceptions.WorkerLostError(f"Worker exited prematurely: job {event.job_id}.")
-    if (is_lost and task.acks_late) or state == states.SUCCESS:  # A worker might go on forever.
+    # Two cases bypass ``on_failure``. It might send a lost task with ``acks_late`` again and again.
+    # And it may ignore a task that has stored its success, although this task has not sent the
+    # tasks that follow it.
+    if (is_lost and task.acks_late) or state == states.SUCCESS:
         context = request._context  # noqa: SLF001 - as a worker does
         backend.mark_as_failure(request.id, error, None, context, request.store_errors)
         _send_task_failure_signal(request, error, _make_exception_info(error))

@@ -27,6 +27,7 @@ from backwave_django.store import celery_results as tables
 
 T = TypeVar("T")
 
+# Tell the job log that this error may be raised into a task from outside, at any point.
 interruption_errors.add(SoftTimeLimitExceeded)
 
 
@@ -58,6 +59,7 @@ class _TaskTerminator:
         self._job_id = job_id
         self._signals = AttemptSignals()
         self._is_on_main_thread = threading.current_thread() is threading.main_thread()
+        # The guard raises its error in the task once ``_signals`` is cancelled as by a timeout.
         self.guard = InterruptGuard(self._signals, Cancelled)
         self.is_over = False
 
@@ -80,8 +82,10 @@ class _TaskTerminator:
         """
         name = termination_signal_key(self._job_id)
         sent = None
+        # Waiting for this event is only a way to sleep.
         never_set = threading.Event()
         while not self.is_over:
+            # Unless ``revoke`` has stored a signal, the task gets one SIGTERM.
             requested = sent or b"%d" % signal.SIGTERM
             with suppress(DatabaseError):
                 requested = tables.read_stored_values([name]).get(name, requested)
@@ -92,6 +96,8 @@ class _TaskTerminator:
             never_set.wait(1.0)
 
     def _send_signal(self, number: int) -> None:
+        # A real signal is sent only to a task on the main thread, and only if it kills the process
+        # or the project handles it. Otherwise, the guard raises an error in the task.
         if self._is_on_main_thread and (
             number == signal.SIGKILL or _has_project_signal_handler(number)
         ):
@@ -159,6 +165,7 @@ def _run_with_sigusr1_soft_limit(
     try:
         return call()
     finally:
+        # The timer may still fire, so its signal is ignored until the timer has ended.
         signal.signal(signal.SIGUSR1, lambda *_: None)
         if was_interrupted:
             release_leaked_locks()

@@ -102,6 +102,7 @@ def _make_job_function(task: Any) -> Callable[..., Any]:
     run.__module__ = task_class.__module__
     run.__doc__ = task_class.__doc__
     run.__name__ = run.__qualname__ = task_class.__name__
+    # These make ``inspect`` report the task's own function and parameters.
     vars(run).update(
         __wrapped__=task.run, __signature__=inspect.Signature(get_function_parameters(task.run))
     )
@@ -111,7 +112,7 @@ def _make_job_function(task: Any) -> Callable[..., Any]:
 def _build_task_declaration(task: Any) -> Declaration:
     name = task_wire_name(task.name)
     retries = task.max_retries
-    # Further retries get a new job.
+    # A task without a limit gets 1,000 attempts. A retry beyond the last attempt becomes a new job.
     attempts = retries + 1 if type(retries) is int and retries >= 0 else 1000
     if task.acks_late:  # A crash uses an attempt, but none of the task's retries.
         attempts += MAX_CRASHES - 1

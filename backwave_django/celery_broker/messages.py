@@ -3,6 +3,10 @@
 Arguments in JSON are stored as those of any job, so that operators can read them. Any other body is
 stored as it came. Only ``Message.to_celery_request`` decodes it, under the app's
 ``accept_content``.
+
+The body of a message is ``(args, kwargs, embed)``, where ``embed`` has the tasks that follow, such
+as a chain. The *envelope* is all of the message but its body. A *mark* is a row that records a fact
+by its key alone, and a *stamp* is a header by which several tasks can be revoked at once.
 """
 
 from __future__ import annotations
@@ -142,8 +146,11 @@ class Message(Struct, frozen=True, kw_only=True):
             args = [mask] * len(args) if hides_args else args
             kwargs = dict.fromkeys(kwargs, mask) if hides_kwargs else kwargs
             named = dict(zip(names, args, strict=False))
+            # Positional arguments are stored by name if each has a name that no keyword argument
+            # uses.
             is_named = len(named) == len(args) and named.keys().isdisjoint(kwargs)
             call = ((), named | kwargs) if is_named else (args, kwargs)
+            # Masked arguments cannot be turned back into the body, so it is stored as well.
             rest = {"body": self.body} if is_hidden else {"embed": json.dumps(embed)}
             text = kombu_json.dumps(envelope | rest)
             try:
@@ -199,6 +206,7 @@ class Message(Struct, frozen=True, kw_only=True):
                         headers[key]
                     )
             if "embed" in envelope:
+                # Rebuild the JSON list ``[args, kwargs, embed]``. ``embed`` is already encoded.
                 envelope["body"] = f"{json.dumps([args, kwargs])[:-1]}, {envelope.pop('embed')}]"
             return cls(**{name: envelope[name] for name in cls.__struct_fields__})
         except (ValueError, TypeError, KeyError, AttributeError) as error:

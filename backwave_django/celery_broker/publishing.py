@@ -68,6 +68,7 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
         job_type = get_task_job_type(name)
     app = primary_celery_app() if job_type is None else job_type.task.app
     step = current_task_attempt.get()
+    # A task that sends itself again, as for a retry, keeps its arguments hidden.
     if step is not None and (step.request.id, step.request.type) == (message.headers["id"], name):
         message = message.with_custom_reprs_from(step.request.request_dict)
     job = _build_job_from_message(
@@ -82,6 +83,7 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
     note_enqueue([job])
     patch_result_backend(app.backend)
     try:
+        # What a task sends as it ends must be committed with its result, whatever the option says.
         if options.publishes_outside_transaction(name) and not (step and step.is_ending):
             call_outside_transaction(partial(insert_jobs, [job]))
         else:
@@ -89,9 +91,8 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
             call_outside_event_loop(partial(_insert_with_reconnect, job))
             if step is not None:
                 step.last_sent_job_id = job.id
-                if (
-                    step.is_in_hook_transaction and step.postponed_backend_calls is not None
-                ):  # A rollback may follow.
+                # One of the task's hooks has begun this transaction, and may still roll it back.
+                if step.is_in_hook_transaction and step.postponed_backend_calls is not None:
                     step.postponed_backend_calls.append(partial(_reinsert_if_rolled_back, job))
             record_uncommitted_task(message.headers["id"])
     except StoreUnavailable as error:  # Callers of Celery catch this class.
@@ -152,6 +153,7 @@ def _build_job_from_message(
     )
     args = ()
     kwargs = {}
+    # The arguments are decoded only if a limit key depends on them.
     if any(limit.by for limit in job_type.limits):
         args, kwargs, _embed = message.to_kombu_message([str(message.content_type)]).payload
     job = bound.new_job(args, kwargs)
@@ -162,7 +164,8 @@ def _build_job_from_message(
         _shift_to_virtual_clock(message.get_datetime_header(header, app))
         for header in ("eta", "expires")
     )
-    # Not as options, which refuse a deadline before the due time. Celery revokes such a task.
+    # These are set directly, because ``options()`` refuses a deadline before the due time. Celery
+    # accepts such a task, and revokes it later.
     return replace(job, due_at=due_at, deadline=deadline) if due_at or deadline else job
 
 

@@ -1,4 +1,8 @@
-"""Adapts any Celery result backend to Backwave's transactions and its test ``Harness``."""
+"""Adapts any Celery result backend to Backwave's transactions and its test ``Harness``.
+
+A *hook* is code of the project that Celery calls around a task, such as a signal receiver or
+``on_success``. *Follow-ups* are the tasks that a chain, a chord or a callback sends next.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +53,7 @@ def patch_result_backend(backend: Any) -> None:
 
     A second call changes nothing.
     """
+    # The instance has this attribute only if it has been patched before.
     if "mark_as_done" not in vars(backend):
         backend.mark_as_done = partial(_mark_as_done_with_follow_ups, backend.mark_as_done)
         for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
@@ -137,6 +142,7 @@ def _mark_as_done_with_follow_ups(
     step = get_running_attempt(task_id)
     if step is not None and step.has_returned and step.has_next_steps:
         step.commit_result_and_messages(call)
+    # Nothing in this attempt will read the result, so the pump may store it later.
     elif step is not None and step.has_returned and not _has_success_hooks(step.request):
         token = _is_storing_final_result.set(True)
         try:
@@ -216,6 +222,7 @@ def _wait_for_result(
 
     A test ``Harness`` runs jobs first. Raises an error if the result can never arrive.
     """
+    # Only a test ``Harness`` has this function, which runs jobs while virtual time passes.
     advance = ports.get_ports().advance
     if advance is not None and not _is_result_ready(result):
         max_wait = _DEFAULT_VIRTUAL_WAIT if timeout is None else timedelta(seconds=timeout)
@@ -239,6 +246,7 @@ def _wait_for_result(
 def _is_in_snapshot_transaction(backend: Any) -> bool:
     """Return whether the open transaction cannot see results that are stored later."""
     connection = jobs_connection()
+    # Results are in the database with our backend, and with that of django-celery-results.
     is_in_database = hasattr(backend, "is_backwave") or hasattr(backend, "TaskModel")
     # On MySQL, Backwave refuses any isolation level but READ COMMITTED.
     if not (is_in_database and connection.in_atomic_block) or connection.vendor == "mysql":
@@ -252,6 +260,7 @@ def _is_in_snapshot_transaction(backend: Any) -> bool:
 
 def _is_result_ready(result: Any) -> bool:
     """Return whether ``get()`` on this Celery result would return or raise without waiting."""
+    # In a chain, ``get()`` also raises as soon as any earlier task has failed.
     parent = result.parent
     while parent is not None and not parent.failed():
         parent = parent.parent

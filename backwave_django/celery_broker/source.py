@@ -42,7 +42,8 @@ from backwave_django.store import celery_results as tables
 
 def install_celery_integration() -> None:
     """Hook Celery into Backwave: let the registry find its tasks, and observe how they end."""
-    amqp.saferepr = default_args_repr  # A message does not say who has written its argsrepr.
+    # A message does not say whether its ``argsrepr`` is a custom one, so mark Celery's default.
+    amqp.saferepr = default_args_repr
     signals.beat_init.connect(beat.exit_if_pumps_run_beat)
     observer_job_type = _make_internal_job_type(
         external_outcomes.report_outcome_to_celery, "backwave.celery_end"
@@ -83,6 +84,7 @@ def _make_internal_job_type(function: Callable[..., None], name: str) -> JobType
 
 
 def _is_unreported_to_celery(event: OutcomeEvent) -> bool:
+    # A run whose failure Celery has already handled leaves its number in this tag.
     return event.run is None or event.tags.get(HANDLED_RUN_TAG) != event.run
 
 
@@ -111,9 +113,8 @@ class CeleryTaskSource:
         with self._lock:
             if self._has_started_loading:
                 return
-            self._has_started_loading = (
-                True  # A module that is imported here may ask for job types.
-            )
+            # A module that is imported here may ask for job types, and so call this method again.
+            self._has_started_loading = True
             try:
                 for app in backwave_celery_apps():
                     worker.import_tasks(app)
@@ -189,5 +190,5 @@ class CeleryTaskSource:
         self.load()
         apps = backwave_celery_apps()
         if not apps:
-            return nullcontext(bool)
+            return nullcontext(bool)  # ``bool`` serves as a function that does nothing.
         return worker.worker_lifecycle(apps[0], is_main=is_main, runs_tasks=runs_tasks)

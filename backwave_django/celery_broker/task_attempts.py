@@ -82,13 +82,16 @@ class TaskAttempt:
         self.ctx: Final = ctx
         self.request: Final = request
         self.has_next_steps: Final = has_follow_up_tasks(request)
+        #: Whether the task's function has been called, and whether it has returned.
         self.has_begun = False
         self.has_returned = False
         #: Whether the task has passed new ``headers`` to ``retry``.
         self.changes_headers = False
+        #: The messages that are held back until the attempt ends, each with its job.
         self.held_messages: list[tuple[NewJob, Message]] = []
         #: The calls that publish the task's replacement.
         self.replacements: list[Callable[[], object]] = []
+        #: Whether ``commit_result_and_messages`` is running.
         self.is_ending = False
         #: The job of the last message that was written on the task's own connection.
         self.last_sent_job_id: UUID | None = None
@@ -109,7 +112,7 @@ class TaskAttempt:
         ``TransactionManagementError`` if closing rolls back a task that this task has sent.
         """
         if is_autocommit_off() or len(jobs_connection().atomic_blocks) > self._initial_atomic_depth:
-            try:  # A hook has begun a transaction, so another one ends it.
+            try:  # A hook has begun a transaction, so it is left for a later hook to end.
                 value = call()
             finally:
                 self.is_in_hook_transaction = True
@@ -166,7 +169,8 @@ class TaskAttempt:
     ) -> None:
         """Commit a task's result with its delayed messages, unless another attempt has done so.
 
-        ``is_final`` is false for a failure, because an operator may requeue the job.
+        ``is_final`` is false for a failure, because an operator may requeue the job. The default of
+        ``store_result`` does nothing.
         """
         calls = [store_result, *self.replacements]
         jobs = [job for job, _message in self.held_messages]
@@ -240,15 +244,15 @@ def _count_chord_member_once(
         header = saved_header if counter is None else f"{counter.pk} {counter.sub_tasks}".encode()
         if header is None:
             return
-        if (
-            counter is None or header != saved_header
-        ):  # Without a counter, members serialize on this row.
+        # Save a header that is new. Without a counter to lock, the write also makes the members
+        # wait for each other.
+        if counter is None or header != saved_header:
             tables.write_value(name, header, is_final=False, keep_for=tables.MARKER_RETENTION)
         number, _space, members = header.decode().partition(" ")
         chord = f"{request.group}:{number}"
         is_new = tables.try_create_marker(shorten_with_hash(f"counted:{chord}:{request.id}"))
         if counter is not None:
-            counter.count -= is_new
+            counter.count -= 1 if is_new else 0
             if counter.count:
                 counter.save(update_fields=["count"])
                 return
@@ -256,6 +260,7 @@ def _count_chord_member_once(
         results = model(group_id=request.group, sub_tasks=members).group_result(backend.app)
         is_ready = results.ready()
         outcome = "succeeded" if is_ready and results.successful() else "failed"
+        # The marker lets the chord's body be triggered only once for each outcome.
         is_due = is_ready and tables.try_create_marker(shorten_with_hash(f"{outcome}:{chord}"))
     if is_due:
         trigger = symbol_by_name(f"{_DJANGO_RESULTS_APP}.backends.database:trigger_callback")

@@ -1,4 +1,8 @@
-"""One attempt of a task: Celery's tracer runs it, and its end becomes the outcome of the job."""
+"""One attempt of a task: Celery's tracer runs it, and its end becomes the outcome of the job.
+
+The *tracer* is Celery's function that calls a task and its hooks, and stores its result. A *marker*
+is a row that records a fact by its key alone, such as that a task was revoked.
+"""
 
 from __future__ import annotations
 
@@ -81,6 +85,7 @@ class CeleryTaskRunner:
         if stored:
             message = message.with_custom_headers(kombu_json.loads(stored[key]))
         request = message.to_celery_request(task, ctx.job_id, **_build_retry_headers(message, ctx))
+        # The job is redelivered if an earlier run crashed, or ended without using an attempt.
         request.delivery_info["redelivered"] |= ctx.lease_token > ctx.attempt - ctx.leased.crashed
         markers = self._read_revoked_or_ended_keys(message, request.id, ctx)
         if task_ended_marker_key(ctx.job_id) in markers:
@@ -110,6 +115,8 @@ class CeleryTaskRunner:
         job = ctx.leased
         stamps = message.revocation_keys_for_stamps()
         is_older = self._no_revocations_at is not None and job.created_at < self._no_revocations_at
+        # This job existed before a moment without any revocations, so a later revocation of its ID
+        # would have found it. On its first run, it cannot have ended either.
         if is_older and job.run == 1 and not stamps:
             return set()
         now = job.expires_at - ctx.lease_left  # by the database's clock, or a little earlier
@@ -135,18 +142,18 @@ class CeleryTaskRunner:
         """
         if signals.task_received.receivers:
             signals.task_received.send(sender=FakeWorker(request.app), request=request)
-        # For Celery's own class, the hooks of a success only count what a worker shows.
+        # Only a custom ``Request`` needs these calls. Celery's own just updates worker statistics.
         has_hooks = type(request) is not Request
         if has_hooks:
             request.on_accepted(os.getpid(), time.perf_counter())
-        if (
-            self._task.run is not self._traced_function
-        ):  # at first, and whenever a test has replaced it
+        # The tracer is built on the first run, and again whenever a test has replaced the function.
+        if self._task.run is not self._traced_function:
             self._instrument_task_and_build_tracer()
         value, info, runtime, text = self._trace(
             request.id, request.args, request.kwargs, request.request_dict
         )
         if has_hooks or (info is not None and info.state == states.REJECTED):
+            # Celery also calls this for a failure, and then the first item is 1.
             request.on_success((0, text, runtime) if info is None else (1, value, runtime))
         return info
 
@@ -164,13 +171,13 @@ class CeleryTaskRunner:
                     if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
                         type(task).__call__ = _wrap_task_function(task, type(task).__call__)
                 self._trace = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
-                self._traced_function = (
-                    task.run
-                )  # Monitoring libraries wrap it while the tracer is built.
+                # This is read last, because monitoring libraries wrap it while the tracer is built.
+                self._traced_function = task.run
 
 
 def _build_retry_headers(message: Message, ctx: JobContext) -> dict[str, object]:
     headers = message.headers
+    # Each earlier attempt of this job was a retry of the task, unless it crashed.
     extra_retries = ctx.attempt - ctx.leased.crashed - 1
     if extra_retries <= 0:
         return {}
@@ -246,6 +253,7 @@ def _defer_task_replacement(task: Any, on_replace: Callable[[Any], Any], signatu
             task.request_stack.pop()
             pop_current_task()
 
+    # ``on_replace`` publishes by calling ``delay``, which now only remembers ``publish``.
     signature.delay = partial(step.replacements.append, publish)
     try:
         return on_replace(signature)

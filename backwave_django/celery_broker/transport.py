@@ -90,6 +90,7 @@ class Channel(virtual.Channel):
             content_encoding=message["content-encoding"],
             body=message["body"],
         )
+        # Only the message of a task has both of these headers.
         if {"task", "id"} <= broker_message.headers.keys():
             for queue in (
                 self._route_to_queues(exchange, routing_key) if exchange else [routing_key]
@@ -97,9 +98,8 @@ class Channel(virtual.Channel):
                 publish(broker_message, queue, self._options)
         elif exchange.endswith(_CONTROL_EXCHANGE_SUFFIX):
             self._handle_control_message(broker_message)
-        elif (
-            exchange != primary_celery_app().conf.event_exchange
-        ):  # A check says that events are dropped.
+        # Celery's monitoring events are dropped silently, because a system check warns of that.
+        elif exchange != primary_celery_app().conf.event_exchange:
             raise UsageError("backwave:// only accepts task messages in task_protocol 2")
 
     def _route_to_queues(self, exchange: str, routing_key: str) -> list[str]:
@@ -145,7 +145,7 @@ class Channel(virtual.Channel):
 
     def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:  # noqa: FBT001, FBT002 - Kombu's
         """Declare a queue, and return how many tasks are due in it."""
-        # Kombu declares queues before it publishes, with this argument, and needs no count then.
+        # Kombu passes ``nowait`` when it declares a queue to publish to, and needs no count then.
         count = 0 if "nowait" in kwargs and not passive else self._size(queue)
         return queue_declare_ok_t(queue or f"amq.gen-{uuid()}", count, 0)
 

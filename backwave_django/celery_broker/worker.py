@@ -53,6 +53,7 @@ def import_tasks(app: Any) -> None:
     # Celery's support for Django would set it up again, and close connections around each task.
     for fixup in app._fixups:  # noqa: SLF001 - no public list
         if isinstance(fixup, DjangoFixup):
+            # ``bool`` serves as a function that does nothing.
             fixup.worker_fixup = SimpleNamespace(validate_models=bool, install=bool)
     app.loader.import_default_modules()
     app.finalize()
@@ -94,9 +95,8 @@ def _set_up_logging(app: Any) -> None:
     task_format = conf.worker_task_log_format
     if signals.after_setup_logger.receivers and not _has_handler(root):
         _add_handler(root, log_format)
-        backwave_logger = logging.getLogger(
-            "backwave"
-        )  # Its lines now reach the root logger's handler.
+        # Our lines now reach the root logger's handler, so our fallback would print them twice.
+        backwave_logger = logging.getLogger("backwave")
         backwave_logger.handlers = [
             handler for handler in backwave_logger.handlers if handler.name != FALLBACK_HANDLER
         ]
@@ -158,6 +158,7 @@ def get_prefork_settings(app: Any) -> PreforkPoolSettings | None:
     return PreforkPoolSettings(
         processes=processes or os.cpu_count() or 1,
         max_jobs=_read_int_setting(app, "worker_max_tasks_per_child") or None,
+        # Celery's setting is in kilobytes.
         max_memory=_read_int_setting(app, "worker_max_memory_per_child") * 1024 or None,
     )
 
@@ -184,7 +185,8 @@ def _emulate_celery_worker(app: Any, *, is_main: bool, runs_tasks: bool) -> Iter
             stack.enter_context(broadcasts.listen_for_commands(app))
             _print_stacks_on_sigusr1(stack)
         # With one slot, a task that waits for another may wait forever. Celery refuses.
-        # The refusal is for all threads, so not where a program runs pumps on the side.
+        # The refusal applies to all threads, so it is left out if the pumps run inside another
+        # program, whose own code may wait for tasks.
         owns_process = not is_main or (runs_tasks and current_thread() is main_thread())
         if owns_process and get_prefork_settings(app) is not None:
             stack.enter_context(denied_join_result())
