@@ -89,6 +89,7 @@ class BeatSchedule(Struct, frozen=True):
             hint = "Celery runs it if both days match, cron if one does: check the day in the job"
             raise InvalidOption("day_of_month, day_of_week", days, hint)
         cron_fields = (row["minute"], row["hour"], days[0], row["month_of_year"], days[1])
+        # Remove any spaces inside a field, because spaces separate the fields.
         cron = " ".join("".join(field.split()).upper() for field in cron_fields)
         return {"cron": cron, "timezone": row["timezone"]}
 

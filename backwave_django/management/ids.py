@@ -40,6 +40,8 @@ def resolve_job_ids(command: BaseCommand, action: str, texts: Iterable[object]) 
             yield job_id
         elif not found.job_ids:
             raise _other_kind_error(text, found)
+        # A Celery task may have several jobs, as after a retry. A deletion takes all of them, a
+        # cancellation the unfinished ones, and any other action the last.
         elif action == "delete":
             yield from found.job_ids
         elif action == "cancel" and found.unfinished_job_ids:

@@ -79,9 +79,10 @@ def run_action_and_print_results(
     dependents: dict[UUID, ActionAnswer] = {}
     is_listed = "chosen" not in options
     lines = []
+    # These are the jobs that were left out because their unique key has succeeded since.
     repeats = set[UUID]()
     parts = PartsSummary()
-    advice = dict[str, None]()
+    advice = dict[str, None]()  # The keys serve as an ordered set.
     with InterruptibleProgress(command) as work:
         try:
             for answer in operations.on_jobs(action, work.until_interrupted(ids), **options):
@@ -89,6 +90,7 @@ def run_action_and_print_results(
                 parts.add(answer)
                 advice |= dict.fromkeys(_iter_advice(action, answer, is_listed=is_listed))
                 repeats |= operations.left_out([answer])
+                # A job with a result of its own is not also counted as a dependent job.
                 dependents.pop(answer.job_id, None)
                 dependents |= {item.job_id: item for item in answer.dependents}
                 if is_listed:

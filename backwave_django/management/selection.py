@@ -77,6 +77,7 @@ def run_action_on_selected_jobs(
     raw_conditions = {
         name: options[name] for name in _FLAG_BY_CONDITION if options[name] is not None
     }
+    # Either IDs or conditions are needed, but not both, and ``--dry-run`` needs conditions.
     if bool(raw_conditions) == bool(options["job"]) or (options["job"] and options["dry_run"]):
         raise CommandError(
             f"choose jobs either by ID or by {', '.join(_FLAG_BY_CONDITION.values())}"
@@ -175,6 +176,7 @@ def _describe_parts(action: str, ids: Iterable[UUID], options: dict[str, Any]) -
         return []
     count = format_job_count(len(parts), "part")
     if options["with_parts"]:
+        # The verb is the first word of the action's name: "run" for ``run_now``.
         return [f"This would also {action.partition('_')[0]} {count}."]
     return [f"This would leave out {count}. To include parts, pass --with-parts."]
 
@@ -187,6 +189,7 @@ def _select_jobs_by_conditions(
     try:
         conditions = _parse_job_conditions(command, raw_conditions)
         states = operations.target_states(action, conditions.state)
+        # A real deletion cancels the waiting jobs first, so a dry run must list them too.
         states |= (
             CANCELLABLE_STATES if options["dry_run"] and options.get("include_waiting") else set()
         )
@@ -271,6 +274,7 @@ def _cancel_before_delete(
     if dependents := set(chain(*find_dependents(waiting_ids, besides=waiting_ids).values())):
         others = format_job_count(len(dependents), "dependent job")
         command.stderr.write(f"Warning: cancelling the waiting jobs also cancels {others}.")
+    # Nothing is changed unless ``--number`` confirms the count.
     if (count := _count_selected_jobs(ended_jobs) + len(waiting_ids)) != options["number"]:
         _print_skipped_arguments_note(command, ended_jobs, waiting_jobs)
         for note in _describe_parts("delete", chain(ended_jobs.ids(), waiting_jobs.ids()), options):

@@ -43,6 +43,7 @@ class Command(DatabaseCommand):
         except ConfigurationError as error:
             reason = " ".join(str(error).split())
             raise CommandError(f"Did not adopt the database {database}. {reason}") from error
+        # ``owner`` is the environment that the database belonged to, if that was another one.
         if owner is not None and is_copy:
             self.stdout.write(
                 f"Adopted the database {database} from {owner!r}, and paused all queues and "

@@ -34,7 +34,8 @@ class Command(DatabaseCommand):
             self.stdout.write("No problems found.")
         if any(alert.severe for alert in alerts):
             sys.exit(1)
-        # This is no problem while no job is due, as between two runs from cron.
+        # A group without pumps has no alert while no job is due, as between two runs from cron.
+        # It is still worth a note.
         pumps = read_pump_views(clock=monitor.database_clock(), gone=False)
         for group in sorted(get_config().groups.keys() - {view.pump.group for view in pumps}):
             if not any(alert.about == ("group", group) for alert in alerts):

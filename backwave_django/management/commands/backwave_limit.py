@@ -123,6 +123,7 @@ class Command(DatabaseCommand):
             return
         if not change:
             raise CommandError("Pass a LIMIT, a --rate, or both.")
+        # When a limit is being removed, even a misspelled name is accepted as it was typed.
         undo = all(new_value is None for new_value in change.values())
         queue = resolve_queue_option(self, options, undo=undo) if options["key"] is None else None
         key = (

@@ -103,6 +103,7 @@ class Command(DatabaseCommand):
         else:
             operations.pause(queue, until=until, actor=actor_from_options(options), now=now)
         view = monitor.read_queue_view(queue, clock=now)
+        # The stored end differs if the queue was already paused for longer.
         if view.queue_row is not None and view.queue_row.paused_until != until:
             existing_pause = monitor.describe_pause(view.queue_row, clock=now)
             raise CommandError(f"{existing_pause} To shorten this pause, resume the queue first.")

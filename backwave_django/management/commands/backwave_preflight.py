@@ -56,6 +56,8 @@ class Command(DatabaseCommand):
             read_while_server_responds(self._compare_with_database)
 
     def _compare_with_database(self) -> None:
+        # The database remembers its environment only since this migration. Any mismatch ends the
+        # command.
         if "0040_environment" not in find_unapplied(connection()):
             for alert in environment_mismatch_alerts():
                 raise CommandError(f"{alert.text} {alert.remedy}")

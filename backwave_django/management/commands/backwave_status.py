@@ -66,7 +66,8 @@ class Command(DatabaseCommand):
             raise CommandError(
                 '--notify needs BACKWAVE["ALERTS"]. Set it to "admins" or a function.'
             )
-        read_with_timeout(bool)  # An unresponsive server would block the check forever.
+        # This only tests the connection, because an unresponsive server would block the check.
+        read_with_timeout(bool)
         try:
             alerting.check_and_send_alerts()
         except DeliveryFailed as error:
@@ -94,11 +95,8 @@ class Command(DatabaseCommand):
                 f"  {restriction}" for restriction in _describe_queue_restrictions(queue)
             )
             self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{restrictions}")
-        for hold in [
-            limit_view.hold
-            for limit_view in monitor.list_known_limits(clock=clock)
-            if limit_view.hold
-        ][:10]:
+        holds = [limit.hold for limit in monitor.list_known_limits(clock=clock) if limit.hold]
+        for hold in holds[:10]:
             self.stdout.write(describe_limit_key_hold(hold, clock=clock))
         for group, health in monitor.group_health(pumps).items():
             self.stdout.write(f"group {group}: {health}")

@@ -50,6 +50,7 @@ class Command(DatabaseCommand):
                 rows = sync_schedules(store, now=store.clock(), **sync_options)
             except UsageError as error:
                 raise CommandError(str(error)) from error
+            # ``--check`` does the same sync, and then rolls it back.
             transaction.set_rollback(is_check, using=store.executor.using)
         changed = [row for row in rows if row.result is not ScheduleSyncStatus.UNCHANGED]
         refused = [row for row in rows if row.result is ScheduleSyncStatus.REFUSED]

@@ -234,6 +234,9 @@ class Command(BaseCommand):
             metavar="PATH",
             help="deprecated, use --http-bind; touch this file every second while healthy",
         )
+        # The command passes these hidden options to the processes that it starts itself: a child
+        # that runs pumps, the server that forks a process for an attempt, and such an attempt.
+        # Their values are the file descriptors through which the processes communicate.
         parser.add_argument(CHILD_OPTION, type=int, dest="child_of", help=argparse.SUPPRESS)
         parser.add_argument(FORKSERVER_OPTION, type=int, help=argparse.SUPPRESS)
         parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
@@ -301,6 +304,7 @@ class Command(BaseCommand):
         if pool is not None:
             plan = adapt_plan_to_prefork(plan, pool, has_max_time=options["max_time"] is not None)
             is_development = options["reload"] or plan.is_debugging
+            # The default ``PumpStopConditions()`` has no condition, such as ``--once``.
             runs_indefinitely = plan.stop == PumpStopConditions() and not is_development
             if runs_indefinitely and os.name == "posix" and self._is_run_from_command_line():
                 options["processes"] = options["processes"] or pool.processes
@@ -333,6 +337,7 @@ class Command(BaseCommand):
                 from backwave_django.pumps.supervisor import probes  # noqa: PLC0415
 
                 pump_count = options["processes"] * sum(group.pumps for group in plan.groups)
+                # Only a supervisor replaces children. ``bool()`` returns false for the others.
                 is_replacing_child = (
                     runner.is_replacing_child if isinstance(runner, Supervisor) else bool
                 )
@@ -659,9 +664,11 @@ def _parse_bind_address(text: str) -> tuple[str, int]:
 
 
 def _parse_memory_size(text: str) -> int:
+    # This accepts a number and a unit in any case, such as "500M", "500MB" or "1.5 GiB".
     size_match = re.fullmatch(r"(?ai)(\d{1,9}(?:\.\d{1,9})?)\s*([kmg])i?b?", strip_invisible(text))
     if size_match is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not a size: use a unit, as in 500MB or 2GB")
+    # The unit's position in the string is its power of 1024: 1 for k, 2 for m and 3 for g.
     return int(float(size_match[1]) * 1024 ** " kmg".index(size_match[2].lower()))
 
 
