@@ -241,8 +241,10 @@ def find_meant_parameters(value: object, parameters: Collection[str]) -> list[st
         value = ",".join(item for item in value if isinstance(item, str))
     if not isinstance(value, str):
         return []
+    # First read the value as a list of names, in which ``order.id`` refers to ``order``.
     names = [item.strip().partition(".")[0] for item in value.split(",")]
     if not set(names) <= set(parameters):
+        # Find the names in placeholders: ``{name}``, ``%(name)s``, ``<name>`` and ``$name``.
         names = re.findall(r"(?:\{\s*|%\(|<|\$)(\w+)", value)
     return [name for name in dict.fromkeys(names) if name in parameters]
 
@@ -275,7 +277,8 @@ def append_flag_suggestions(message: str) -> str:
     """Return argparse's ``message``, with advice for each flag known from other task queues."""
     if not message.startswith("unrecognized arguments"):
         return message
-    # RQ takes its queues without a flag.
+    # Find the words that look like ``--flag`` or ``-f``. If there are none, the arguments are
+    # probably queues, which RQ takes without a flag.
     flags = re.findall(r"(?<!\S)(--[\w-]+|-\w)", message) or ["Queues"]
     flag_by_advice = {
         advice: flag

@@ -28,6 +28,8 @@ __all__ = ["current_schema", "in_schema"]
 
 #: The tag with the tenant's primary key. A new tenant may get the schema name of a deleted one.
 TENANT_ID_TAG: Final = "backwave.tenant_id"
+#: The locks of this session show whether its own transaction is dropping a schema, or has written
+#: to the table of tenants.
 _SELECT_HOLDS_LOCK_PREFIX: Final = (
     "SELECT count(*) > 0 FROM pg_locks WHERE pid = pg_backend_pid() AND "
 )
@@ -52,9 +54,8 @@ def current_schema() -> str | None:
     behaves as if inside ``atomic()`` if it replaces, debounces or enqueues several jobs.
     """
     connection = _get_tenant_connection()
-    has_tenant_row = isinstance(
-        connection.tenant, Model
-    )  # The public schema may have a tenant too.
+    # The public schema may have a tenant too.
+    has_tenant_row = isinstance(connection.tenant, Model)
     return connection.schema_name if has_tenant_row else current_non_public_schema()
 
 
@@ -142,6 +143,7 @@ def patch_on_commit_to_track_tenant() -> None:
         ]
         original_run_hooks(self)
 
+    # Only the database backend of django-tenants has this method.
     if hasattr(connection_class, "set_tenant"):
         connection_class.on_commit = on_commit
         connection_class.run_and_clear_commit_hooks = run_and_clear_commit_hooks

@@ -112,6 +112,7 @@ class _AsgiLifespanHandler:
                 raise
             # An application that does not speak this protocol raises, as Django's does.
             logger.debug("the application has no lifespan", exc_info=True)
+        # The application has no lifespan, so answer the server's two messages on its behalf.
         if not self._has_responded:
             for message_type in ("lifespan.startup", "lifespan.shutdown"):
                 if message_type not in self._received_message_types:
@@ -206,13 +207,15 @@ class _WebProcessPumps:
         """Run pumps until the process ends. Requests are served whatever happens here."""
         group_names = ", ".join(group.name for group in self._plan.groups)
         logger.info("running pumps of %s in this web process, pid %d", group_names, os.getpid())
-        if library := find_greenlet_patcher():  # The server applies them, so no check sees them.
+        # The web server applies the patches of gevent or eventlet, so no system check sees them.
+        if library := find_greenlet_patcher():
             message = (
                 "with the monkey patches of %s, a timeout may do nothing or freeze this process"
             )
             logger.warning(message, library)
         self._warn_about_small_connection_pools()
         try:
+            # Start the pumps again whenever they exit with an error code.
             while self._wait_for_database() and (exit_code := self._run_node()):
                 logger.error("the pumps of this web process have exited with code %d", exit_code)
                 self._stopping.wait(_RESTART_DELAY_SECONDS)

@@ -1,6 +1,8 @@
 """The wiring that connects the parts of Backwave once Django has loaded the models.
 
 ``jobs`` cannot import models, so it reaches the tables through the ports that are set here.
+
+The *ports* are the objects through which ``jobs`` calls the store, the monitor and the operations.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 One job is one check-in, with the job's ID, so any process can close what another has opened. It is
 in progress from the job's enqueue to its end, through all retries and waits.
+
+A *check-in* tells Sentry that a scheduled run has begun or ended. Sentry collects those of one
+schedule in a *monitor*.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from backwave_django.telemetry.sentry import continue_trace, is_celery_task, log
 if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
 
+#: One frame of a traceback: its file, line number, function and, if present, source line.
 _FRAME_PATTERN: Final = re.compile(r'(?m)^  File "(.*)", line (\d+), in (.*)\n(?:    (.*))?')
 #: The source lines under a frame, with the markers below them.
 _SOURCE_LINES_PATTERN: Final = re.compile(r'(?m)^(  File ".*\n)(?:    .*\n)+')

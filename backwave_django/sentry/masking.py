@@ -79,6 +79,8 @@ class _StreamCallback(Struct, frozen=True):
 
 
 def _has_outlived_its_attempt(span: Any, current_maskers: list[AttemptMasker]) -> bool:
+    # A segment is the outermost span, which for a job is that of its attempt. Look for an inner
+    # span of a job type with secrets, whose segment is not one of the current attempts.
     attributes = span.get("attributes") or {}
     return (
         not span.get("is_segment", True)
@@ -105,6 +107,7 @@ class AttemptMasker(Struct):
 
     def adopt_current_span(self) -> None:
         """Note that the current span is that of the attempt."""
+        # The header is ``TRACE-SPAN-SAMPLED``. Without a header, the ID is empty.
         self.span_id = (sentry_sdk.get_traceparent() or "-").split("-")[1]
 
     def __call__(self, event: Any, _hint: object) -> Any:
@@ -118,6 +121,8 @@ class AttemptMasker(Struct):
     def _should_add_arguments(self) -> bool:
         options = sentry_sdk.get_client().options
         name = self.job.wire_name
+        # The project must allow personal data: by ``data_collection``, or else
+        # ``send_default_pii``.
         collection = options.get("data_collection") or {}
         return (
             bool(collection.get("queues", options.get("send_default_pii")))
@@ -154,7 +159,10 @@ class AttemptMasker(Struct):
         return self._mask_value(value) if name in _FREE_FIELDS else self.mask_fields(value)
 
     def _mask_attribute(self, name: str, value: object) -> object:
-        """Mask an attribute of a span. By name, only strings are, since tokens are also counted."""
+        """Mask an attribute of a span.
+
+        A secret-looking name masks only a string, because a number may be a count of tokens.
+        """
         if isinstance(value, str) and is_secret(name):
             return MASK
         return self._mask_value(value)

@@ -68,6 +68,7 @@ def add_creation_span(job: NewJob) -> NewJob:
 
 def trace_id(job: LeasedJob) -> str | None:
     """Return the ID of the trace that ``job`` was enqueued in, if there was one."""
+    # In each stored format, the trace ID is the second field.
     parts = str(job.trace).split("-")
     return parts[1] if len(parts) > 1 else None
 

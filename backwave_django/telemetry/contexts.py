@@ -26,6 +26,7 @@ def encode_trace_context(traceparent: str | None, *, sentry_trace: str, baggage:
     """Return what a job stores for a W3C ``traceparent``, if any, and Sentry's two headers."""
     stored = f"{_SENTRY_PREFIX}{sentry_trace} "
     if traceparent is not None:
+        # Replace the header's version, ``00``, with ``01``.
         stored = f"01{traceparent[2:]}-{stored}"
     items = {entry.partition("=")[0]: entry for entry in baggage.split(",")}
     for key in _BAGGAGE_KEYS_BY_PRIORITY:

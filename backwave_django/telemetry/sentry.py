@@ -24,6 +24,7 @@ logger = SafeLogger("backwave.job")
 Attributes: TypeAlias = Mapping[str, str | int | float]
 
 _SPAN_ORIGIN: Final = "auto.queue.backwave"
+#: A made-up trace ID and span ID, followed by the flag for "not sampled".
 _UNSAMPLED_TRACE_HEADERS: Final = {"sentry-trace": f"{'1' * 32}-{'1' * 16}-0"}
 #: The types of the installed version describe only one of the two APIs.
 _sdk: Final[Any] = sentry_sdk

@@ -51,6 +51,7 @@ def backwave_overview(context: RequestContext) -> dict[str, Any]:
 @register.simple_tag(takes_context=True)
 def backwave_styles(context: Context) -> str:
     """Link the style sheets of Backwave's pages."""
+    # Unfold and Jazzmin are themes for the admin, which need a further style sheet.
     names = (
         ("themes", "admin") if any(map(apps.is_installed, ("unfold", "jazzmin"))) else ("admin",)
     )
