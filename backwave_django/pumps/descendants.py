@@ -45,6 +45,8 @@ def terminate_unless_detached(pids: Iterable[int]) -> None:
 def _iter_processes_from_proc() -> Iterator[tuple[int, int]]:
     for folder in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # It has ended.
+            # These fields follow the command's name, which is in parentheses and may contain any
+            # character.
             _state, parent, *_ = (folder / "stat").read_bytes().rpartition(b")")[2].split()
             yield int(folder.name), int(parent)
 

@@ -47,19 +47,22 @@ def find_control_exception(
     exceptions = list(iter_leaf_exceptions(group))
     if not all(isinstance(exception, _CONTROL_EXCEPTIONS) for exception in exceptions):
         return None
+    # These exceptions also ask for a hold on a limit key. The longest hold is sorted first.
     with_hold = [
         exception
         for exception in exceptions
         if isinstance(exception, DelaySignal) and exception.hold is not None
     ]
     with_hold.sort(key=lambda exception: exception.wait_from(now), reverse=True)
-    # These would take precedence over the longest hold, which would then be lost.
+    # In the order at the end of this function, these types would win over the exception with the
+    # longest hold, and that hold would be lost.
     overriding_types = (
         GiveUp | RetryAfter | Suspended
         if with_hold and isinstance(with_hold[0], Snooze)
         else GiveUp
     )
     is_overruled = any(isinstance(exception, overriding_types) for exception in exceptions)
+    # One exception can stand for all holds only if it wins, and they all name the same limit.
     if any(is_overruled or exception.hold != with_hold[0].hold for exception in with_hold):
         return None  # The group fails the attempt as a whole, so that each hold begins.
     exceptions = [*with_hold, *exceptions]

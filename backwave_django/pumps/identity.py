@@ -87,4 +87,4 @@ def _is_zombie(pid: int) -> bool:
     except OSError:
         return False
     # The command's name is in parentheses and may contain any character.
-    return stat.rpartition(")")[2].split()[:1] == ["Z"]
+    return stat.rpartition(")")[2].split()[:1] == ["Z"]  # The state follows that name.

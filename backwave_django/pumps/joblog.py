@@ -10,6 +10,9 @@ To have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
 Nothing here adds handlers, changes levels or touches records. Where a project has set no level,
 its ``INFO`` lines are made for the attempt alone, and no handler sees them.
+
+A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code probably does
+not do what its author means.
 """
 
 from __future__ import annotations
@@ -47,13 +50,15 @@ if TYPE_CHECKING:
 #: A log is read next to the outcome. Longer logs belong in a logging system.
 MAX_LOG_CHARS: Final = 16_000
 _MAX_LINE_CHARS: Final = 1_000
+#: The room for the note that says how many lines are missing from the middle of a log.
 _GAP_NOTE_CHARS: Final = 40
 #: Lines that people see while the attempt is running.
 LIVE_TAIL_LINES: Final = 10
 #: The filters of this logger apply to every stored line. Nothing is ever logged to it.
 _STORED_LOGS: Final = logging.getLogger("backwave.stored_logs")
 #: Exceptions that are raised in a job from outside, and that must reach the job even if they land
-#: in our code. Celery's soft time limit is one, because it is an ordinary ``Exception``.
+#: in this module. ``celery_broker.interrupts`` adds that of Celery's soft time limit, because it is
+#: an ordinary ``Exception``, which we would otherwise swallow.
 interruption_errors: Final[set[type[Exception]]] = set()
 _stream_creation_lock: Final = threading.Lock()
 
@@ -100,10 +105,12 @@ class JobLog:
         self._progress_buffer = progress_buffer
         self._journal = journal
         self._secrets: JobSecrets | None = None
+        #: The message template and the subject of each mistake that this log already has.
         self._mistakes: tuple[tuple[str, str], ...] = ()
         self._stream: LineStream | None = None
-        #: Whether the attempt is over. Its stream is still flushed when it is garbage collected,
-        #: and heartbeats must not spend their room on that.
+        #: Whether the attempt is over. Lines can still arrive after that, as when the garbage
+        #: collector flushes the stream. They are kept out of heartbeats, which carry the lines of
+        #: only so many attempts.
         self.has_ended = False
         if journal is not None:
             JobLog.of_whole_process = self
@@ -127,6 +134,7 @@ class JobLog:
             self._stream = self._stream or LineStream(
                 add_line=self._add_output,
                 show_lines=self._show_unfinished_output,
+                # With ``max_chars=0``, any text is masked as thoroughly as one that will be cut.
                 mask=lambda text: self.secrets.mask_for_storage(text, max_chars=0),
             )
         return self._stream
@@ -149,7 +157,10 @@ class JobLog:
             self._progress_buffer.set_log_lines(self._job.lease_id, lines[-LIVE_TAIL_LINES:])
 
     def add_mistake(self, key: tuple[str, str], message: str) -> None:
-        """Add a warning of ``warn_of_mistake``, once for each text and subject in ``key``."""
+        """Add the warning ``message`` about a mistake, unless this log already has it.
+
+        ``key`` identifies the mistake by its message template and its subject, such as a job type.
+        """
         if key not in self._mistakes:
             self.add(logging.LogRecord("backwave.job", logging.WARNING, "", 0, message, None, None))
             self._mistakes += (key,)
@@ -159,6 +170,8 @@ class JobLog:
 
         This raises no error of its own.
         """
+        # ``warn_of_mistake`` calls ``add_mistake``, and may then log the same template, which
+        # arrives here as a second record.
         is_known_mistake = any(record.msg is text for text, _subject in self._mistakes)
         if is_known_mistake or get_config().history != "detail":
             return
@@ -173,7 +186,8 @@ class JobLog:
             self._dropped_count += 1
         if self._journal is None:
             self._show_last_lines()
-        elif not self.has_ended:  # Our own line about the end is not part of the job's log.
+        elif not self.has_ended:
+            # Later lines, such as ``AttemptLogger``'s about the outcome, are not the job's.
             self._journal.write_line(line, number=next(self._line_numbers))
 
     def _format_output(self, lines: list[str]) -> list[str]:
@@ -278,6 +292,7 @@ def join_start_and_end(lines: list[str], *, dropped: int) -> str:
 
 
 def _count_lines_in_half(lines: Iterable[str]) -> int:
+    """Return how many of the first ``lines`` fit into half of a log, by size and by number."""
     sizes = list(accumulate(len(line) + 1 for line in lines))
     return min(bisect_right(sizes, (MAX_LOG_CHARS - _GAP_NOTE_CHARS) // 2), MAX_LINES // 2)
 

@@ -50,6 +50,7 @@ def pool_capacity(database: Mapping[str, Any]) -> int | None:
 
 def connections_needed(group: GroupSettings, job_types: Iterable[AnyJobType]) -> int:
     """Return how many connections the jobs of ``group`` may use at once in one process."""
+    # If all job types of the group are async, only its ``async_threads`` use connections.
     async_flags = {job_type.is_async for job_type in job_types if job_type.queue in group.queues}
     slots = min(group.pool_size, group.async_threads) if async_flags == {True} else group.pool_size
     return slots * group.pumps

@@ -99,6 +99,7 @@ def adapt_plan_to_prefork(
             "Start one runpumps for each group.",
         )
     group = replace(plan.groups[0], pumps=1, pool_size=1)
+    # These are the settings that differ from their defaults.
     if "SHUTDOWN_TIMEOUT" not in group.formatted_values(changed=True):
         if has_max_time or _is_shutdown_timeout_stated(group):
             logger.warning(
@@ -158,6 +159,8 @@ def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> D
     job_type = registry.find(wire_name)
     if job_type is None or job_type.wire_name in registry.built_in:
         return None
+    # The pump's config must list a type that has an option for claims, that is async, or that is
+    # not retried after a timeout.
     if not (has_option_needed_at_claim(job_type) or job_type.is_async) and job_type.retries(
         JobTimedOut
     ):
@@ -168,7 +171,8 @@ def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> D
 
 def _job_type_config_fields(group: GroupSettings) -> dict[str, Any]:
     return {
-        # First, because other threads may declare types: the tables must cover each known name.
+        # The names are read first, because other threads may declare types meanwhile, and the
+        # entries below must cover each of these names.
         "job_versions": dict(registry.payload_versions()),
         "retries": registry.retry_policies(group.retry),
         "declared": declared_limits(),

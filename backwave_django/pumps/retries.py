@@ -63,6 +63,7 @@ def collect_requested_limit_pauses(
             key = keys[signal.hold]
             if key and not asks_for_backoff(signal, now=now):
                 holds.append((key, signal.wait_from(now)))
+                # A key that is not the limit's own has been computed by its ``by`` function.
                 if key not in {limit.key for limit in _get_declared_limits(job)}:
                     warn_if_key_ignores_carried_values(key, wire_name=job.wire_name, tags=job.tags)
         elif signal.hold is not None:
@@ -75,6 +76,8 @@ def collect_requested_limit_pauses(
 def map_limits_to_keys(job: LeasedJob) -> dict[str, str | None]:
     """Map each name for one of a job's limits to its key, or ``None`` if ``by`` exempts the job."""
     limits = _get_declared_limits(job)
+    # A name is the key of a declared limit, or one of the job's stored keys. Later entries win, so
+    # ``None`` remains only for a limit under which the job has no key.
     return {
         **{limit.key: None for limit in limits},
         **{key: key for key in job_limit_keys(job.limit_key)},
@@ -102,10 +105,13 @@ def _can_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
     def is_retryable(error_type: type[BaseException]) -> bool:
         if issubclass(error_type, GiveUp | DelaySignal | Suspended):
             return not issubclass(error_type, GiveUp)
-        # The author's retry rules apply only to errors known to come from the job function.
+        # The author's retry rules apply only to errors known to come from the job function. Any
+        # other error is retried, unless the job is ``at_most_once``.
         return not job.at_most_once if job_type is None else job_type.retries(error_type)
 
     error_types = [type(leaf) for leaf in iter_leaf_exceptions(error)]
+    # If ``retry_on`` or ``give_up_on`` lists the group's own class, that decides. Only a ``GiveUp``
+    # in the group overrides it.
     if job_type is not None and job_type.names_group(type(error)):
         return is_retryable(type(error)) and not any(
             issubclass(error_type, GiveUp) for error_type in error_types

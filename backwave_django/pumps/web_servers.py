@@ -32,7 +32,8 @@ def watch_wsgi_server() -> Callable[[], bool] | None:
     worker = find_gunicorn_worker()
     if worker is None:
         return None
-    # With --max-requests, no kill is coming, and the last request may still need a job to run.
+    # ``nr`` counts the worker's requests. A stop because of --max-requests does not count, because
+    # no kill is coming, and the last request may still need a job to run.
     return lambda: not worker.alive and worker.nr < worker.max_requests
 
 
@@ -53,11 +54,12 @@ def watch_asgi_server() -> Callable[[], bool] | None:
             signal.signal(signum, record_signal)
     _warn_if_uvicorn_has_no_lifespan(handlers.get(signal.SIGTERM))
     # gunicorn passes SIGINT on as SIGQUIT, which uvicorn's worker leaves to gunicorn's handler.
-    is_gunicorn_stopping = watch_wsgi_server() or bool
+    is_gunicorn_stopping = watch_wsgi_server() or (lambda: False)
     return lambda: bool(received) or is_gunicorn_stopping()
 
 
 def _warn_if_uvicorn_has_no_lifespan(signal_handler: object) -> None:
+    # uvicorn's signal handler is a method of its server, which has the config.
     config = getattr(getattr(signal_handler, "__self__", None), "config", None)
     if getattr(config, "lifespan", None) == "off":
         logger.warning("with --lifespan off, uvicorn cuts off running jobs when it stops")

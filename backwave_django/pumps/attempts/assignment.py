@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.reporting.journal import LogJournal
 
 
+#: The value of ``Assignment.waited_until`` while an atomic job waits for its transaction.
 STILL_WAITING: Final = datetime.max.replace(tzinfo=UTC)
 
 
@@ -79,7 +80,8 @@ class Assignment(Struct, eq=False):
     #: Set only if the attempt needs its own process. Starting a process must not count towards the
     #: timeout, so the worker calls this once the process is ready, or there will be none.
     start_timeout: Callable[[], object] | None = None
-    #: In a job's own process, what the error tracker in the pump has handed over.
+    #: In a job's own process, the result of the pump's ``AttemptReporter.hand_over``. For Sentry,
+    #: that is the encoded context of the attempt's span.
     handed_over: str | None = None
     #: In a job's own process, where its log goes.
     journal: LogJournal | None = None
@@ -112,7 +114,8 @@ class Assignment(Struct, eq=False):
     atomic_alias: str | None = None
     #: When the job function returned. Its cleanup gets a timeout of its own.
     returned_at: datetime | None = None
-    #: Whether an atomic job is committing its success. That ends its lease, which is then no loss.
+    #: Whether an atomic job is committing its success. The commit deletes the lease, so a missing
+    #: lease does not then mean that the job has lost it.
     committing: bool = False
     #: Set before ``thread`` takes its next job. Whoever reads that thread's stack or connections
     #: checks this afterwards, and drops what it has read if the attempt has ended.
@@ -126,9 +129,10 @@ class Assignment(Struct, eq=False):
     #: one, the pump sets it.
     reporter: AttemptReporter | None = None
 
-    # --- The evidence. The pump reads it for heartbeats and outcomes, where an old value does no
-    # harm. The sampler writes the samples, and the pump that of the timeout. For a job in its own
-    # process, the worker thread writes both instead.
+    # --- The evidence, which means samples of the attempt's stack. The pump reads them for
+    # heartbeats and outcomes, where an old value does no harm. The sampler writes ``sample``, and
+    # the pump writes ``timeout_sample``. For a job in its own process, the worker thread writes
+    # both.
     sample: StackSample | None = None
     timeout_sample: StackSample | None = None
     #: The last sample that was queued for a heartbeat. Only the sampler uses it.
@@ -227,6 +231,7 @@ class Assignment(Struct, eq=False):
         return connections if isinstance(connections, AsyncAttemptConnections) else None
 
     def _may_run_statements(self) -> bool:
+        """Return whether the attempt, or a call that it has left on a thread, is still running."""
         connections = self._async_connections
         return not self.has_ended or bool(connections and connections.of_thread_calls)
 

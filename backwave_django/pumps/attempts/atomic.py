@@ -211,6 +211,8 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         job = assignment.job
         began_at = assignment.began_at
         assert began_at is not None, "a body has begun"
+        # If the commit itself has met an outage, it may have succeeded, so we ask the database
+        # below. Any other error fails the attempt.
         if not (assignment.committing and is_temporary(error)):
             assignment.committing = False
             return failed(error)
@@ -295,6 +297,7 @@ def warn_on_other_database_writes(writer: str, *, wire_name: str, using: str) ->
                 "interruption repeats these writes, so make them idempotent",
                 wire_name,
                 writer,
+                # Django passes a wrapper its context as the last argument.
                 rest[-1]["connection"].alias,
             )
         return execute(sql, *rest)

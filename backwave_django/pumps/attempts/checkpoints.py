@@ -42,7 +42,8 @@ class LeasedCheckpoints:
         self._store = transactions.open_store()
         self._clock = transactions.clock
         self._max_wait = transactions.max_wait
-        #: The value of the open transaction, and the failure counts that apply after a rollback.
+        #: The first checkpoint that the open transaction has saved, and the job's failure counts
+        #: from before that, which apply again after a rollback.
         self._uncommitted: tuple[Checkpoint, FailureCounts] | None = None
 
     @contextmanager
@@ -63,9 +64,12 @@ class LeasedCheckpoints:
             ):
                 yield
         except BaseException:
-            # Without this, a job whose commit always fails would never run out of attempts.
-            if self._uncommitted is not None and not self._is_committed(self._uncommitted[0]):
-                self._assignment.set_failure_counts(self._uncommitted[1])
+            # ``save`` may have reset the failure counts. If they stayed so after a rollback, a job
+            # whose commit always fails would never run out of attempts.
+            if self._uncommitted is not None:
+                checkpoint, earlier_counts = self._uncommitted
+                if not self._is_committed(checkpoint):
+                    self._assignment.set_failure_counts(earlier_counts)
             raise
         finally:
             self._uncommitted = None
@@ -113,6 +117,7 @@ class LeasedCheckpoints:
         raise Released(f"the commit of step {name!r} could not be confirmed") from error
 
     def _is_committed(self, checkpoint: Checkpoint) -> bool:
+        """Return whether the stored checkpoint has been saved more often than ``checkpoint``."""
         with suppress(StoreError, DatabaseError):
             return any(stored.saves > checkpoint.saves for stored in self.read([checkpoint.name]))
         return False
@@ -186,6 +191,8 @@ class LeasedCheckpoints:
         except StoreError as error:
             explained = name_likely_cause(error)
             raise explained from explained.__cause__
+        # A replay marker is only a note for replays that is saved together with a step, so it
+        # leaves the failure counts alone.
         if saved and not checkpoint.name.startswith(REPLAY_MARKER_PREFIXES):
             self._uncommitted = self._uncommitted or (
                 checkpoint,

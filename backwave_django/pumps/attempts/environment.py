@@ -44,6 +44,7 @@ class InheritedEnvironment:
         Call it on the thread that started the process, after Celery's signals.
         """
         setters: list[Callable[[], object]] = []
+        # This condition means that the process belongs to Celery's prefork pool.
         if registry.source is not None and registry.source.get_prefork_settings() is not None:
             setters += [partial(variable.set, value) for variable, value in copy_context().items()]
             # Django's variables are tied to the thread that has set them.
@@ -64,6 +65,7 @@ class InheritedEnvironment:
         if self._setters:
             for setter in self._setters:
                 setter()
+            # The decimal context is mutable, so an inherited one must be copied.
             decimal.setcontext(decimal.getcontext().copy())
 
 

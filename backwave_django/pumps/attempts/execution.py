@@ -53,6 +53,8 @@ from backwave_django.pumps.retries import collect_requested_limit_pauses, decide
 Handler: TypeAlias = "Callable[[JobContext], Any]"
 Middleware: TypeAlias = "Callable[[Handler], Handler]"
 
+#: Calls the running attempt's job function. All attempts share one chain of middleware, whose
+#: innermost handler finds the function here.
 _current_invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
 
 
@@ -108,7 +110,11 @@ class JobExecution(Struct, kw_only=True, eq=False):
         return await sync_to_async(self._build_event_and_notify_success)()
 
     def _store_return_value(self, value: object) -> None:
-        """Store the job's return value. Raises if a step had already ended the attempt."""
+        """Store the job's return value.
+
+        A step such as a wait ends the attempt by raising an exception. If the job function has
+        swallowed that exception and returned, this raises instead.
+        """
         if self.context.started_steps is not None:
             with set_current_context(self.context):
                 self.context.started_steps.raise_if_attempt_ended()
@@ -192,8 +198,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
         if invalid_hold is not None:
             # A snooze has no place to show the mistake, so the attempt fails instead.
             return self._handle_failure(signal, tags=tags)
-        # A job's failure counts are what shows that its progress message is that of a failed
-        # attempt. A snooze resets some of them, so the message must go now.
+        # A progress message that a failed attempt has left must go now. The next attempt would
+        # recognize such a message by the job's failure counts, but a snooze resets some of those.
         if job.progress:
             drop_failure_message(self.context)
         if isinstance(signal, Suspended):

@@ -6,6 +6,9 @@ share a key would do little but compete for it.
 The thread has its own connection. On a job's, a rollback would undo the expenses, and the job's
 timeout would cancel the statements of all others. A timeout can also raise an exception in a caller
 at any instruction, so callers hold no lock, and nothing waits for them.
+
+An *expense* is the amount that one call of ``ctx.spend`` charges to a limit key. A caller
+*withdraws* by taking its expense back before the thread has begun to write it.
 """
 
 from __future__ import annotations
@@ -75,6 +78,7 @@ class ExpenseWriter:
         #: ``None`` ends the thread's wait for a call.
         self._calls: SimpleQueue[_Call | None] = SimpleQueue()
         self._running = threading.Lock()
+        #: While the thread is connecting, the time after which callers may withdraw.
         self._connection_due_at = math.inf
         self._is_failing = self._is_closing = False
 
@@ -147,6 +151,7 @@ class ExpenseWriter:
             self._connection_due_at = math.inf
 
     def _take_calls(self, *, timeout: float) -> list[_Call]:
+        """Wait up to ``timeout`` for a call, and return all queued calls that are not withdrawn."""
         calls: list[_Call] = []
         with suppress(Empty):
             while True:
@@ -175,6 +180,7 @@ class ExpenseWriter:
                 blocked.append(call)
             except KeyStaysLocked as error:
                 call.result.put(error)
+        # Pause only if all keys were locked.
         if blocked and not results:
             threading.Event().wait(min(pauses))
         return blocked

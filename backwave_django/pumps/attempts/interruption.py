@@ -81,6 +81,8 @@ class InterruptGuard:
                 raise self.error
             return call()
         finally:
+            # If the pump has the token, wait until it has set the exception. The empty loop then
+            # makes the interpreter raise that exception here.
             if not self._try_reclaim_interrupt_token():
                 exception_set.acquire()
                 for _ in range(_PENDING_EXCEPTION_CHECKS):
@@ -131,6 +133,7 @@ class InterruptGuard:
         """Interrupt a sync job function, but only for a timeout. Runs on the pump's thread."""
         if reason is CancelReason.TIMEOUT:
             with suppress(IndexError):
+                # The token is the function that sets the exception.
                 self._interrupt_token.pop()()
 
     def _raise_in_thread(self, thread_id: int, exception_set: threading.Lock) -> None:

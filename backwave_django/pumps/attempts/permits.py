@@ -1,4 +1,8 @@
-"""How an attempt under a strict rate waits for its permit; see ``core.limits.permits``."""
+"""How an attempt under a strict rate waits for its permit; see ``core.limits.permits``.
+
+A *permit* is a short window of time in which the job function may be called. While an attempt waits
+for one, ``short_switch_interval`` lets its thread get the GIL before that window has passed.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -84,6 +88,7 @@ class CallPermit:
     def _seconds_until_valid(self, clock: Clock) -> float:
         """Return how long to wait for the permit's window, or 0 if another permit is needed."""
         seconds = clock.seconds_until(self._window.valid_from) if self._window else 0.0
+        # A permit is granted at most ``LEAD_TIME`` ahead, so a much longer wait cannot be right.
         has_clock_gone_back = seconds > 2 * LEAD_TIME.total_seconds()
         return 0.0 if has_clock_gone_back else seconds
 
@@ -120,6 +125,7 @@ class PermitGuard:
         self._permit = permit
         self._inner = inner
         self._clock = clock
+        # On SQLite, the pump cannot write a new permit while the job's transaction is open.
         self._can_ask = not (
             has_one_writer() and connections[get_config().database].in_atomic_block
         )

@@ -21,6 +21,8 @@ logger = SafeLogger("backwave.pump")
 def is_worth_debugging(error: BaseException) -> bool:
     """Return whether ``error`` is a real error, unlike ``Snooze`` or a debugger's ``quit``."""
     modules = {frame.f_globals.get("__name__") for frame, _line in walk_tb(error.__traceback__)}
+    # ``bdb`` is the debugger's module, so a frame of it means that the user has quit.
+    # ``CannotReplay`` is an ``AttemptSignal`` too, but it reports a mistake in the job.
     return "bdb" not in modules and any(
         isinstance(exception, CannotReplay)
         or not isinstance(exception, AttemptSignal | Cancelled | Suspended)

@@ -89,6 +89,7 @@ def rekey_jobs(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
     if timeout is not None:
         seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
     deadline = began + seconds
+    # This becomes true if no jobs of other types are waiting behind those that need a key.
     can_wait = False
     key = _compute_new_key(job, job.limit_key)
     if key is None:
@@ -107,6 +108,7 @@ def rekey_jobs(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
     except database_errors() as error:
         logger.warning("job %s: could not store its limit key, retrying: %s", job.job_id, error)
         assignment.signals.wait(seconds)
+    # The pump rests only if it is told how long the rekeying took.
     took = timedelta(seconds=clock.monotonic() - began) if can_wait else None
     return AttemptReleased(
         lease_id=job.lease_id, started_at=clock.now(), config=config, rekeying_took=took
@@ -127,6 +129,7 @@ def _try_store_own_key(
 
 
 def _holds_up_other_jobs(store: Session, job: LeasedJob, clock: Clock) -> bool:
+    """Return whether a sample of the jobs behind ``job`` has any that need no new key."""
     sample = read_next_queued_jobs(store, job, limit=_SAMPLE_SIZE)
     if len(sample) == _SAMPLE_SIZE:
         sample += read_last_due_jobs(store, job, limit=_SAMPLE_SIZE, now=clock.now())
@@ -173,12 +176,15 @@ def _keep_former_keys(
 def _rekey_next_queued_jobs(
     store: Session, job: LeasedJob, pumps: Sequence[RunningPump], clock: Clock, *, deadline: float
 ) -> int:
+    """Store the missing keys of the jobs behind ``job``, and return how many jobs have changed."""
     following = read_next_queued_jobs(store, job, limit=_MAX_JOBS_TO_REKEY)
     limits = {
         name: limits_missing_from_key(name, job.limit_key)
         for name in {row.wire_name for row in following}
     }
     stale = [row for row in following if limits[row.wire_name]]
+    # Without a ``by`` function, all jobs of a type get the same key, so their arguments need not be
+    # read.
     constant_keys = {
         name: _merge_limit_keys(name, job.limit_key, {limit.key: limit.key for limit in missing})
         for name, missing in limits.items()
@@ -225,6 +231,7 @@ def _merge_limit_keys(
 
     Returns ``None`` if none of them is new.
     """
+    # Each added key is either one that the job already has, or ``None``, which adds nothing.
     if {*added_keys.values()} <= {None, *job_limit_keys(current_key)}:
         return None
     limits = _get_declared_limits(wire_name)

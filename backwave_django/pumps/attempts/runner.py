@@ -202,6 +202,8 @@ class AttemptRunner:
         if config is None:
             return None
         if self._new_sync_calls is None:
+            # This runner has no event loop, so async jobs run on threads. The new config was built
+            # from the job types alone, and does not know that.
             config = replace(config, on_loop=frozenset())
         return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
 
@@ -242,6 +244,7 @@ class AttemptRunner:
     def _notify_ended_or_discarded(
         self, observers: Sequence[AttemptObserver], assignment: Assignment, event: e.AttemptEnded
     ) -> None:
+        # An atomic job's commit deletes its lease, so its result counts even if that looks lost.
         if assignment.is_result_valid or assignment.committing:
             kind = predict_outcome_kind(event, job=assignment.job, signals=assignment.signals)
             now = event.finished_at if isinstance(event, e.AttemptSucceeded) else self._clock.now()
@@ -310,6 +313,8 @@ class AttemptRunner:
         signals = assignment.signals
         assignment.began_at = self._clock.now()
         if self._own_process_runner and not (signals.stopping or signals.cancel_reason):
+            # Observers set context variables, such as the current span, which must not stay on this
+            # worker thread after the attempt.
             context = copy_context()
             for observer in self._observers_except_logger:  # The process will log the start.
                 context.run(observer.on_attempt_started, assignment.job)
@@ -365,8 +370,9 @@ class AttemptRunner:
             failure = self._fail_outside_job_function(assignment, error, started_at=started_at)
             job = assignment.job
             message = "job %s: could not set up or clean up its attempt"
-            # The failure has just been reported, with the right level. Marking this line as final,
-            # even if a retry follows, makes the error tracker drop it as a duplicate.
+            # The failure has just been reported, so the error tracker must not make a second event
+            # of this line. It always drops a line that is marked as a final failure, because it
+            # assumes that we have reported that. So we use this mark even if a retry follows.
             fields = failure_log_fields(job, pump=self.attempt_logger.pump, is_final=True)
             log_error_without_secrets(message, job.job_id, error=error, job=job, extra=fields)
         except BaseException:  # inspecting the exception raises another one

@@ -51,6 +51,7 @@ def sample_if_due(
     last = assignment.sample
     if began_at is None or now - began_at < _SAMPLE_INTERVAL:
         return None
+    # ``abs`` allows for a clock that has been set back.
     if last is not None and abs(now - last.taken_at) < _SAMPLE_INTERVAL:
         return None
     if not (text := read_stacks(assignment, owns_process=owns_process)):
@@ -108,6 +109,8 @@ def _format_attempt(assignment: Assignment, *, owns_process: bool) -> str:
 def _find_tasks(assignment: Assignment, thread_id: int | None) -> set[asyncio.Task[Any]]:
     if tracked := assignment.tasks:
         return tracked.all()
-    main_task = assignment.signals.task  # Any event loop is the job's own.
+    main_task = assignment.signals.task
+    # The attempt is not on the shared event loop. So if it runs a loop, all tasks there are its
+    # own.
     loop = main_task.get_loop() if main_task else frames.find_event_loop(thread_id)
     return asyncio.all_tasks(loop) if loop else set()

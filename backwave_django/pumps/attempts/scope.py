@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
+#: After any other end, the job function may not have cleaned up its database sessions.
 _ORDERLY_ENDS: Final = (AttemptSucceeded, AttemptCommitted, AttemptSnoozed)
 logger = SafeLogger("backwave.job")
 
@@ -138,6 +139,7 @@ class AttemptScopes:
         try:
             return await call(services)
         finally:
+            # A fork that the job function has made must neither clean up nor report.
             exit_if_forked(self._pid)
             try:
                 await services.aclose()
@@ -156,6 +158,7 @@ class AttemptScopes:
             result = call(services)
             return result
         finally:
+            # A fork that the job function has made must neither clean up nor report.
             exit_if_forked(self._pid)
             # A failure to close does not change the outcome.
             services.close()

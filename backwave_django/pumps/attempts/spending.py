@@ -2,6 +2,8 @@
 
 An outage is retried, because an error would repeat the job's paid call. If only the response to a
 commit was lost, the tokens count twice, which errs on the side of the budget.
+
+The *writer* is the thread in ``expense_writer``, which commits on a connection of its own.
 """
 
 from __future__ import annotations
@@ -41,7 +43,8 @@ if TYPE_CHECKING:
     from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.jobs.runtime.cancellation import AttemptSignals
 
-#: A transaction holds a session, which the writer and the pump may be waiting for.
+#: How long a job retries while it has a transaction open. This is short, because that transaction
+#: holds a session, which the writer and the pump may be waiting for.
 _RETRY_IN_TRANSACTION_SECONDS: Final = 2.0
 
 
@@ -60,6 +63,7 @@ class TokenSpender:
                 "ctx.spend() commits on its own, but SQLite allows only one writer: use it outside "
                 "transaction.atomic() and checkpoints, and not in a job with atomic=True"
             )
+        # The key is ``None`` if the limit's ``by`` function exempts this job.
         if key := keys[name]:
             limits = declared_limits()
             declared = limits.with_job_type_limits(

@@ -23,7 +23,8 @@ from backwave_django.store.sql.faults import (
 )
 from backwave_django.store.sql.statements import Statement
 
-#: The job would hit this error again, so it counts as a failure and the retry policy applies.
+#: The SQLSTATE of a serialization failure. The job would hit this error again, so it counts as a
+#: failure and the retry policy applies.
 _SERIALIZATION_FAILURE: Final = "40001"
 _WRITE_NOTHING: Final = Statement("DELETE FROM {lease} WHERE 1 = 0")
 
@@ -54,6 +55,7 @@ def is_caused_by_job(error: BaseException, executor: Executor) -> bool:
 def is_closed_by_job(connection: BaseDatabaseWrapper) -> bool:
     """Return whether the job closed ``connection``. A broken connection does not count."""
     raw = connection.connection
+    # psycopg has ``closed`` and ``broken``, and MySQL's drivers have ``open``.
     closed = getattr(raw, "closed", False) and not getattr(raw, "broken", True)
     # mysqlclient stays "open" if its connection breaks.
     return connection.closed_in_transaction or bool(closed) or not getattr(raw, "open", True)
@@ -75,6 +77,7 @@ def name_likely_cause(error: BaseException) -> BaseException:
         )
     else:
         return error
+    # Put the server's message on one line, without the SQL that PostgreSQL quotes after "LINE".
     problem = " ".join(str(error.__cause__ or error).partition("\nLINE")[0].split())
     explained = type(error)(
         f"Backwave could not write in the job's transaction: {cause} ({problem})"

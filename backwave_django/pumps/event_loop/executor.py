@@ -107,6 +107,7 @@ class SyncCallThreads:
                     sync_calls.is_replaced = False
                     self._wake_or_start_thread()
                     return
+            # An idle thread must not keep the attempt's objects alive.
             del sync_calls
 
     def _wait_for_next_executor(self) -> SyncCallExecutor | None:
@@ -153,7 +154,8 @@ class SyncCallExecutor(Executor):
         self._lock = threading.Lock()
         self._is_thread_requested = False
         self._has_attempt_ended = False
-        #: Only ``SyncCallThreads`` uses these two.
+        #: Whether a thread is running this attempt's calls, and whether that thread is stuck and
+        #: has been replaced. Only ``SyncCallThreads`` uses these two.
         self.has_thread = False
         self.is_replaced = False
 
@@ -168,7 +170,8 @@ class SyncCallExecutor(Executor):
             SyncToAsync.context_to_thread_executor[context] = self
             SyncToAsync.thread_sensitive_context.set(context)
         except AttributeError:
-            # Only recent releases have this argument. The context ends with the task.
+            # Only recent releases of asgiref have the ``executor`` argument. The context is never
+            # exited, because it ends with the task.
             warn_once_of_library_api_change(
                 "asgiref's SyncToAsync", "async jobs use ThreadSensitiveContext(executor)"
             )

@@ -78,6 +78,7 @@ class EventLoop:
         """Log which job blocks the loop and at which line, once for each blockage."""
         seconds = self.blocked_for
         heartbeat_at = self._heartbeat_at
+        # ``_warned_at`` is the loop's last heartbeat before the blockage that we have last logged.
         if not seconds or heartbeat_at == self._warned_at:
             return
         task = asyncio.current_task(self._loop)
@@ -225,6 +226,8 @@ def _raise(error: BaseException) -> None:
 
 def _describe_blocking_frame(stack: Stack) -> str:
     """Name the innermost frame of the project's code, or else of a library, or return ``""``."""
+    # A frame is a tuple that begins with its file. The running task's frames come after the last
+    # one of this file, which runs the loop.
     loop_index = max((i for i, frame in enumerate(stack) if frame[0] == __file__), default=-1)
     task_frames = [f for f in stack[loop_index + 1 :] if not f[0].startswith(_ASYNCIO_PATHS)]
     frames = [frame for frame in task_frames if not is_library_file(frame[0])] or task_frames

@@ -83,9 +83,12 @@ class SentryAttempt:
         if spans.is_celery_task(job.wire_name):
             spans.continue_trace(None)
             if sentry_sdk.get_client().get_integration("celery") is not None:
-                spans.stop_sampling()  # It starts the task's trace. The queries around it are ours.
+                # Sentry's Celery integration starts the task's trace. The queries around the task
+                # are only Backwave's own.
+                spans.stop_sampling()
             return
         start_span = partial(spans.start_root_span, job.wire_name)
+        # In a job's own process, the span is a child of the one that the pump has started.
         if self._pump_span is not None:
             self._spans.append(start_span(op="function", stored=self._pump_span, attributes={}))
         else:
@@ -153,6 +156,7 @@ def _build_span_attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | 
 def _send_failure_without_exception(end: AttemptEnd) -> None:
     job = end.job
     event = end.event
+    # Only a timeout ends an attempt without an event.
     if event is None:
         failure = _TIMEOUT_FAILURE
         is_final = end.is_final_timeout

@@ -32,6 +32,7 @@ def abandon_running_jobs(pumps: Collection[Pump], *, using: str) -> None:
     deadline = time.perf_counter() + _MAX_WAIT_SECONDS
     stopped = [pump for pump in pumps if pump.exit_result is not None]
     halts = [assignment.halt for pump in stopped for assignment in pump.assignments]
+    # These pumps have left the leases of running exclusive jobs to expire.
     owners = [pump.info.id for pump in stopped if pump.driver and pump.driver.has_left_leases]
     if _run_on_threads(halts, until=deadline) and owners:
         _run_on_threads([partial(_shorten_leases, owners, using=using)], until=deadline)

@@ -1,4 +1,8 @@
-"""The connections on which wake-up notifications arrive from other processes."""
+"""The connections on which wake-up notifications arrive from other processes.
+
+``Hint(None)`` names no queue, so it makes every pump poll. A *probe* is a notification that the
+listener sends to itself, to check that notifications arrive at all.
+"""
 
 from __future__ import annotations
 
@@ -131,6 +135,7 @@ class PostgresListener:
             selector.register(connection.fileno(), selectors.EVENT_READ)
             connection.add_notify_handler(self._buffered_notifications.append)
             selector.register(self._wakeup_reader, selectors.EVENT_READ)
+            # Send a probe unless delivery has been checked. If it cannot be sent, expect none.
             self._is_delivery_checked = self._is_delivery_checked or not self._send_probe()
             encoding = connection.info.encoding
             while not self._closed.is_set():

@@ -1,4 +1,8 @@
-"""A node: one process and its pumps, from their registration to the exit code."""
+"""A node: one process and its pumps, from their registration to the exit code.
+
+``plan.prefork`` is set if this process is a child in Celery's prefork pool. A process *retires* by
+finishing its running jobs and exiting, so that its supervisor replaces it.
+"""
 
 import os
 from collections.abc import Callable
@@ -224,7 +228,8 @@ class Node:
     @property
     def is_done(self) -> bool:
         """Whether the pumps ended as planned, as by ``--drain``, and need no new process."""
-        # A replacement would count from zero, so the command might never end.
+        # A process that retires needs a replacement, except under ``--max-jobs``. There, the
+        # replacement would count its jobs from zero, so the command might never end.
         has_max_jobs = self._plan.stop.max_jobs is not None
         return not self._shutdown.is_requested and (has_max_jobs or not self._is_retiring)
 
@@ -258,9 +263,10 @@ class Node:
         """
         if self._shutdown.is_requested or self._is_retiring:
             return
+        # A pump that has ended without an error has met a stop condition, and is not restarted.
         if pump.exit_result is not None and not pump.exit_result.problem:
             if self._plan.stop.max_jobs is not None:
-                self.end_when_idle()  # Idle pumps would wait for their counts forever.
+                self.end_when_idle()  # Idle pumps might never reach ``max_jobs``.
             return
         if self._main_thread is not None and pump.executing:
             return  # A new pump would have no thread, so the supervisor replaces this process.
@@ -279,6 +285,8 @@ class Node:
         """End this process if an operator has shut a pump down, or if it has grown too large."""
         if self._shutdown.is_requested:
             return
+        # This process has not asked for a drain, so the request came from the database. Either an
+        # operator has made it, or the database now belongs to another environment.
         if any(pump.driver is not None and pump.driver.draining for pump in self.pumps):
             if problem := _find_environment_problem():
                 logger.error("shutting down this process: %s", problem)
@@ -286,9 +294,8 @@ class Node:
             else:
                 logger.info("an operator has shut down a pump, shutting down this process")
             self.drain()
-        elif any(
-            pump.has_started_any_job for pump in self.pumps
-        ):  # A replacement would be just as large.
+        elif any(pump.has_started_any_job for pump in self.pumps):
+            # Before the first job, retiring is no use, because a new process would be as large.
             self._retire_if_over_memory_limit()
 
     def _retire_if_over_memory_limit(self) -> None:
@@ -307,9 +314,10 @@ class Node:
         if self._shutdown.is_requested or self._is_retiring:
             self._scheduled_restarts.clear()
         started = []
-        for planned in [restart for restart in self._scheduled_restarts if restart[0] <= now]:
-            self._scheduled_restarts.remove(planned)
-            index = self.pumps.index(planned[1])
+        due = [(at, halted) for at, halted in self._scheduled_restarts if at <= now]
+        for at, halted in due:
+            self._scheduled_restarts.remove((at, halted))
+            index = self.pumps.index(halted)
             pump = self.pumps[index] = self._pump_factories[index]()
             pump.start()
             if self._shutdown.is_requested:  # a signal came before the pump was in the list
@@ -434,11 +442,13 @@ class Node:
         finally:
             # The query opened a connection that this thread will not use again.
             connections.close_all()
-        for pump in self.pumps if has_found_lost_jobs else ():
-            pump.inbox.put(LostJobsFound())
+        if has_found_lost_jobs:
+            for pump in self.pumps:
+                pump.inbox.put(LostJobsFound())
         if dead:
             logger.warning("dead pumps on this host: %d, recovering their jobs", len(dead))
-            # A pump that stops when idle could exit before another has recovered its jobs.
+            # One pump is enough to recover the jobs. But pumps that stop when idle are all told,
+            # because one could otherwise exit before another has recovered its jobs.
             for pump in self.pumps if self._plan.stop.when_idle else self.pumps[:1]:
                 pump.inbox.put(DeadPumpsFound(pumps=dead))
 

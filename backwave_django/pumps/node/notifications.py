@@ -43,13 +43,17 @@ def forward_hints_to_pumps(
     with ExitStack() as stack:
         if listens:
             stack.enter_context(listening_for_hints(config, on_hint, is_backing_off=is_backing_off))
+        # ``subscribe`` returns the function that ends the subscription.
         stack.callback(hub.subscribe(on_hint))
         yield
 
 
 @contextmanager
 def listening_for_hints(
-    config: Config, on_hint: Callable[[Hint], None], *, is_backing_off: Callable[[], bool] = bool
+    config: Config,
+    on_hint: Callable[[Hint], None],
+    *,
+    is_backing_off: Callable[[], bool] = lambda: False,
 ) -> Iterator[None]:
     """Listen for the notifications of other processes while the block runs.
 
@@ -76,6 +80,7 @@ def _forward_hint_to_pumps(pumps: Sequence[Pump], hint: Hint) -> None:
         if hint.cancel:
             pump.inbox.put(CancelHinted())
         elif hint.queue is None:
+            # The hint is for any queue, but the event must name one, so we use the pump's first.
             pump.inbox.put(JobsDueHinted(queue=next(iter(queues)), priority=0, jobs=hint.jobs))
         elif hint.queue in queues:
             pump.inbox.put(JobsDueHinted(queue=hint.queue, priority=hint.priority, jobs=hint.jobs))

@@ -126,6 +126,7 @@ class GracefulShutdown:
         return True
 
     def _needs_whole_timeout(self) -> bool:
+        """Return whether the pumps have had an ``at_most_once`` job at any check of this reload."""
         if any(pump.may_hold_at_most_once_job for pump in self._pumps):
             self._has_seen_at_most_once_job = True
         return self._has_seen_at_most_once_job

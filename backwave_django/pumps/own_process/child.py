@@ -1,4 +1,7 @@
-"""The child process that runs a single attempt."""
+"""The child process that runs a single attempt.
+
+The messages to and from the pump are dicts; see ``protocol``. The pump's side is in ``client``.
+"""
 
 from __future__ import annotations
 
@@ -126,10 +129,12 @@ def _run_requested_attempt(
     config = get_config()
     clock = SystemClock()
     progress = ProgressBuffer()
+    # "mark" is the monotonic time at which the pump read "now". Both processes share that clock.
     clock.set_to_database_time(
         datetime.fromisoformat(request["now"]), sent_at=request["mark"], received_at=request["mark"]
     )
     verified_session_poolers.update(request.get("session_poolers", ()))
+    # "setbacks" is the protocol's name for the job's failure counts.
     assignment = Assignment(
         decode_leased_job(request["job"]),
         thread=threading.current_thread(),
@@ -150,6 +155,7 @@ def _run_requested_attempt(
         error_tracker=SentryTracker(),
         middleware=(_lift_memory_limit_on_error, *load_middleware(config.middleware)),
     )
+    # If the job asks for an early settle sweep, pass that hint on to the pump's process.
     hub.subscribe(lambda hint: hint.settle and channel.send(settle=hint.settle))
     with _PumpMessageRelay(channel, assignment, progress, clock) as relay:
         close_connections()  # The attempt would inherit them, and nothing could cancel their SQL.
@@ -227,6 +233,7 @@ class _PumpMessageRelay:
         with self._receiving:
             self._channel.send(wants_permit=True)
             while not answer.done():
+                # If the pump has closed the channel, treat that as a refusal.
                 messages = _wait_for_messages(self._channel) or [{"permit": None}]
                 self.apply(*messages)
                 for window in (message["permit"] for message in messages if "permit" in message):
@@ -237,7 +244,8 @@ class _PumpMessageRelay:
         while not self._stopped.wait(_RELAY_INTERVAL_SECONDS):
             with self._receiving:
                 self.apply(*self._channel.receive())
-            if waited_until != (waited_until := self._assignment.waited_until):
+            previous, waited_until = waited_until, self._assignment.waited_until
+            if waited_until != previous:
                 self._channel.send(waited_until=waited_until)
             for progress in self._progress.take():
                 _send_progress(self._channel, progress)
@@ -258,6 +266,7 @@ def _limit_memory(wire_name: str) -> None:
     kilobytes = int(status.partition("VmData:")[2].split()[0])
     _, maximum = resource.getrlimit(resource.RLIMIT_DATA)
     limit = kilobytes * 1024 + job_type.memory_limit
+    # A negative ``maximum`` means that the system sets no hard limit.
     resource.setrlimit(
         resource.RLIMIT_DATA, (limit if maximum < 0 else min(limit, maximum), maximum)
     )

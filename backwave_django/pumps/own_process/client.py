@@ -3,6 +3,10 @@
 A node starts a fork server for the first such attempt, because a process with threads cannot fork
 safely. A worker waits for the child, forwards the pump's signals, and has the child killed if it
 ignores them. See ``forkserver`` and ``child`` for the other side.
+
+Each child has three files. The *job socket* carries messages between the worker and the child. The
+*control* socket leads to the fork server, which kills the child on request and reports its exit
+code. The *trace* file gets the child's log and the traceback of a crash.
 """
 
 from __future__ import annotations
@@ -126,6 +130,8 @@ class OwnProcessRunner:
         job_type = registry.declared(job.wire_name)
         is_declared = job_type is not None and job_type.own_process
         with ExitStack() as starting:
+            # A job whose type asks for a process, or that has crashed before, always gets one. Any
+            # other job gets one only if there is enough memory.
             if not (is_declared or job.crashed or self._reserve_memory(starting)):
                 message = "job %s (%s) runs in the worker's process: there is no memory for another"
                 logger.warning(message, job.job_id, job.wire_name)
@@ -135,6 +141,7 @@ class OwnProcessRunner:
             )
         if event or signals.stopping or signals.cancel_reason:
             return event
+        # No process could be started. Only a job whose type asks for one cannot run here instead.
         if not is_declared:
             return None
         return e.AttemptUnroutable(
@@ -235,6 +242,8 @@ class OwnProcessRunner:
                     if self._request_socket is None:
                         self._start_fork_server()
                     assert self._request_socket is not None
+                    # File descriptors must be sent with at least one byte, whose value does not
+                    # matter.
                     socket.send_fds(self._request_socket, [b"c"], files)
                 except (OSError, RuntimeError) as error:
                     logger.warning("could not start a process for a job: %s", error)
@@ -302,6 +311,8 @@ class _AttemptProcess:
             hard_limit=timeout if self._kills_at_timeout else None,
         )
         self._progress = progress
+        #: The reasons to cancel that need not be sent again. ``None`` is no reason, so it is never
+        #: sent.
         self._sent_reasons: set[CancelReason | None] = {None}
         self._sent_stop = False
         self._sent_lease: tuple[object, bool] = (assignment.job.expires_at, False)
@@ -462,7 +473,7 @@ class _AttemptProcess:
                 self._progress.set_progress(
                     self._assignment.job.lease_id, *message["progress"], data=message.get("data")
                 )
-            elif "setbacks" in message:
+            elif "setbacks" in message:  # the protocol's name for the job's failure counts
                 self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
             elif "waited_until" in message:
                 self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))

@@ -73,5 +73,6 @@ class RelayedEvidence:
         self._assignment.timeout_stack_sent = None
 
     def _stop_waiting(self) -> None:
+        """Let the observers of a timeout be notified, with or without the process's stack."""
         if not self._timeout_stack_sent.done():
             self._timeout_stack_sent.set_result(None)

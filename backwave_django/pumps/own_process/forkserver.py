@@ -80,6 +80,7 @@ def _warm_django_caches() -> None:
         with connections[using].cursor() as cursor:
             cursor.execute("SELECT 1")
         for model in apps.get_models():
+            # Compiling a query fills the caches of the model's metadata.
             QuerySet(model).filter(pk__isnull=False).query.get_compiler(using).as_sql()
 
 
@@ -96,6 +97,7 @@ def _close_connections() -> None:
 
 
 def _list_fork_unsafe_threads() -> list[str]:
+    # The first thread is the main one.
     names = [thread.name for thread in threading.enumerate()[1:]]
     return [f"thread {name}" for name in names if not name.startswith(_FORK_SAFE_THREAD_PREFIX)]
 
@@ -117,6 +119,8 @@ def _is_unsafe_to_share_with_fork(descriptor: int) -> bool:
             return duplicate.type != socket.SOCK_DGRAM  # Logs and metrics expect no answer.
     if Path(f"/proc/self/fd/{descriptor}").readlink().name.startswith("pym-"):
         return False  # multiprocessing maps this memory, and means it to be shared.
+    # A file that is opened for appending is always written at its end, so its position does not
+    # matter.
     return stat.S_ISREG(mode) and not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND
 
 
@@ -129,6 +133,7 @@ class _ForkServer:
         self._wakeup_writer, self._wakeup_reader = socket.socketpair()
 
     def serve(self) -> None:
+        # When a child ends, its signal writes to the wakeup socket, so that the loop reaps it.
         signal.signal(signal.SIGCHLD, lambda *_: None)
         self._wakeup_writer.settimeout(0)
         signal.set_wakeup_fd(self._wakeup_writer.fileno())
@@ -136,7 +141,7 @@ class _ForkServer:
         self._selector.register(self._wakeup_reader, selectors.EVENT_READ, self._reap_children)
         while self._requests.fileno() >= 0:
             for key, _ in self._selector.select():
-                key.data()
+                key.data()  # the method that was registered with the socket
 
     def _handle_start_request(self) -> None:
         """Start a job's process for the next request.
@@ -166,6 +171,7 @@ class _ForkServer:
     def _start_child(self, job_socket: socket.socket, control: socket.socket, *, trace: int) -> int:
         control.set_inheritable(False)
         if self._can_fork and not _list_fork_unsafe_threads():
+            # ``fork`` returns 0 in the child, and ``_continue_as_child`` never returns.
             return os.fork() or self._continue_as_child(job_socket, control, trace=trace)
         for descriptor in (job_socket.fileno(), trace):
             os.set_inheritable(descriptor, True)  # noqa: FBT003 - the standard library's

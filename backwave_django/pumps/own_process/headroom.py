@@ -13,6 +13,7 @@ def read_memory_headroom(root: Path = Path("/")) -> int | None:
 def _iter_headrooms(root: Path) -> Iterator[int]:
     own_group = PurePosixPath()
     with suppress(OSError):
+        # The line "0::/path" names this process's control group.
         own_group /= (root / "proc/self/cgroup").read_text().partition("0::/")[2].strip()
     for group in (own_group, *own_group.parents):
         folder = root / "sys/fs/cgroup" / group

@@ -45,7 +45,8 @@ _EXCLUSIVE_HALT_SECONDS: Final = 3.0
 #: How long an aborted child may take to write its traceback.
 _TRACEBACK_WAIT_SECONDS: Final = 0.5
 _HARD_LIMIT_TRACEBACK_WAIT_SECONDS: Final = 0.2
-#: A pump that waits for its database announces a timeout late, so a hard limit waits only so long.
+#: The pump normally announces a timeout, but it is late while it waits for its database. This long
+#: after a hard limit, we enforce it without the pump.
 _LATE_PUMP_SECONDS: Final = 0.1
 
 
@@ -71,6 +72,7 @@ class ProcessStopper:
         self._abort_at = math.inf
         self._kill_at = math.inf
         self._has_asked_to_halt = False
+        #: The pids of the programs that the job has started.
         self._programs: list[int] = []
         #: Whether the hard time limit has passed.
         self.has_reached_hard_limit = False

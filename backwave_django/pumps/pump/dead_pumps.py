@@ -46,6 +46,11 @@ def dead_pumps(
     return tuple(pump.id for pump in _read_other_pumps_on_host(using) if is_pid_dead(pump.pid))
 
 
+def _find_pumps_of_processes(pids: Collection[int], *, using: str) -> tuple[UUID, ...]:
+    """Return the IDs of the unstopped pumps of these processes, whether they are dead or alive."""
+    return dead_pumps(using=using, is_pid_dead=lambda pid: pid in pids)
+
+
 def find_dead_pump_pids(*, using: str) -> set[int]:
     """Return the pids of this host's dead pumps, or none if the database does not answer."""
     with suppress(DatabaseError):
@@ -86,7 +91,7 @@ def recover_jobs_of_dead_process(
         if pump_ids:
             pumps = list_unstopped_pumps(pump_ids, using=using)
         else:
-            pumps = dead_pumps(using=using, is_pid_dead=pid.__eq__)
+            pumps = _find_pumps_of_processes([pid], using=using)
         if not pumps:
             return  # it shut down cleanly, or had not started yet
         if has_crashed:
@@ -133,7 +138,7 @@ def record_shutdown_of_processes(pids: Collection[int], *, using: str) -> None:
     Raises nothing, and leaves no connection open.
     """
     try:
-        pumps = dead_pumps(using=using, is_pid_dead=pids.__contains__)
+        pumps = _find_pumps_of_processes(pids, using=using)
         record_shutdowns(pumps, using=using, now=database_clock())
     except (DatabaseError, StoreError) as error:
         logger.warning("could not record the shutdown: %s", error)
@@ -147,7 +152,7 @@ def renew_leases(pid: int, lease_duration: timedelta, *, using: str) -> bool:
     Return whether the process has a job that nobody has cancelled. Leaves no connection open.
     """
     try:
-        pumps = dead_pumps(using=using, is_pid_dead=pid.__eq__)
+        pumps = _find_pumps_of_processes([pid], using=using)
         now = database_clock()
         return renew_leases_of_pumps(pumps, until=now + lease_duration, using=using, now=now)
     except (DatabaseError, StoreError) as error:

@@ -52,6 +52,8 @@ class EvidenceCollector:
             sample_if_due(assignment, now=now)
             new = assignment.sample
             old = assignment.queued_sample
+            # Queue the first sample, one whose stack has changed, and one that is due to be
+            # repeated.
             if new is not None and (
                 old is None
                 or new.frames != old.frames
@@ -112,6 +114,8 @@ class EvidenceCollector:
             return outcome
         failure = outcome.failure
         sample = assignment.timeout_sample or assignment.sample
+        # A lapsed outcome is that of a lost attempt. It needs a failure to which the stack can be
+        # added.
         if sample and outcome.kind is OutcomeKind.LAPSED:
             failure = failure or LOST_ATTEMPT_FAILURE._replace(fingerprint="")
         return outcome._replace(

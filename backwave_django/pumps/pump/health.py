@@ -57,6 +57,7 @@ class HealthTracker:
         self._call_seconds = 0.0
         self._rate_window_started_at = clock.monotonic()
         self.draining = False
+        #: Whether the pump's thread has ended.
         self.over = False
 
     def has_recovered(self) -> bool:
@@ -125,7 +126,9 @@ class HealthTracker:
             problem = self._maintenance_errors[command_type] = (
                 f"{MAINTENANCE_FAILURE_PREFIX}{step}: {problem}"
             )
-            if is_repeated:  # Then it is no outage, or the heartbeat that follows fails too.
+            # A step that keeps failing does not count as an outage. If there is one, the next
+            # heartbeat fails too, and reports it.
+            if is_repeated:
                 logger.warning("%s: %s", self._name, problem)
                 return
         if not self._failing_commands:

@@ -46,6 +46,8 @@ class LoadMeter:
         timings.seconds += seconds
         timings.cpu_seconds += cpu_seconds
         timings.count += 1
+        # The second test compares ``seconds / cpu_seconds`` with the minimum, without dividing by
+        # zero.
         if (
             seconds < _CPU_BOUND_JOB_MAX_SECONDS
             and seconds < timings.min_wall_to_cpu_ratio * cpu_seconds
@@ -66,6 +68,8 @@ class LoadMeter:
         window, self._timings_by_type = self._timings_by_type, {}
         self._window_started_at = now
         self._cpu_at_window_start = cpu_now
+        # A type without attempts in this window keeps its limit while the process is busy. A limit
+        # of one thread, which is for the shortest jobs, stays in any case.
         thread_limits = {
             name: count
             for name, count in self._thread_limits.items()

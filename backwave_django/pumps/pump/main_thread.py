@@ -89,6 +89,8 @@ class MainThreadWorker(Workers):
         """Ask the job to stop. After a timeout or a lost lease, stop the pump too."""
         assignment = self._running.get(lease_id)
         is_discarded = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
+        # Only a job in its own process has ``start_timeout``, and such a job does not occupy the
+        # main thread for good.
         if is_discarded and assignment is not None and assignment.start_timeout is None:
             self._inbox.put(FinishRequested(when_idle=False))
         super().cancel(lease_id, reason)

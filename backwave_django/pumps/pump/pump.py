@@ -78,6 +78,8 @@ _OPEN_TRANSACTION_MESSAGE: Final = (
 #: How long a stopping pump waits for jobs whose results no longer count.
 _CANCELLED_JOBS_WAIT_SECONDS: Final = 0.5
 
+#: What waits in the loop's queue: commands, and the result of a claim that was sent with a report.
+#: That result waits there until the commands that follow from the report have run.
 _PendingWork: TypeAlias = c.Command | ReportAndClaim | e.Claimed | e.StoreFaulted
 
 
@@ -497,7 +499,8 @@ class _PumpLoop:
     def _run_store_command(self, command: c.StoreCommand) -> None:
         sent_at = self._clock.now()
         is_stopping = isinstance(command, c.Heartbeat) and command.is_stopping
-        if is_stopping and self._takeover_at is None:  # It may arrive even if its result does not.
+        # The heartbeat may reach the database even if its result never comes back.
+        if is_stopping and self._takeover_at is None:
             self._expect_takeover(seen_at=sent_at)
         event = self._client.run_command(command)
         if isinstance(event, e.HeartbeatReturned):
@@ -510,7 +513,11 @@ class _PumpLoop:
         self._handle_store_result(event)
 
     def _expect_takeover(self, *, seen_at: datetime) -> None:
-        """Tell the jobs when other pumps may take them over, should this one stay silent."""
+        """Tell the jobs when other pumps may take them over, should this one stay silent.
+
+        If a draining pump's shutdown lock becomes free and the pump is silent, others conclude that
+        it was killed. Without such a lock, they wait for its leases to expire.
+        """
         has_lock = self._client.store.may_hold_shutdown_lock()
         self._takeover_at = seen_at + SILENCE_OF_KILLED_PUMP if has_lock else None
         self._workers.expect_takeover(self._takeover_at)
@@ -559,7 +566,8 @@ class _PumpLoop:
                 message = "lost its lease before its result was confirmed; it may run again"
                 self._log_job_warning(self._workers.find_recently_ended_job(lease_id), message)
         if self._health.has_recovered():
-            # This brings a heartbeat forward. Until then, probes would call the pump degraded.
+            # Health checks would call the pump degraded until its next heartbeat. Nothing was
+            # cancelled, but the only effect of this event is that the driver sends a heartbeat now.
             self._inbox.put(e.CancelHinted())
         self._step_driver(event)
 

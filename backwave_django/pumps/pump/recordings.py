@@ -24,6 +24,7 @@ def save_recording(recorder: FlightRecorder, *, pump: str, problem: str, version
             draft = Path(private_dir, name)
             draft.touch(mode=0o600)
             draft.write_bytes(gzip.compress(content.encode()))
+            # This moves the file up, into the system's directory for temporary files.
             path = draft.replace(draft.parent.with_name(name))
     except Exception as error:
         logger.warning("%s: could not save its last decisions: %r", pump, error)

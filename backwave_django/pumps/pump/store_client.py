@@ -180,6 +180,11 @@ class StoreClient:
             self._resync_clock()
 
     def _check_environment(self) -> None:
+        """Check that the database belongs to our environment, and store its name if it has none.
+
+        The name cannot be stored while pumps without ``ENVIRONMENT`` are running, so heartbeats
+        then try again. Raises ``StoreBroken`` if the database belongs to another environment.
+        """
         try:
             self._must_store_environment = self.store.check_environment(
                 self._environment, remember=True
@@ -351,11 +356,14 @@ class StoreClient:
             )
             if not result.registered:
                 self.register()
+            # A heartbeat also requests a drain if the database belongs to another environment. The
+            # check would then raise, and halt a pump that should drain.
             elif self._must_store_environment and command.renews and not result.drain_requested:
                 self._check_environment()
         except (StoreUnavailable, StoreBroken):
             self._put_back(request)
             raise
+        # The heartbeat has worked, but could not write the progress, the log lines or the stacks.
         if not result.stored:
             self._put_back(request)
         if command.renews:
@@ -414,7 +422,8 @@ class StoreClient:
     def _handle_store_error(
         self, commands: tuple[c.StoreCommand, ...], error: Exception
     ) -> e.StoreFaulted:
-        # Maintenance backs off instead. If the tables are broken, the next heartbeat fails too.
+        # A fatal error halts the pump. A failed maintenance command only backs off, because if the
+        # tables are broken, the next heartbeat fails too.
         fatal = not (
             isinstance(error, StoreUnavailable)
             or isinstance(commands[0], c.MaintenanceCommand)

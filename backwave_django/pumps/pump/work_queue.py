@@ -84,11 +84,12 @@ class WorkQueue(Generic[T]):
                 else:
                     _next_item, thread_limit = self._held_back[0]
                     if len(self._threads_running_held_back) >= thread_limit:
-                        raise IndexError  # noqa: TRY301 - see above
+                        raise IndexError  # noqa: TRY301 - handled like an empty queue
                     item, _thread_limit = self._held_back.popleft()
                     self._threads_running_held_back.add(thread_id)
                     self._last_progress_at = time.perf_counter()
             except IndexError:
+                # An item may have arrived meanwhile, so look again before sleeping.
                 if not self._has_available_item():
                     self._wakeups.get(timeout=seconds)
                     self._wakeup_pending = False

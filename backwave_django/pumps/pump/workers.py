@@ -94,7 +94,8 @@ class Workers:
         self._recently_ended: deque[LeasedJob] = deque(maxlen=_ENDED_JOBS_KEPT_PER_SLOT * size)
         self._load_meter = LoadMeter()
         self.evidence: Final = EvidenceCollector(self._find_assignment)
-        #: When each job type was last said to be isolated, as the expiry of a lease.
+        #: When we last logged that a job type runs in separate processes. The expiry of the job's
+        #: lease serves as the time, because this class has no clock.
         self._isolation_logged_at: dict[str, datetime] = {}
         #: Held-back jobs with a timeout whose start the driver has not heard of.
         self._awaiting_timeout_start: list[UUID] = []
@@ -181,7 +182,8 @@ class Workers:
             raise RuntimeError(f"a worker failed with {self._fatal_error!r}") from self._fatal_error
         events: list[Event] = []
         if self.exits_after_running_jobs:
-            # From the inbox, the ends of attempts come first, and would lead to one more claim.
+            # The inbox has this event too. But there, the ends of attempts come before it, and
+            # would lead to one more claim.
             self.exits_after_running_jobs = False
             events.append(FinishRequested(when_idle=False))
         if self._awaiting_timeout_start:
@@ -215,10 +217,14 @@ class Workers:
         for lease_id in lease_ids:
             assignment = self._running.get(lease_id)
             if assignment is None:
-                # It has ended, and must not time out before the pump has heard how.
+                # It has ended, and its event is on its way. Restarting its timeout keeps it from
+                # timing out before the driver has heard how it ended.
                 delayed.append(AttemptBegan(lease_id=lease_id, at=now))
             elif counts_from := assignment.returned_at or assignment.waited_until:
-                # Its cleanup gets a new timeout, and a wait for a transaction does not count.
+                # If the function has returned, its cleanup gets a new timeout from then. Otherwise
+                # this is an atomic job, whose timeout counts from the end of its wait for a
+                # transaction. While it still waits, that time is ``STILL_WAITING``, so ``min``
+                # gives ``now``.
                 delayed.append(AttemptBegan(lease_id=lease_id, at=min(counts_from, now)))
             elif self._try_withdraw(assignment):
                 withdrawn.append(lease_id)
@@ -366,7 +372,12 @@ class Workers:
             continue
 
     def _needs_more_threads(self) -> bool:
+        """Return whether there are fewer threads than jobs that need one.
+
+        Held-back jobs count too, because they may all begin at once if they stall.
+        """
         thread_count = len(self._threads)
+        # There is at most one thread per slot. The second bound only saves the count below.
         if thread_count >= min(self._size, len(self._running)):
             return False
         return thread_count < sum(

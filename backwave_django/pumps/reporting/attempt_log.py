@@ -187,6 +187,8 @@ class AttemptLogger(AttemptObserver):
         Without a ``decision``, there is no further attempt. A broken log handler does no harm.
         After a timeout, which has its own line, another exception is only a warning.
         """
+        # Two exceptions need no line here: the retry of a Celery task, which is marked as already
+        # logged, and the ``JobTimedOut`` of a timeout that has its own line.
         is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - not for the authors of jobs
         is_logged |= end.kind is OutcomeKind.TIMED_OUT and isinstance(error, JobTimedOut)
         if is_logged or not self._failure_limiter.try_acquire():
@@ -254,9 +256,10 @@ class _LogRateLimiter:
         self.log_suppressed_count()
         with self._lock:
             self._line_count += 1
-            try_acquire = self._line_count <= MAX_LOG_LINES_PER_SECOND
-            self._suppressed_count += not try_acquire
-        return try_acquire
+            fits = self._line_count <= MAX_LOG_LINES_PER_SECOND
+            if not fits:
+                self._suppressed_count += 1
+        return fits
 
     def log_suppressed_count(self) -> None:
         second = int(time.perf_counter())
@@ -311,6 +314,7 @@ def _describe_end(end: AttemptEnd) -> tuple[str, tuple[str, ...]]:
 
 
 def _describe_next_attempt(end: AttemptEnd, decision: RetryDecision | None) -> str:
+    """Return the words about the job's next attempt, or ``""`` if its retries are over."""
     if decision is None or decision.final:
         return ""
     plan = plan_retry(

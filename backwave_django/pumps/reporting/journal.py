@@ -43,6 +43,7 @@ class LogJournal:
         """Store a line of the log. The first line has the number 1."""
         slot = number
         if number > MAX_LINES:
+            # The journal is full, so overwrite the oldest line in the second half of the slots.
             slot = _FIRST_LINES + 1 + (number - MAX_LINES - 1) % (MAX_LINES - _FIRST_LINES)
         self._write_slot(slot, line, number=number)
 

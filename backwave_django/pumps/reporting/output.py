@@ -12,6 +12,8 @@ _MAX_PENDING_CHARS: Final = 100_000
 _MAX_SHOWN_CHARS: Final = 2_000
 #: Django's commands colour their output if the worker has a terminal, whatever stream they get.
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
+#: A *redraw* is a carriage return that is not part of a line break. With it, a progress bar (a
+#: *bar*) replaces its previous text, or *state*. A line that begins with one counts as a bar.
 _REDRAW_PATTERN: Final = re.compile(r"\r(?!\n)")
 _REDRAW_IN_FIRST_LINE_PATTERN: Final = re.compile(r".*\r(?!\n)")
 _CURSOR_UP: Final = "\x1b[A"
@@ -49,6 +51,7 @@ class LineStream(TextIOBase):
         if not text:
             return 0
         with self._lock:
+            # A nested bar draws itself on a lower line, and then moves the cursor up again.
             if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
                 self._pending = ""  # A nested bar gives way to whatever comes next.
             self._mark_redrawn_line(text)

@@ -21,7 +21,8 @@ _MAX_BIGINT: Final = 2**63 - 1
 class ProgressBuffer:
     """Buffers the latest progress of each running job until the pump takes it.
 
-    This class is thread-safe.
+    This class is thread-safe without a lock. Each change is a single operation on a dict, and loops
+    run over a copy of the keys.
     """
 
     def __init__(self) -> None:

@@ -124,6 +124,7 @@ def _join_head_and_tail(begin: str, end: str, *, missing: int, maximum: int) -> 
 def _truncate_and_escape(text: str, *, maximum: int) -> str:
     """Cut ``text`` to ``maximum`` characters, and escape those that a database would refuse."""
     if len(text) <= maximum:
+        # Escaping can make the text too long after all.
         return truncate_middle(make_storable(text), maximum=maximum)
     begin = make_storable(text[:maximum])
     end = make_storable(text[-maximum:])
@@ -142,6 +143,7 @@ def _safe_error_message(error: BaseException) -> str:
 
 def _format_traceback(error: BaseException) -> str:
     try:
+        # ``limit=0`` skips the frames, which the next line takes from a cache.
         report = traceback.TracebackException(type(error), error, None, limit=0, compact=True)
         _attach_cached_stacks(report, error)
         return "".join(report.format())

@@ -87,6 +87,8 @@ def _copy_traceback_without_locals(
     while tb is not None:
         entries.append(tb)
         tb = tb.tb_next
+    # The copy is built from the innermost frame outwards. The module ``function`` calls the job
+    # function, so from its frame on, all frames are callers that may hold the arguments.
     should_hide = is_secret
     for entry in reversed(entries):
         frame = entry.tb_frame

@@ -130,6 +130,8 @@ class _AsyncBorrowedConnection(BorrowedConnection):
         session = self.guard.session
         if wrapper.in_atomic_block or wrapper.connection is None:
             return wrapper.in_atomic_block
+        # Keep a connection that we have not lent, one in a manual transaction, and one with a
+        # server-side cursor.
         if session is None or not wrapper.autocommit or self._cursors:
             return True
         return session.is_in_transaction(wrapper)

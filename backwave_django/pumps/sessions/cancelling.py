@@ -38,6 +38,7 @@ class StatementGuard:
         self.is_watched = False
         #: Held while a cancellation is on its way.
         self._lock = threading.Lock()
+        #: Whether a statement may be running, and whether one has begun since the last check.
         self._may_be_busy = self._has_new_statement = False
         self._is_committing = self._has_warned = False
 
@@ -60,7 +61,10 @@ class StatementGuard:
         return result
 
     def watch(self) -> None:
-        """Tell later statements from the running one. Does not block."""
+        """Note that the attempt has timed out. Does not block.
+
+        A statement that is running now counts as old, so the next check cancels it.
+        """
         if not self.is_watched:
             self.is_watched = self._may_be_busy = True
             self._has_new_statement = False
@@ -71,7 +75,9 @@ class StatementGuard:
             is_new, self._has_new_statement = self._has_new_statement, False
             if (session := self.session) is None:
                 return
+            # If the driver cannot tell whether a statement is running, we use our own record.
             is_busy = self._may_be_busy if session.is_busy() is None else session.is_busy()
+            # On SQLite, even brief statements can lock out all pumps, so none is spared.
             if session.locks_whole_database or (is_busy and not is_new):
                 self._cancel(session)
 
@@ -109,6 +115,7 @@ class StatementGuard:
             self._may_be_busy = not self._try(session.cancel_statement)
 
     def _try(self, stop: Callable[[], None]) -> bool:
+        """Call ``stop``, and return whether it has worked. Only the first failure is logged."""
         try:
             stop()
         except Exception as error:

@@ -3,6 +3,9 @@
 Django keeps one connection for each thread and alias. Here a connection belongs to one attempt, so
 that the next attempt inherits nothing: no transaction, hook or query log, and no tenant that a job
 function has set.
+
+A *wrapper* is Django's connection object. The *raw* connection is the driver's one underneath,
+which a ``ServerSession`` holds and a pool lends to the wrapper.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ class AttemptConnections:
     def manage_current_thread(self) -> None:
         """Make the calling thread's new connections belong to the attempt that it is running."""
         _borrowed_by_thread[threading.current_thread()] = thread_connections.lent
-        thread_connections.lend = self._lend
+        thread_connections.lend = self._track_connection
 
     def end_attempt(self, *, has_failed: bool) -> None:
         """Release the connections of the calling thread's attempt. Raises nothing."""
@@ -63,7 +66,7 @@ class AttemptConnections:
         if not self.is_hook_installed:
             close_connections()
 
-    def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
+    def _track_connection(self, wrapper: BaseDatabaseWrapper) -> None:
         thread_connections.lent.append(BorrowedConnection(wrapper, self.sessions, slots=self.slots))
 
 
@@ -76,11 +79,13 @@ class BorrowedConnection:
         self._slots = slots
         self.guard: Final = StatementGuard(wrapper.alias)
         self._last_used_at = time.perf_counter()
-        # Django still sets the time zone and the role, and sends connection_created.
+        # Replace these methods on this one wrapper, so that it borrows its raw connection and gives
+        # it back, and so that ``guard`` sees its commits. ``end`` restores them. When it connects,
+        # Django still sets the time zone and the role, and sends ``connection_created``.
         self._open = wrapper.get_new_connection
         vars(wrapper).update(
             connect=self._connect,
-            get_new_connection=self._lend,
+            get_new_connection=self._borrow_raw_connection,
             init_connection_state=self._init_connection_state,
             commit=self._commit,
             close=self._close,
@@ -116,7 +121,7 @@ class BorrowedConnection:
         if self.guard.session is None or not self.guard.session.is_initialized:
             type(self.wrapper).init_connection_state(self.wrapper)
 
-    def _lend(self, conn_params: Parameters) -> Any:
+    def _borrow_raw_connection(self, conn_params: Parameters) -> Any:
         acquire_session = partial(self._source.lend, self.wrapper, self._open, conn_params)
         self.guard.session = acquire_with_backoff(acquire_session, self.wrapper, slots=self._slots)
         return self.guard.session.raw
@@ -147,7 +152,10 @@ class BorrowedConnection:
         type(wrapper).close(wrapper)
 
     def note_failure(self) -> None:
-        """Rule out the reuse of a session that the failed code may not have cleaned up."""
+        """Rule out the reuse of a session that the failed code may not have cleaned up.
+
+        This matters only if the session keeps its state from one attempt to the next.
+        """
         if (session := self.guard.session) is not None and session.keeps_state:
             session.obstacle = session.obstacle or Obstacle.UNCLEAN
 
@@ -197,6 +205,8 @@ class BorrowedConnection:
         wrapper.connection = None
         wrapper.rollback_exc = None
         try:
+            # Between its calls, an async attempt skips this test, because it has just made it. With
+            # ``may_give_up``, a server that does not answer in time counts as an open transaction.
             if may_be_in_transaction and session.is_in_transaction(wrapper, may_give_up=True):
                 return Obstacle.UNCLEAN
             if obstacle := session.prepare_for_reuse():
@@ -215,6 +225,7 @@ class _ThreadConnectionState(threading.local):
     """A thread's hook for new Django connections, and the connections of its attempt."""
 
     def __init__(self) -> None:
+        #: Called with each wrapper that Django creates on this thread, to give it to the attempt.
         self.lend: Callable[[BaseDatabaseWrapper], None] | None = None
         self.lent: list[BorrowedConnection] = []
 

@@ -23,7 +23,8 @@ from backwave_django.store.sql.connecting import connect_as_django, is_overridde
 
 _KILL_TIMEOUTS: Final = {"connect_timeout": 5, "read_timeout": 5}
 _NO_SUCH_THREAD: Final = 1094
-# Each of the two servers reads one of these comments.
+# Selects the fields of ``_State``. Only MySQL executes the comment that begins with ``/*!80000``,
+# and only MariaDB the one with ``/*M!``.
 _SELECT_STATE: Final = (
     "SELECT DATABASE(), CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only OR"
     " /*!80000 @@transaction_read_only, @@transaction_isolation, NULL */"
@@ -106,6 +107,8 @@ class PersistentMySQLSession(MySQLSession):
         state = self._state = self._read_state(may_give_up=may_give_up)
         if state is None:
             return may_give_up or super().is_in_transaction(wrapper)
+        # The next attempt can skip Django's setup if the isolation level is still the configured
+        # one, and the engine adds no setup of its own.
         has_level = wrapper.isolation_level == state.isolation_level.replace("-", " ").lower()
         self.is_initialized = has_level and not self._has_custom_setup
         for name in vars(wrapper).keys() & _SERVER_ATTRIBUTES:
@@ -124,6 +127,7 @@ class PersistentMySQLSession(MySQLSession):
         initial = self._initial_state
         if state is None or initial is None or state.database != initial.database:
             return False
+        # A read-only session is usable only on a replica that has been read-only from the start.
         return not state.is_read_only or bool(initial.is_read_only and self._may_be_replica)
 
     def _read_state(self, *, may_give_up: bool) -> _State | None:

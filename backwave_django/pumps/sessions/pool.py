@@ -88,7 +88,9 @@ class SessionPool:
             except IndexError:
                 break
             if session.parameters != identify_parameters(parameters):
-                # One change discards all idle sessions in a row, which must not count as churn.
+                # Parameters that keep changing are churn, but one change is not, although it
+                # discards all idle sessions in a row. ``slots`` raises the number of discards that
+                # it takes to warn, so we pass the number of sessions that are still to go.
                 self._churn.note_discard(Obstacle.PARAMETERS, slots=len(self._idle_sessions))
             elif not session.has_expired():
                 if session.is_healthy():
@@ -185,6 +187,8 @@ def find_configured_obstacle(wrapper: Any, *, mode: str) -> Obstacle | None:
         return Obstacle.NEW_SESSION
     if driver not in {"psycopg", _SQLITE_DRIVER, *_MYSQL_DRIVERS}:
         return Obstacle.DRIVER
+    # The remaining obstacles only prevent a reset. In these two cases, the project has chosen to
+    # reuse connections even without one.
     if mode == "persistent" or _uses_django_pool(wrapper):
         return None
     if driver in _MYSQL_DRIVERS:

@@ -3,6 +3,9 @@
 In session mode, a kept connection occupies a session, for which others may be waiting. So a worker
 gives up one such connection each second. That gives other clients a turn, and the connection that
 replaces it shows how long they wait. If that is long, the worker keeps none for a while.
+
+The *marker* is a custom setting that we make on a session. If a new connection already has it, or a
+connection loses it, then the pooler shares its sessions among clients.
 """
 
 import time
@@ -18,7 +21,8 @@ from backwave_django.store.backends.postgresql.endpoints import has_marker, lose
 
 logger = SafeLogger("backwave.pump")
 
-#: A ``SET`` makes RDS Proxy pin the session. After the first tries, few connections try again.
+#: Setting the marker makes RDS Proxy reserve the session for that client. So after the first tries,
+#: only one connection in ``_RETRY_EVERY`` sets it.
 _FIRST_TRIES: Final = 10
 _RETRY_EVERY: Final = 100
 
@@ -34,6 +38,7 @@ class Pooler:
 
     def __init__(self, alias: str) -> None:
         self._alias = alias
+        #: How many connections in a row have shown no sign of shared sessions.
         self._misses = 0
         self._waiting_since: dict[object, float] = {}
         self._next_turn_at: float | None = None
@@ -96,6 +101,7 @@ class Pooler:
                     "than the number of concurrent jobs and requests, or lower POOL_SIZE",
                     self._alias,
                 )
+        # A turn is the closing of one connection. The next one is planned by the call after it.
         if self._next_turn_at is None:
             self._next_turn_at = now + _TURN_SECONDS
         elif now > self._next_turn_at:

@@ -89,6 +89,8 @@ class PostgresSession(ServerSession):
     ) -> None:
         super().__init__(raw, wrapper, parameters)
         self.obstacle = policy.obstacle
+        # A reset removes a job's state. ``needs_same_settings`` is set behind a pooler that shares
+        # its sessions, where closing the connection would not remove that state either.
         self.keeps_state = policy.reset is None and not policy.needs_same_settings
         self._policy = policy
         if policy.obstacle is None:
@@ -212,6 +214,7 @@ def _get_client_state(raw: Any) -> dict[str, Any]:
     """Return the client-side state of a connection: factories, handlers and attributes."""
     return {
         **getattr(raw, "__dict__", {}),
+        # This overwrites their values with ``None``, so that comparisons ignore them.
         **dict.fromkeys(_VOLATILE_ATTRIBUTES),
         "prepares": (raw.prepare_threshold, raw.prepared_max),
     }

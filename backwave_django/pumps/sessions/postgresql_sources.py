@@ -1,4 +1,7 @@
-"""Opens PostgreSQL sessions, and finds out for each how attempts can reuse it."""
+"""Opens PostgreSQL sessions, and finds out for each how attempts can reuse it.
+
+*Our settings* are those of ``server_settings``, by which the server notices a dead worker.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,8 @@ class _PolicyChooser:
         endpoint = describe_endpoint(wrapper.alias, is_pooler=not is_direct)
         reuse = choose(endpoint)
         if_shared = choose(replace(endpoint, shares_sessions=True))
-        # The marker costs round trips, so it is only consulted if it makes a difference.
+        # Testing whether the pooler shares its sessions costs round trips, so we do that only if it
+        # makes a difference.
         if reuse != if_shared and self.pooler.shares_session_state(raw):
             reuse = if_shared
         return ReusePolicy(
@@ -126,10 +130,14 @@ class PostgresSessionOpener:
                 raw.close()
                 raise
         if policy.pooler is not None or policy.reset is None:
+            # Startup options are only for direct connections that are reset.
             self._startup_options = None
         elif raw_with_options:
+            # Our settings survive a reset, so it need not restore them.
             policy = replace(policy, reset=build_reset(raw))
         else:
+            # This connection has shown that there is no pooler. Later ones get the options, and
+            # this one is not reused, because it lacks them.
             ours = {**self._chooser.settings.values, "TimeZone": wrapper.timezone_name}
             options = [f"-c {name}={value}" for name, value in ours.items()]
             options.append(raw.info.options)  # the project's options come last, and win

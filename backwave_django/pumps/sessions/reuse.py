@@ -17,7 +17,8 @@ class Reuse(Struct, frozen=True, kw_only=True):
     resets: bool = False
     #: Whether a connection that has been idle must answer a query before it is lent.
     pings: bool = True
-    #: Whether a change to a reported setting rules out reuse.
+    #: Whether reuse is ruled out if a job changes a setting that the server reports to its clients,
+    #: such as ``search_path``. A pooler may keep those for each client.
     needs_same_settings: bool = False
     #: Whether a pooler may reserve a server session for the connection, even while it is idle.
     occupies_session: bool = False
@@ -33,6 +34,7 @@ def choose_reuse(
     """
     is_verified = endpoint.is_session_mode_verified
     is_shared = endpoint.shares_sessions
+    # Whether the pooler may reserve a server session for this connection alone.
     may_own_session = is_verified or not is_shared
     if not endpoint.is_pooler:
         return Reuse(resets=may_reset, pings=is_persistent)
@@ -41,7 +43,9 @@ def choose_reuse(
         if expects_reset and not is_verified:  # The reset might reach other clients.
             return Reuse(obstacle=Obstacle.UNVERIFIED_POOLER)
         return Reuse(resets=expects_reset, occupies_session=may_own_session)
-    if prepares:  # Only a reused connection may reach the threshold.
+    # The driver prepares a statement once a connection has sent it often enough, which reuse makes
+    # likely. The pooler may then lose that statement.
+    if prepares:
         return Reuse(obstacle=Obstacle.PREPARED)
     # If sessions are shared, closing the connection would clean nothing.
     return Reuse(obstacle=Obstacle.POOLER) if may_own_session else Reuse(needs_same_settings=True)

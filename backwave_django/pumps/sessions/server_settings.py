@@ -25,11 +25,13 @@ class ServerSettings:
 
     def __init__(self, alias: str) -> None:
         self._alias = alias
+        #: The hosts and ports at which we have found a pooler.
         self._poolers: set[tuple[bytes, bytes]] = set()
         self.values = dict(SERVER_KEEPALIVE_SETTINGS)
         if get_config().cancel_sql:
             self.values[_CHECK_INTERVAL] = "500"
-        # This one would also end the session of a job that pauses while it reads a large result.
+        # ``tcp_user_timeout`` would also end the session of a job that pauses while it reads a
+        # large result.
         del self.values["tcp_user_timeout"]
 
     def apply(self, raw: Any) -> bool | None:
@@ -64,4 +66,5 @@ class ServerSettings:
             if name not in options
         )
         is_verified = self._alias in verified_session_poolers
+        # Behind a pooler that may share the session, no row matches, so nothing is set.
         return f"SELECT {is_direct}{calls} WHERE {is_direct} OR {is_verified}".encode()

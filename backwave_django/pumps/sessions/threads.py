@@ -31,6 +31,7 @@ def close_connections_on_thread_exit() -> None:
 
 
 def _track_connection(*, connection: BaseDatabaseWrapper, **_: object) -> None:
+    # This thread runs attempts, which release their own connections.
     if thread_connections.lend is not None:
         return
     if connection.vendor == "postgresql" and has_pool(connection.alias):
@@ -42,6 +43,7 @@ def _track_connection(*, connection: BaseDatabaseWrapper, **_: object) -> None:
     opened = vars(_local).setdefault("opened", _ThreadConnectionSet())
     if connection not in opened:
         opened.add(connection)
+        # Close the connection when the thread's set is freed, but not when the interpreter exits.
         weakref.finalize(opened, _close_unless_shared, connection, os.getpid()).atexit = False
 
 

@@ -42,6 +42,7 @@ def format_stacks(stacks: Iterable[tuple[str, Stack]]) -> str:
     headings: dict[Stack, str] = {}
     for heading, stack in stacks:
         own = _keep_frames_of_job(stack)
+        # Skip a stack that only repeats the innermost frames of an earlier one.
         if own and not any(shown[-len(own) :] == own for shown in headings):
             headings[own] = f"{heading}\n" if headings else ""
     shown = list(headings)[:_MAX_STACKS]
@@ -54,6 +55,7 @@ def format_stacks(stacks: Iterable[tuple[str, Stack]]) -> str:
 
 def parse_dump(dump: str) -> list[Stack]:
     """Return the stacks that ``faulthandler`` has written, that of the oldest thread first."""
+    # The dump lists the newest thread and the innermost frame first, so both are reversed.
     return [
         tuple(
             (file, int(line), name)
@@ -65,6 +67,7 @@ def parse_dump(dump: str) -> list[Stack]:
 
 @lru_cache(maxsize=256)
 def _keep_frames_of_job(stack: Stack) -> Stack:
+    """Return the frames from the job's own code inwards, without those of Backwave."""
     start = next((index for index, frame in enumerate(stack) if frame[0] == _RUNNER_PATH), 0)
     frames = (frame for frame in stack[start:] if not frame[0].startswith(BACKWAVE_PATH_PREFIX))
     return tuple(dropwhile(lambda frame: _is_plumbing(frame[0]), frames))
@@ -80,6 +83,7 @@ def _format_stack(stack: Stack, max_chars: int) -> str:
     inside_out = range(len(stack) - 1, 0, -1)
     last_of_project = next((each for each in inside_out if not is_library_file(stack[each][0])), 0)
     kept: dict[int, str] = {}
+    # These are the frames in order of importance, each once.
     for index in dict.fromkeys((0, last_of_project, *inside_out)):
         frame = _format_frame(*stack[index])
         if (max_chars := max_chars - len(frame)) < 0:

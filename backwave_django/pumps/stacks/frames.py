@@ -55,15 +55,16 @@ def read_task(task: asyncio.Task[Any]) -> Stack:
         for _ in range(_MAX_AWAITS):
             if awaited is None:
                 break
-            if (names := _ATTRIBUTES_BY_TYPE.get(type(awaited))) is None:
+            if (attributes := _ATTRIBUTES_BY_TYPE.get(type(awaited))) is None:
                 awaited = _unwrap(awaited)
             elif getattr(awaited, "cr_running", False):
                 frames += _list_frames_from(awaited.cr_frame)
                 break
             else:
-                if frame := getattr(awaited, names[0]):
+                frame_attribute, awaited_attribute = attributes
+                if frame := getattr(awaited, frame_attribute):
                     frames.append(frame)
-                awaited = getattr(awaited, names[1])
+                awaited = getattr(awaited, awaited_attribute)
     return _locate(frames)
 
 

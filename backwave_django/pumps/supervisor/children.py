@@ -71,7 +71,7 @@ class ChildProcess:
         #: The exit code that the child announced. A job function can exit with any code, even one
         #: that means something to the parent, but it announces none.
         self.announced_exit_code: int | None = None
-        #: Whether it announced that it has ended by its stop rule.
+        #: Whether it announced that it has ended by a stop condition, such as ``--drain``.
         self.is_done = False
         #: Whether its pumps have started.
         self.is_ready = False
@@ -156,9 +156,8 @@ class ChildProcess:
                 has_exited = self.wait(seconds=_POLL_INTERVAL_SECONDS)
                 self.silent_seconds += _POLL_INTERVAL_SECONDS
                 silent_polls += 1
-                if not (
-                    has_exited or silent_polls % _SILENT_POLLS_PER_BUSY_CHECK
-                ) and self._is_busy(self):
+                is_check_due = silent_polls % _SILENT_POLLS_PER_BUSY_CHECK == 0
+                if is_check_due and not has_exited and self._is_busy(self):
                     self.silent_seconds = 0.0
                 for message in channel.receive():
                     self.silent_seconds = 0.0
@@ -208,7 +207,7 @@ class ParentProcess:
         if sys.platform == "win32":
             self._socket = receive_socket(descriptor)
         else:
-            # A duplicate is closed in the jobs' own children.
+            # Unlike the original, a duplicate is not inherited by programs that jobs start.
             self._socket = socket.socket(fileno=os.dup(descriptor))
             os.close(descriptor)
         self._channel = Channel(self._socket)

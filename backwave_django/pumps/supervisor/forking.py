@@ -91,6 +91,7 @@ def _serve_fork_requests(requests: socket.socket, run: Callable[[int], int]) -> 
     ignored = (signal.SIGTERM, signal.SIGINT)
     handlers = {signum: signal.signal(signum, signal.SIG_IGN) for signum in ignored}
     gc.freeze()  # A collection in a fork would touch, and so copy, the pages of all objects.
+    # A request is one byte with two descriptors. None arrive once the supervisor has ended.
     while descriptors := socket.recv_fds(requests, 1, 2)[1]:
         with suppress(OSError):  # The supervisor sees that no pid arrives.
             if os.fork() == 0:
@@ -129,7 +130,8 @@ def _kill_if_orphaned(pid: int, reports: int) -> None:
         os.read(reports, 1)  # The supervisor writes nothing, so this returns when its end closes.
     if sys.platform == "linux":  # Only Linux is forked, and macOS may lack waitid().
         with suppress(ChildProcessError):
-            # The supervisor also closes its end after an exit, when the pid may be in use again.
+            # The supervisor also closes its end after an exit, when the pid may be in use again. In
+            # that case, ``waitid`` raises, and nothing is killed. Otherwise it has no effect.
             os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
             _kill_process_and_group(pid)
 
@@ -146,7 +148,7 @@ def _run_after_fork_hooks() -> None:
     Celery, Kombu and their result backends drop the connections of the parent this way.
     """
     # There is no public way to call them, other than to start a ``multiprocessing.Process``.
-    getattr(multiprocessing.util, "_run_after_forkers", bool)()
+    getattr(multiprocessing.util, "_run_after_forkers", lambda: None)()
 
 
 def _run_and_exit(work: Callable[[], int]) -> NoReturn:

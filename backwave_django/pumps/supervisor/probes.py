@@ -55,7 +55,7 @@ class HealthProbes:
         *,
         pids: Callable[[], Collection[int]],
         pumps: int,
-        is_replacing_child: Callable[[], bool] = bool,
+        is_replacing_child: Callable[[], bool] = lambda: False,
     ) -> None:
         self._get_pids = pids
         self._expected_pump_count = pumps
@@ -97,6 +97,7 @@ class HealthProbes:
             and view.pump.pid in pids
         ]
         healthy_count = sum(view.liveness in _HEALTHY_LIVENESS_STATES for view in views)
+        # While a process is being replaced, it is enough that all remaining pumps are healthy.
         is_ready = healthy_count >= self._expected_pump_count or (
             self._is_replacing() and healthy_count == len(views)
         )
@@ -139,13 +140,16 @@ class _ProbeServer(ThreadingHTTPServer):
         self.address_family = AF_INET6 if ":" in address[0] else AF_INET
         self._deadlines: dict[socket, datetime] = {}
         self._clock = SystemClock()
+        # The server creates a handler for each request, so ``probes`` goes into a subclass.
         super().__init__(address, type("Handler", (_ProbeRequestHandler,), {"probes": probes}))
 
     def verify_request(self, request: Any, _address: Any) -> bool:
+        """Start a new connection's time limit, and return whether there is room for it."""
         self._deadlines[request] = self._clock.now() + REQUEST_TIME
         return len(self._deadlines) <= MAX_CONNECTIONS
 
     def service_actions(self) -> None:
+        """Stop reading from clients whose time is up. The server's loop calls this regularly."""
         for request, deadline in self._deadlines.copy().items():
             if deadline <= self._clock.now():
                 with suppress(OSError):  # its thread may have closed it just now

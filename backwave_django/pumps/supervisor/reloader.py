@@ -47,6 +47,7 @@ def read_source_mtimes() -> dict[Path, float]:
     paths = set(iter_all_python_module_files())
     folders = {path.parent for path in paths if not is_library_file(str(path))}
     paths.update(path for folder in folders for path in folder.glob("*.py"))
+    # A missing job module gets the time 0, so that creating it counts as a change.
     mtimes = dict.fromkeys(_iter_job_module_paths(), 0.0)
     for path in paths.union(mtimes):
         try:
@@ -119,6 +120,7 @@ class Reloader:
                     continue
                 if isinstance(event, ChildProcess):
                     self._on_child_ended(event)
+                # Any other event is the number of a signal. A second signal kills the child.
                 elif self.is_draining:
                     kill_children((self._child,) if self._child else ())
                     return exit_code_for_signal(event)
@@ -170,6 +172,7 @@ class Reloader:
             self._start_child()
         elif child.announced_exit_code in {EXIT_DRAINED, EXIT_JOBS_ABANDONED}:
             self._is_done = True
+            # A child that has not met a stop condition was asked to shut down.
             self.is_draining = not child.is_done
         else:
             logger.error("the process exited with code %s, waiting for a change", child.code)

@@ -1,4 +1,8 @@
-"""``--processes N``: a parent that keeps N children running."""
+"""``--processes N``: a parent that keeps N children running.
+
+A *pool* is Celery's prefork pool, and ``plan.prefork`` is set for one. A *slot* here is the place
+of one child process, not of a job.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ _MIN_SILENCE_BEFORE_KILL_SECONDS: Final = 5.0
 _START_TIMEOUT_SECONDS: Final = 300.0
 #: A child that is not frozen ends within this time after its ``SHUTDOWN_TIMEOUT``.
 _EXIT_GRACE_SECONDS: Final = 5.0
-#: The exit codes of an orderly stop: on a shutdown request, or by a stop rule.
+#: The exit codes of an orderly stop: on a shutdown request, or by a stop condition.
 _GRACEFUL_EXIT_CODES: Final = frozenset({EXIT_DRAINED, EXIT_JOBS_ABANDONED})
 
 
@@ -65,7 +69,8 @@ class ProcessSlot(Struct, eq=False):
     )
     #: Children in a row that died while they loaded the project, which can take long.
     failed_starts: int = 0
-    #: Whether the pumps of one of its children have started. Short-lived ones seldom overlap.
+    #: Whether the pumps of any of its children have ever started. This is remembered, because
+    #: short-lived children are seldom all ready at the same time.
     was_ready: bool = False
 
     def should_give_up_after_death(self, *, at: float, had_started: bool = True) -> bool:
@@ -131,18 +136,18 @@ class Supervisor:
 
         With ``ends_process``, later signals are ignored, because the caller exits with this code.
         """
-        is_main = self._plan.prefork is not None
+        is_pool = self._plan.prefork is not None
         worker_context = (
             registry.worker_lifecycle(is_main=True, runs_tasks=False)
-            if is_main
-            else nullcontext(bool)
+            if is_pool
+            else nullcontext(lambda: None)
         )
         # A pool dies with this process, so a closed terminal must not end it abruptly.
         signals = StopSignals(
             on_first=self.drain,
             on_repeat=self._events.put,
             ends_process=ends_process,
-            on_hangup=is_main,
+            on_hangup=is_pool,
         )
         with signals, worker_context as announce_shutdown:
             while True:
@@ -162,7 +167,7 @@ class Supervisor:
                 if isinstance(event, ChildProcess):
                     self._on_child_ended(event)
                 # A Celery worker keeps waiting after a second SIGTERM, however late it comes.
-                elif event is not None and (event == signal.SIGINT or not is_main):
+                elif event is not None and (event == signal.SIGINT or not is_pool):
                     self._is_stopping_now = True
                     kill_children(self._running_children())
                     return exit_code_for_signal(event)
@@ -203,6 +208,7 @@ class Supervisor:
             self._manager.ready()
         started = (child for child in self._running_children() if child.has_reported)
         overdue = {child for child in started if child.silent_seconds >= _REPORT_OVERDUE_SECONDS}
+        # Pings stop while a child that was overdue at the last ping is still overdue.
         self._overdue_children &= overdue
         if not self._overdue_children:
             self._manager.report_alive()
@@ -289,6 +295,7 @@ class Supervisor:
             self._exit_codes.append(EXIT_HALTED)
             self._begin_graceful_shutdown()
             return
+        # In a pool, a job may kill its process, so the child is replaced at once and without limit.
         if self._plan.prefork is not None and child.has_reported:
             slot.failed_starts = 0
             slot.start_at = self._clock.monotonic()
@@ -304,11 +311,12 @@ class Supervisor:
             return
         self._exit_codes.append(child.announced_exit_code or EXIT_DRAINED)
         if self._plan.stop.max_jobs is not None:
-            self._ends_when_idle = True  # Idle children would wait for their counts forever.
+            self._ends_when_idle = True  # Idle children might never reach ``--max-jobs``.
             for other in self._running_children():
                 other.end_when_idle()
 
     def _schedule_restart_or_give_up(self, slot: ProcessSlot, *, had_started: bool) -> None:
+        # A pool that has once started never gives up. Each failed start adds a second of delay.
         if self._plan.prefork is not None and slot.was_ready:
             slot.start_at = self._clock.monotonic() + min(
                 slot.failed_starts, _MAX_RESTART_DELAY_SECONDS
@@ -352,6 +360,7 @@ class Supervisor:
 
 def _is_database_down() -> bool:
     try:
+        # This only reads the database's clock, and any time is true.
         return not read_with_timeout(bool)
     except DATABASE_UNAVAILABLE_ERRORS:
         return True
