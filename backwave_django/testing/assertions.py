@@ -105,6 +105,7 @@ def _decode_call(job_type: Any, job_id: UUID, payload: str, version: int) -> Nam
         return _bind_argument_names(job_type, args, kwargs)
     request = args[0].to_celery_request(job_type.task, job_id)  # from Celery's message
     call = _bind_argument_names(job_type, request.args, request.kwargs)
+    # If a Celery message has any secret, all of its arguments are masked.
     return call._replace(secret=call.arguments) if SECRET_TAG in payload else call
 
 

@@ -36,9 +36,11 @@ class VirtualClock:
             def __instancecheck__(cls, instance: object) -> bool:
                 return isinstance(instance, datetime)
 
-        # The function itself stays, because fields and other modules hold references to it.
+        # We replace the ``datetime`` class that ``timezone.now`` calls. That function itself stays,
+        # because fields and other modules hold references to it.
         stand_in = StandInMeta("datetime", (datetime,), {"now": staticmethod(now)})
         # freezegun caches what to replace in a module until the module's set of names changes.
+        # ``backwave_clock`` is added only to make that happen.
         return mock.patch.multiple(timezone, datetime=stand_in, backwave_clock=self, create=True)
 
     def move_to(self, instant: datetime) -> None:

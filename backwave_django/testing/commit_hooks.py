@@ -27,6 +27,8 @@ class _RunOnceCallback:
         self.is_from_step = current_remembered_call.get() is not None
         self.is_from_atomic_step = is_in_atomic_step.get()
         self.job_context = _find_context_at_commit()
+        #: Returns the context manager in which the callback runs; see
+        #: ``wrap_pending_outside_steps``.
         self.open_context: Callable[[], AbstractContextManager[object]] = nullcontext
         update_wrapper(self, function, updated=())
 

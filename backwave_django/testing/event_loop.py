@@ -30,10 +30,12 @@ class InlineSyncCallRunner:
     """Runs the ``sync_to_async`` calls of async jobs on the test's own thread and connections."""
 
     def __init__(self) -> None:
+        #: Executors that have a call to run, and finally the attempt's end, in a list of one.
         self._events: SimpleQueue[SyncCallExecutor | list[AttemptEnded]] = SimpleQueue()
 
     def new_sync_calls(self) -> SyncCallExecutor:
         """Return the executor for the synchronous calls of one attempt."""
+        # This object stands in for both the threads and the connections of a real pump.
         return SyncCallExecutor(self, self)
 
     def run(self, attempts: AttemptRunner, assignment: Assignment) -> AttemptEnded:

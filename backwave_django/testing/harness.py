@@ -153,6 +153,8 @@ class Harness:
             exits.enter_context(override_clock(self._using, self._clock.now))
             if self._virtual_now:
                 exits.enter_context(self._clock.patch_timezone_now())
+            # Let code that waits for a job advance the virtual time. The inner call installs that
+            # hook now, and returns the previous ports, which the callback restores.
             exits.callback(
                 ports.swap_ports,
                 ports.swap_ports(replace(ports.get_ports(), advance=self._advance_until)),
@@ -375,7 +377,9 @@ class Harness:
     def _run_commit_callbacks(self) -> None:
         """Run the ``on_commit`` callbacks of the test, which may enqueue jobs."""
         self._check_open()
-        for error, _is_from_atomic_step in () if self._is_running else self._hooks.run():
+        if self._is_running:
+            return  # A job is calling the harness, and its callbacks run after its attempt.
+        for error, _is_from_atomic_step in self._hooks.run():
             raise error
 
     def _run_due_jobs(self, run: AttemptFunction) -> int:
@@ -401,7 +405,8 @@ class Harness:
                         run=run,
                         progress=self._attempts.progress,
                     ).run()
-                # A job of one group may have enqueued a job for another.
+                # A job of one group may have enqueued a job for another, so go round again until
+                # nothing runs. That is needless with only one group, or if the pumps only crash.
                 if (
                     attempt_count == previous_count
                     or len(groups) == 1

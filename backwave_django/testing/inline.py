@@ -261,6 +261,7 @@ class InlineAttemptRunner:
         The job's ``CARRY`` values, such as its tenant, apply while the callbacks run.
         """
         with ExitStack() as stack:
+            # As during the attempt, the callbacks must know which observers have caused this job.
             if OBSERVER_TAG_PREFIX in job.tags:
                 stack.callback(
                     causing_observers.reset,

@@ -116,10 +116,11 @@ class InlinePump:
         self._has_crashed = False
 
     def run(self) -> int:
-        """Run all due jobs, and return the running total of attempts, earlier rounds included."""
+        """Run all due jobs, and return the number of attempts, including those of earlier pumps."""
         self._store.forget_state()  # Each real pump has a connection of its own.
         self._client.register()
-        # The driver would wait until its peers have had the time to renew; here there are none.
+        # Expire the leases here. The driver would first give other pumps the time to renew theirs,
+        # but a harness has no other pumps.
         while self._store.expire_leases(limit=SWEEP_BATCH, now=self._clock.now()).full:
             continue
         self._handle_event(e.InboxEmpty())

@@ -1,4 +1,8 @@
-"""Warns of a replay that sends mail again, or gathers other calls than its first attempt did."""
+"""Warns of a replay that sends mail again, or gathers other calls than its first attempt did.
+
+An *effect* is something that a job does outside a step, such as sending mail, and that each replay
+therefore repeats.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -30,6 +34,7 @@ from backwave_django.testing.commit_hooks import OnCommitEmulator
 
 #: The arguments have not been validated yet, so they may contain themselves.
 _MAX_DEPTH: Final = 6
+#: Lists, tuples and their iterators. A copy of one can be read without using up the original.
 _REPEATABLE_SOURCES: Final = (list, tuple, type(iter([0])), type(iter(())))
 
 
@@ -77,7 +82,8 @@ def _warn_of_effects(job: LeasedJob, wait_name: str, effects: set[str]) -> Itera
 def _summarize_calls(calls: object) -> object:
     """Describe a gather's calls, or the sources of their iterator, without advancing it."""
     iterators = find_source_iterators(calls).values()
-    # From Python 3.15 on, a generator expression holds its first iterable, not an iterator of it.
+    # ".0" is the variable in which a generator expression holds its source. From Python 3.15 on,
+    # that is its first iterable, not an iterator of it.
     iterables = [getgeneratorlocals(each).get(".0") for each in iterators if isgenerator(each)]
     return [
         _extract_ids(list(copy(each))) if isinstance(each, _REPEATABLE_SOURCES) else _measure(each)

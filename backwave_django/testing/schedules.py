@@ -17,10 +17,13 @@ from backwave_django.store.schedules.rows import (
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.store import DatabaseStore
 
+# Only a schedule that code has saved at run time has a ``shape``. Those are read only when they are
+# due, and all others always.
 _SELECT_CHOSEN_SCHEDULES: Final = build_active_schedules_query(
     "(s.name {any:chosen} OR s.wire_name {any:chosen}) AND (s.shape = '' OR s.next_at <= %(now)s)"
     " ORDER BY s.next_at, s.name"
 )
+# ``due_at = created_at`` means that the job was enqueued without a delay.
 _BACKDATE_JOBS: Final = Statement(
     "UPDATE {job} SET due_at = %(now)s, created_at = %(now)s"
     " WHERE state IN ('scheduled', 'awaiting') AND due_at > %(now)s AND due_at = created_at"
