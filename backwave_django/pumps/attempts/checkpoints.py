@@ -23,7 +23,7 @@ from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner, warn_on_other_database_writes
-from backwave_django.pumps.attempts.transaction_errors import is_temporary, name_likely_cause
+from backwave_django.pumps.attempts.transaction_errors import name_likely_cause
 from backwave_django.pumps.reporting.variables import log_error_without_secrets
 from backwave_django.store.opening import open_job_transaction
 from backwave_django.store.sql.faults import is_access_error, is_outage
@@ -81,19 +81,22 @@ class LeasedCheckpoints:
         Otherwise the job could catch the error, and undo a step that a replay finds finished.
         """
         job = self._assignment.job
-        is_committing = False
+        wrapper = connections[self._store.executor.using]
+        committing_on = None
         committed: list[bool] = []
         try:
             with self.transaction():
                 # This callback comes first, because those of the step may raise.
                 transaction.on_commit(lambda: committed.append(True), self._store.executor.using)
                 yield
-                is_committing = True
+                committing_on = wrapper.connection
         except Exception as error:
             if committed:
                 message = "job %s: committed step %r, but an on_commit callback failed"
                 log_error_without_secrets(message, job.job_id, name, error=error, job=job)
-            elif is_committing and is_temporary(error):
+            elif committing_on is not None and wrapper.connection is not committing_on:
+                # Django drops a connection that has broken. On any other, the server has answered,
+                # so the error is a plain failure of the step.
                 self._confirm_commit(name, error)
             else:
                 raise

@@ -6,9 +6,9 @@ from contextlib import suppress
 
 import pytest
 from asgiref.sync import sync_to_async
-from django.contrib.auth.models import Group
+from django.contrib.auth.models import Group, User
 from django.core.mail import send_mail
-from django.db import IntegrityError, connection, transaction
+from django.db import IntegrityError, OperationalError, connection, transaction
 
 import backwave_django as backwave
 from backwave_django.core.groups import PumpStopConditions
@@ -241,3 +241,27 @@ def test_job_that_cancels_a_step_too_late_continues_with_its_result():
             return "gave up"
 
     assert (run_on_pump(body).output, bookings()) == ("booking", ["booking"])
+
+
+@pytest.mark.database("postgresql")
+@pytest.mark.django_db(transaction=True)
+def test_commit_that_the_server_refuses_is_an_error_of_the_step():
+    group = Group.objects.create(name="guests")
+    calls = []
+
+    def add_guest():
+        calls.append(User.objects.create(username="ada").groups.add(group))
+
+    def body():
+        try:
+            ctx().remember_atomic("add", add_guest)
+        except OperationalError as error:
+            return str(error)
+
+    with temporary_job_type(body) as job:
+        handle = job.enqueue()
+    with transaction.atomic():
+        Group.objects.select_for_update().get()  # The commit waits for it, to check a foreign key.
+        with RunningNode(stop=PumpStopConditions(max_jobs=1), LEASE_DURATION=12) as node:
+            node.join()
+    assert ("lock timeout" in str(handle.refresh().output), len(calls)) == (True, 1)

@@ -130,16 +130,16 @@ class StepScheduler:
 
     async def remember_atomic(self, name: str, make_call: Callable[[], T], site: CallSite) -> Any:
         """Return the saved result of ``name``, or commit ``make_call()`` with it, on a thread."""
-        committed = Event()
-        run = partial(self._run_call_atomically, make_call=make_call, committed=committed)
+        call_has_ended = Event()
+        run = partial(self._run_call_atomically, make_call=make_call, call_has_ended=call_has_ended)
         with self._cancel_job_if_attempt_ends():
             try:
                 return await self._replay_or_run_call(name, run, site)
             except asyncio.CancelledError:
-                # If the job saw its cancellation succeed, it would take a committed step for
-                # undone. A new run sees the step's result instead, as every later run will.
+                # The cancellation came too late for a rollback. If the job saw it succeed, the job
+                # would take the step for undone. A new run sees how the step has really ended.
                 is_ending = self._signals.cancel_reason or self._checkpoints.ending_error
-                if committed.is_set() and not is_ending:
+                if call_has_ended.is_set() and not is_ending:
                     restart = Released(f"step {name!r} was cancelled while it was committing")
                     raise self._checkpoints.record_ending_error(restart) from None
                 raise
@@ -235,7 +235,7 @@ class StepScheduler:
         return result
 
     async def _run_call_atomically(
-        self, call: RememberedCall, make_call: Callable[[], T], committed: Event
+        self, call: RememberedCall, make_call: Callable[[], T], call_has_ended: Event
     ) -> T:
         task = _get_current_task()
         was_rolled_back = False
@@ -249,14 +249,12 @@ class StepScheduler:
                 if task.cancelling():
                     was_rolled_back = True
                     raise _RollBack
-
-        def run_step() -> T:
-            result = self._calls.run_atomically(call, call_or_roll_back)
-            committed.set()
-            return result
+                call_has_ended.set()
 
         try:
-            return await self._run_database_call(run_step)
+            return await self._run_database_call(
+                self._calls.run_atomically, call, call_or_roll_back
+            )
         except asyncio.CancelledError:
             if was_rolled_back:
                 self._on_call_cancelled(call)
