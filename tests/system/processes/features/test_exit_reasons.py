@@ -7,11 +7,18 @@ import pytest
 from backwave_django.models import Pump
 from tests.system.processes.app import jobs
 
+LONG = pytest.mark.cost("long")
+
 
 @pytest.mark.platform("posix")
 @pytest.mark.parametrize(
     ("name", "options"),
-    [("SIGTERM", []), ("SIGINT", []), ("SIGTERM", ["--processes=2"]), ("SIGTERM", ["--reload"])],
+    [
+        ("SIGTERM", []),
+        pytest.param("SIGINT", [], marks=LONG),
+        pytest.param("SIGTERM", ["--processes=2"], marks=LONG),
+        pytest.param("SIGTERM", ["--reload"], marks=LONG),
+    ],
 )
 def test_idle_worker_names_the_signal(runner, name, options):
     worker = runner.runpumps(*options)
@@ -21,7 +28,10 @@ def test_idle_worker_names_the_signal(runner, name, options):
     assert worker.log.count(f"received {name}, shutting down") == 1
 
 
-@pytest.mark.parametrize("option", ["--drain", "--once", "--max-jobs=1"])
+@pytest.mark.parametrize(
+    "option",
+    ["--drain", pytest.param("--once", marks=LONG), pytest.param("--max-jobs=1", marks=LONG)],
+)
 def test_worker_names_the_option_that_ends_it(runner, option):
     jobs.noop.enqueue()
     worker = runner.runpumps(option)

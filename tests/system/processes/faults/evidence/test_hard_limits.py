@@ -59,6 +59,7 @@ def test_option_in_the_settings_gives_a_job_its_process(runner):
 
 
 @pytest.mark.database("postgresql")
+@pytest.mark.cost("long")
 def test_process_ends_while_its_pump_waits_for_the_database(runner, proxy):
     jobs.hard.options(timeout=5).enqueue("socket")
     runner.runpumps(environ={"DATABASE_URL": proxy.url}, LEASE_DURATION=3600)

@@ -17,12 +17,14 @@ def test_sample_does_not_break_the_snapshot_of_an_atomic_job(runner, own_server)
     assert Outcome.objects.get().kind == "succeeded"
 
 
+@pytest.mark.cost("long")
 def test_atomic_job_is_sampled_when_its_lease_is_renewed(runner):
     jobs.book.enqueue()
     runner.start_pump(LEASE_DURATION=30)
     runner.until(Lease.objects.filter(stack__contains="in book").exists)
 
 
+@pytest.mark.cost("long")
 def test_characters_that_the_database_lacks_are_escaped(runner, own_server, postgres_server):
     name = f"{own_server.name}_latin1"
     with admin_session(own_server.url) as session:

@@ -10,7 +10,9 @@ from tests.system.processes.faults.steps import jobs
 pytestmark = pytest.mark.database(each=True)
 
 BOTH_KINDS = pytest.mark.parametrize(
-    "job", [jobs.sync_booking, jobs.async_booking], ids=["sync", "async"]
+    "job",
+    [jobs.sync_booking, pytest.param(jobs.async_booking, marks=pytest.mark.cost("long"))],
+    ids=["sync", "async"],
 )
 
 
