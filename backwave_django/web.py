@@ -58,7 +58,8 @@ def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
     The pumps start with the first request that a process serves, so they start after the server
     has forked, and once in each process. A server that speaks ASGI's lifespan protocol starts them
     before the first request. They stop claiming jobs when the server is asked to stop. Running jobs
-    may finish within ``SHUTDOWN_TIMEOUT``, and keep their leases until its last request is over.
+    may finish within ``SHUTDOWN_TIMEOUT``, and keep their leases until the server has finished
+    its last request.
 
     Raises ``ConfigurationError`` if a group does not exist.
 

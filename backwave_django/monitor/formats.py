@@ -108,7 +108,7 @@ def to_local_time(at: datetime) -> datetime:
     """Return an instant in the user's time zone; in UTC if that zone has no such date."""
     try:
         return timezone.localtime(at)
-    except OverflowError:  # the year 9999 ends earlier in UTC than in the west
+    except OverflowError:  # The local date would be outside the years 1 to 9999.
         return at
 
 

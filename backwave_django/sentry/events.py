@@ -134,9 +134,11 @@ def report_failure_outside_attempt(job: EndedJob) -> None:
     if not should_report_failure(job.wire_name, is_final=True):
         return
     failure = Failure(job.error_class or job.cause, job.message or "")
+    # Some causes have a fixed description. A job that was interrupted too often is described by its
+    # last error instead, and needs a fixed description only if that error has no message.
     if not job.is_interrupted_too_often:
         failure = _FAILURE_BY_CAUSE.get(job.cause, failure)
-    elif not job.message:  # Otherwise its last error says why.
+    elif not job.message:
         failure = Failure(INTERRUPTION_ERROR_CLASS, "the job was interrupted too often")
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()

@@ -131,14 +131,16 @@ class AttemptMasker(Struct):
         )
 
     def _mask_variables(self, event: Any) -> None:
+        """Mask or remove the local variables in the event's stack frames."""
         hides_variables = self.secrets.hides_variables
         has_secrets = hides_variables or not self.secrets.is_empty
         if has_secrets and event.keys().isdisjoint({"exception", "stacktrace"}):
             # Otherwise ``attach_stacktrace`` would add the current stack, after all processors.
+            # The SDK adds no stack to an event that already has a "threads" field.
             event.setdefault("threads", {"values": []})
         for frame in _iter_frames(event):
             if (variables := frame.pop("vars", None)) is not None and not hides_variables:
-                frame["vars"] = self._mask_value(variables)
+                frame["vars"] = self._mask_free_data(variables)
 
     def mask_fields(self, part: Any) -> Any:
         """Return a masked copy of an event, span, log or metric, or of a part of one."""
@@ -149,14 +151,16 @@ class AttemptMasker(Struct):
         return self._mask_string(part) if isinstance(part, str) else part
 
     def _mask_field(self, name: str, value: Any) -> Any:
+        """Mask one field of Sentry's structure, in the way that suits the field's name."""
         if name in _PROTOCOL_FIELDS or name == "stacktrace":
             return value
         if name == "contexts":
+            # Contexts are free data, except that "trace" has protocol fields that must stay valid.
             trace = {"trace": self.mask_fields(value["trace"])} if "trace" in value else {}
-            return self._mask_value(value) | trace
+            return self._mask_free_data(value) | trace
         if name == "attributes":
             return {key: self._mask_attribute(key, item) for key, item in value.items()}
-        return self._mask_value(value) if name in _FREE_FIELDS else self.mask_fields(value)
+        return self._mask_free_data(value) if name in _FREE_FIELDS else self.mask_fields(value)
 
     def _mask_attribute(self, name: str, value: object) -> object:
         """Mask an attribute of a span.
@@ -165,9 +169,14 @@ class AttemptMasker(Struct):
         """
         if isinstance(value, str) and is_secret(name):
             return MASK
-        return self._mask_value(value)
+        return self._mask_free_data(value)
 
-    def _mask_value(self, value: object) -> Any:
+    def _mask_free_data(self, value: object) -> Any:
+        """Mask the secrets in strings, and every value that has a secret-looking name.
+
+        This is for data whose keys the project chooses. In contrast, ``mask_fields`` walks Sentry's
+        own structure, where it masks no field for its name and leaves the protocol's fields alone.
+        """
         return mask_secrets(value, self._mask_string)
 
     def _mask_string(self, text: str) -> str:

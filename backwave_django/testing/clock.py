@@ -40,7 +40,7 @@ class VirtualClock:
         # because fields and other modules hold references to it.
         stand_in = StandInMeta("datetime", (datetime,), {"now": staticmethod(now)})
         # freezegun caches what to replace in a module until the module's set of names changes.
-        # ``backwave_clock`` is added only to make that happen.
+        # ``backwave_clock`` is a new name, whose only purpose is to invalidate that cache.
         return mock.patch.multiple(timezone, datetime=stand_in, backwave_clock=self, create=True)
 
     def move_to(self, instant: datetime) -> None:

@@ -65,13 +65,18 @@ class ReplayWatcher:
             return
         if self._first_calls.get((job.job_id, name), summary) != summary:
             warn_of_mistake(CHANGED_CALLS_WARNING, job.wire_name, name)
-        # In a TestCase, the callbacks from before this wait run only after the attempt.
+        # The wait itself warns of the effects so far, such as mail that the job has sent directly.
+        # But in a TestCase, the ``on_commit`` callbacks that the job has registered before this
+        # wait run only after the attempt. So each of those callbacks gets a check of its own.
         self._hooks.wrap_pending_outside_steps(partial(_warn_of_effects, job, name, effects))
 
 
 @contextmanager
 def _warn_of_effects(job: LeasedJob, wait_name: str, effects: set[str]) -> Iterator[None]:
-    """Warn that the replay has repeated whatever the block adds to ``effects``."""
+    """Warn of each effect of the ``on_commit`` callback that runs inside the block.
+
+    ``effects`` is the attempt's own set, to which ``note_effect`` adds while the callback runs.
+    """
     effects.clear()
     with _watch_mail():
         yield
@@ -80,7 +85,12 @@ def _warn_of_effects(job: LeasedJob, wait_name: str, effects: set[str]) -> Itera
 
 
 def _summarize_calls(calls: object) -> object:
-    """Describe a gather's calls, or the sources of their iterator, without advancing it."""
+    """Return a summary of a gather's calls, only for comparison with that of another attempt.
+
+    ``calls`` may be a generator, which must not be advanced. So the summary also covers the
+    iterators that it reads from, and the iterables that generator expressions loop over. Each of
+    these contributes the IDs in its items if it can be read twice, and otherwise its length.
+    """
     iterators = find_source_iterators(calls).values()
     # ".0" is the variable in which a generator expression holds its source. From Python 3.15 on,
     # that is its first iterable, not an iterator of it.

@@ -165,6 +165,7 @@ class JobPageBuilder:
             "relations": self._build_relations(),
             **self._parts_context(),
             "log": self._audit_log_entries(clock),
+            # Whether the page reveals sensitive values. It is unrelated to ``DependencyRow.open``.
             "open": self._may_see_sensitive,
             "buttons": self._admin.get_action_buttons(
                 self._request, JobSelection.from_jobs([job]), job
@@ -383,12 +384,15 @@ def _render_step_result(step: monitor.DurableStepView, secrets: JobSecrets) -> s
     prefix = step.result
     if prefix in {"", "null"}:
         return ""
+    # A number is passed as one, because a name such as "tokens" masks a string but not a count.
     if is_secret(step.name, int(prefix) if prefix.isdecimal() else prefix):
         return MASK
     if len(prefix) < MAX_RESULT_PREVIEW_CHARS:
         return redaction.render_masked_values(prefix, mask_string=secrets.mask)
     # A prefix cannot be decoded, so it is shown as it is stored. The cut may be inside a secret,
-    # which nothing would recognize then.
+    # which nothing would recognize then. The job's own secrets may contain spaces, so if it has
+    # any, drop the whole string that was cut. Any other job can still have a value that looks like
+    # a secret, such as a token, so drop the word that was cut.
     pattern = _BEFORE_LAST_WORD if secrets.is_empty else _BEFORE_UNCLOSED_STRING
     kept = pattern.match(prefix)
     return secrets.mask(kept[0] if kept else "") + "…"

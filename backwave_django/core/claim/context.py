@@ -46,9 +46,10 @@ class ClaimContext:
 
         A short-lived pump lists more, because it ends before its scans would find them.
         """
-        # Only a pump that ends after a few jobs has a ``turn_offset``. By default, the limits below
-        # grow in the order ``lookahead``, ``page``, ``max_subqueues``.
+        # Only a pump that ends after a few jobs has a ``turn_offset``.
         is_short_lived = bool(self.request.turn_offset)
+        # By default, ``lookahead`` is the smallest of these limits, and ``max_subqueues`` the
+        # largest. A short-lived pump gets the next larger limit, and so does a list of shares.
         if one_per_share:
             limit = self.tuning.max_subqueues if is_short_lived else self.tuning.page
         else:

@@ -48,7 +48,8 @@ class AttemptUsage(Enum):
     NEVER_STARTED = auto()
 
 
-#: Every kind has a line here, whatever state follows. All stores go by the two sets below.
+#: Every kind has a line here, whatever state follows. The stores do not read this table, but the
+#: sets of kinds below it.
 ATTEMPT_USAGE_BY_KIND: Final[dict[OutcomeKind, AttemptUsage]] = {
     OutcomeKind.SUCCEEDED: AttemptUsage.RETURNED,
     OutcomeKind.FAILED: AttemptUsage.USED,
@@ -156,7 +157,8 @@ class Outcome(NamedTuple):
     is_interruption: bool = False
     #: Whether that interruption also adds to the count of blamed ones.
     is_blamed: bool = False
-    #: The period of the policy's ``max_age``. It replaces the job's if this end uses an attempt.
+    #: The period of the policy's ``max_age``. If this outcome uses up an attempt, these two times
+    #: replace the ones that are stored with the job.
     retrying_since: datetime | None = None
     retry_until: datetime | None = None
 

@@ -10,8 +10,8 @@ Decimal, UUID, bytes, and ``OutcomeEvent``. There are four deliberate exceptions
 - A member of Django's choices comes back as its value, as it does from a model's field.
 - A database that re-orders the keys of JSON objects gives a dict back in its own order.
 
-``values`` adds dataclasses, enums and models. Here they are decoded as plain data, so that pages,
-masks and searches need none of their classes.
+The ``values`` module adds dataclasses, enums and models. Here they are decoded as plain data, so
+that pages, masks and searches need none of their classes.
 
 The text is JSON that every supported database can store, ``jsonb`` included, and holds neither NUL
 nor lone surrogates. Each writer receives the number of bytes left, and stops when none remain, so a
@@ -347,6 +347,7 @@ def _write_unregistered_type(value: Any, depth: int, bytes_left: int) -> str:
 
 
 def _is_plain_django_choice(value: object) -> bool:
+    """Return whether this is a member of Django's choices, and no fallback writer would get it."""
     return issubclass(type(value), Choices) and tags.fallback_writer.get() is None
 
 

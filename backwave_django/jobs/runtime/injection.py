@@ -78,8 +78,8 @@ def service(kind: object = None, /) -> Any:
     If the factory is a generator, the code after its ``yield`` runs when the attempt ends.
 
     A job type that is a class gets a new instance for each attempt, unless you register a factory
-    or a value for it. Calling the class creates an instance only in your ``SERVICES`` function and
-    in factories. Anywhere else, it runs the job.
+    or a value for it. To let you build that instance yourself, calling the class inside a factory
+    or your ``SERVICES`` function creates an instance. Anywhere else, calling it runs the job.
 
     >>> from decimal import Context
     >>> @backwave.job("digits")

@@ -47,6 +47,7 @@ class Command(DatabaseCommand):
                 f"Resumed job type {name}." if was_paused else f"Job type {name} is not paused."
             )
             return
+        # ``undo`` accepts the name of a paused queue even if that name looks like a typo.
         queue = resolve_queue_option(self, options, undo=True)
         operations.resume(queue, actor=actor_from_options(options), now=now)
         self.stdout.write(f"Resumed queue {queue}.")

@@ -79,13 +79,17 @@ _IDENTIFIER_START: Final = (
 )
 _IDENTIFIER_END: Final = rf"(?:(?!-?{_IDENTIFIER_CHAR}|\.\d)|(?=T\d\d:))"
 #: The start of an email address. In JSON, the ``n`` of a line break is no part of it.
+#: The first alternative is a position that follows no character of an address, and is not between
+#: the backslash and the letter of an escape. The second is the position just after such an escape.
 _EMAIL_ADDRESS_START: Final = (
     rf"(?:(?<!{_IDENTIFIER_CHAR})(?<![.+-])(?!(?<=[^\\]\\)[nrt])|(?<=\\[nrt]))"
 )
 _DIGITS_IN_TIME: Final = 2
 #: The start of a UUID or a hash, which people search for by its first characters.
 _UUID_OR_HASH_LOOKAHEAD: Final = r"(?=[0-9a-f]{8}(?:-[0-9a-f]{4}-[0-9a-f-]{22}|[0-9a-f]{16}))"
-#: The differences that a search ignores: kinds of quotes, whitespace and separators.
+#: The differences that a search ignores: kinds of quotes, whitespace and separators. Each key
+#: matches punctuation in the search, and its value matches what a job may have in that place. The
+#: two are the same where one pattern already covers every spelling.
 _LENIENT_PUNCTUATION_PATTERNS: Final = {
     rf"{_QUOTE_PATTERN}?,\s*{_QUOTE_PATTERN}?": rf"{_QUOTE_PATTERN}?,\s*{_QUOTE_PATTERN}?",
     _NAME_VALUE_SEPARATOR: _NAME_VALUE_SEPARATOR,
@@ -98,9 +102,10 @@ _LENIENT_PUNCTUATION_PATTERNS: Final = {
 class SearchFilter:
     """A filter that finds jobs by a search string, by an error message, or by both.
 
-    A job passes if it has all words of ``text``, or matches the condition ``named``. ``message`` is
-    the hash of an error message (``hash_error_message``). Raises ``InvalidOption`` for impossible
-    values.
+    A job passes if it has all words of ``text``, or matches the condition ``named``. That
+    condition selects the jobs that the text identifies directly, as by an ID or a unique key.
+    ``message`` is the hash of an error message (``hash_error_message``). Raises ``InvalidOption``
+    for impossible values.
 
     ``skipped`` collects the names of the masked arguments of the jobs that did not pass.
     """
@@ -115,7 +120,7 @@ class SearchFilter:
         text = text.removeprefix(f"{_TRUNCATION_MARK}, ").replace(f'"{MASK}"', '""')
         self._text = text
         self._message_hash = message
-        # The job of a Celery task is about the task's ID.
+        # The job of a Celery task has the task's ID in its ``about`` column.
         task_ids = sorted({text, str(parse_id_or_none(text) or text)})
         is_task = Q(about__in=task_ids, wire_name__startswith=CELERY_JOB_PREFIX)
         self._name_condition = is_task | (named or Q())
@@ -140,8 +145,7 @@ class SearchFilter:
         The rows are annotated with the values that ``accepts`` needs.
         """
         # ``said``, ``raised`` and ``traced`` are the message, class and traceback of the last
-        # error. ``start`` and ``returned`` are the beginnings of the payload and the output, and
-        # ``both`` joins these two.
+        # error.
         jobs = jobs.annotate(said=last_error_expression("message"))
         if self._message_hash:
             jobs = jobs.filter(fingerprint__isnull=False)
@@ -151,6 +155,7 @@ class SearchFilter:
         full_error = Concat(
             "error_class", Value(": "), "message", "traceback", output_field=TextField()
         )
+        # Pages show an object's class under ``CLASS_KEY``, but the stored JSON has no such key.
         stored_text = self._text.replace(CLASS_KEY, " ")
         # Split at the characters that JSON may write differently, and keep the three longest words.
         # JSON stores those as they are. Each may be in the job's values or in its error.
@@ -162,19 +167,25 @@ class SearchFilter:
             has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
             if _TRUNCATION_MARK not in self._text and _ends_with_whole_number(word):
                 pattern += "(?:[^0-9]|$)"
-            has_words &= Q(both__regex=pattern) | (Q(fingerprint__isnull=False) & Q(has_error))
+            has_words &= Q(payload_and_output__regex=pattern) | (
+                Q(fingerprint__isnull=False) & Q(has_error)
+            )
         jobs = jobs.annotate(
             raised=last_error_expression("error_class"),
             traced=last_error_expression("traceback"),
-            start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL + 1),
-            returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL + 1),
+            payload_start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL + 1),
+            output_start=Left("output", _MAX_CHARS_SEARCHED_IN_SQL + 1),
             is_named=self._name_condition,
-        ).alias(both=Concat("start", "returned", output_field=TextField()))
+        ).alias(
+            payload_and_output=Concat("payload_start", "output_start", output_field=TextField())
+        )
         # A value is too long for SQL if one more character of it makes a difference.
-        is_long = ~Q(start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL))
-        is_long |= Q(output__isnull=False) & ~Q(returned=Left("output", _MAX_CHARS_SEARCHED_IN_SQL))
+        is_long = ~Q(payload_start=Left("payload", _MAX_CHARS_SEARCHED_IN_SQL))
+        is_long |= Q(output__isnull=False) & ~Q(
+            output_start=Left("output", _MAX_CHARS_SEARCHED_IN_SQL)
+        )
         is_masked_or_encoded = Q(
-            both__regex=f"(?i){build_masked_json_regex()}|{_ENCODED_VALUE_PATTERN}"
+            payload_and_output__regex=f"(?i){build_masked_json_regex()}|{_ENCODED_VALUE_PATTERN}"
         )
         may_match = is_long | is_masked_or_encoded | has_words
         if has_quick_substring_test():
@@ -193,8 +204,8 @@ class SearchFilter:
         if not self._text or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        payload = _read_full_column(job, "payload", job.start)
-        output = _read_full_column(job, "output", job.returned)
+        payload = _read_full_column(job, "payload", job.payload_start)
+        output = _read_full_column(job, "output", job.output_start)
         traceback = mask_quoted_secrets(job.traced, wire_name=job.wire_name, payload=payload)
         return self.matches_values(
             job.wire_name, payload, error, *extract_exception_lines(traceback), output=output
@@ -265,7 +276,7 @@ def _build_quick_condition(word: str) -> Q:
     has_error = Q(fingerprint__isnull=False)
     if word.isascii():
         return has_error | may_contain_any([*substrings, *_list_spellings_for_sql(word)])
-    has_word = Q(both__regex=_case_insensitive_sql_pattern(word))
+    has_word = Q(payload_and_output__regex=_case_insensitive_sql_pattern(word))
     return has_error | may_contain_any(substrings) | has_word
 
 
@@ -328,6 +339,8 @@ def _compile_word_number_regexes(word: str, number: str) -> tuple[re.Pattern[str
     With them, a search for ``order 41`` does not find the job that has order 7 and amount 41.
     """
     # This matches the word up to where its value begins, as in order_id=, "order": or order #.
+    # The last alternative is for a word that already ends in punctuation, such as "order:", so
+    # that its value can follow immediately.
     name = (
         rf"{_lenient_punctuation_pattern(word)}"
         rf"(?:\w*(?:{_QUOTE_PATTERN}:\s?|\s?=\s?|\s#?){_QUOTE_PATTERN}?|(?<!\w))"

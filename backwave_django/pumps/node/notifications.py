@@ -33,7 +33,8 @@ def forward_hints_to_pumps(
 ) -> Iterator[None]:
     """Put wake-up notifications into the inboxes of the right ``pumps`` while the block runs.
 
-    Without ``listens``, those of other processes must arrive through this process's ``hub``.
+    Without ``listens``, notifications from other processes must arrive through this process's
+    ``hub``.
     """
 
     def is_backing_off() -> bool:

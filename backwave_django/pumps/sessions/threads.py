@@ -35,6 +35,7 @@ def _track_connection(*, connection: BaseDatabaseWrapper, **_: object) -> None:
     if thread_connections.lend is not None:
         return
     if connection.vendor == "postgresql" and has_pool(connection.alias):
+        # This code may change the session, so it has to be reset before an attempt gets it.
         used_outside_attempts.add(connection.connection)
     if threading.current_thread() is threading.main_thread():
         return

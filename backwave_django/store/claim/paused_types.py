@@ -1,8 +1,13 @@
 """Paused job types in a claim: which types to skip, and which jobs to park or restore.
 
-The survey says whether any pause is unfinished. Only then does a claim do any of this. It reads
-a few pages of due jobs, from where the last claim stopped, and parks the paused ones. Shelved jobs
-are read only once. Parked ones are read again if they come due because their pause was extended.
+To *park* a job is to postpone it to the end of its type's pause; see ``parking``. A pause is
+*active* while its job type is paused, and has *ended* after that. It is *unfinished* until it has
+ended and all its parked jobs have been restored.
+
+A claim does the work in this module only if its survey of the queues has found an unfinished pause.
+The claim reads a few pages of due jobs, from where the last claim stopped, and parks the paused
+ones. Shelved jobs are read only once. Parked jobs are read again if they come due because their
+pause was extended. A *level* is one priority of one queue.
 """
 
 from collections.abc import Iterator, Sequence
@@ -43,7 +48,8 @@ from backwave_django.store.sql.write_lock import yield_to_other_writers
 _NEW_JOBS_SCAN_INTERVAL: Final = timedelta(seconds=1)
 #: A scan that has reached the end starts again, to find jobs that were locked or committed late.
 _RESCAN_PACE: Final = Pace(200, min_pause=timedelta(seconds=10), max_pause=timedelta(hours=1))
-#: One claim restores this many batches. Until then the jobs are in no count, and take no turns.
+#: One claim restores up to this many batches. A job that is still parked is not counted as due,
+#: and gets no turn to start.
 _MAX_RESTORE_BATCHES_PER_CLAIM: Final = 10
 
 _SELECT_UNFINISHED_PAUSES: Final = Statement(
@@ -72,11 +78,11 @@ _FIRST_PARKED_JOB_OF_EACH_PRIORITY: Final = build_first_due_scan(PARKED_JOBS)
 
 
 class _DueJobs(NamedTuple):
-    """The jobs of one level that ``page`` reads."""
+    """The plain, keyed or parked due jobs of one level, and the statement that reads them."""
 
     queue: str
     priority: int
-    page: Statement[_DueJobRow]
+    select_page: Statement[_DueJobRow]
 
 
 class _ParkingScanPosition(Struct):
@@ -108,8 +114,9 @@ class PausedJobTypeCache(Struct):
     pauses: dict[str, str] = field(default_factory=dict)
     scans: dict[_DueJobs, _ParkingScanPosition] = field(default_factory=dict)
     shelves_read_until: dict[str, ShelfPosition] = field(default_factory=dict)
-    #: The pauses in force, and each queue's first parked jobs when they last changed.
+    #: The rows of the active pauses.
     active: list[JobTypePauseRow] = field(default_factory=list)
+    #: For each queue, the first parked job of each priority. It is read again if the pauses change.
     first_parked: dict[str, list[PriorityDueRow]] = field(default_factory=dict)
     #: Whether a pause has ended, and the last survey has not restored all its jobs.
     has_more_to_restore: bool = False
@@ -122,11 +129,11 @@ class PausedJobTypeCache(Struct):
     def update(self, active: list[JobTypePauseRow]) -> None:
         """Remember the pauses, and start all scans again if they have changed."""
         # A deploy may have renamed the type since it was paused.
-        pauses = registry.map_aliases([pause.name for pause in active])
-        if (pauses, active) != (self.pauses, self.active):
+        pause_by_job_name = registry.map_aliases([pause.name for pause in active])
+        if (pause_by_job_name, active) != (self.pauses, self.active):
             self.active = active
             self.first_parked = {}
-            self.pauses = pauses
+            self.pauses = pause_by_job_name
             self.scans = {}
             self.shelves_read_until = {}
 
@@ -178,25 +185,25 @@ def park_paused_jobs(
     session: Session, survey: Survey, housekeeping: HousekeepingMeter, *, now: datetime
 ) -> bool:
     """Park the paused jobs in the next pages of due jobs. Return whether more pages are left."""
-    pauses = session.get_state(PausedJobTypeCache).pauses
-    if not pauses:
+    pause_by_job_name = session.get_state(PausedJobTypeCache).pauses
+    if not pause_by_job_name:
         return False
     if not housekeeping.may_work:
         return _has_unread_pages(session, survey, now)
     # Once a page was full, a busy pump stops immediately, and any other after this many jobs.
-    enough = session.tuning.page if housekeeping.allowance is Housekeeping.FULL else 0
+    enough_jobs = session.tuning.page if housekeeping.allowance is Housekeeping.FULL else 0
     jobs_read = 0
     has_more = False
     with housekeeping.measure():
         for page in chain(
             _iter_level_pages(session, survey, now), _iter_shelf_pages(session, survey)
         ):
-            for name, pause in pauses.items():
+            for name, pause in pause_by_job_name.items():
                 if job_ids := [job.id for job in page if job.wire_name == name]:
                     park_jobs(session, pause, job_ids, now=now)
             jobs_read += len(page)
             has_more |= len(page) == PARKING_BATCH_SIZE
-            if has_more and jobs_read >= enough:
+            if has_more and jobs_read >= enough_jobs:
                 break
     return has_more
 
@@ -204,7 +211,7 @@ def park_paused_jobs(
 def _has_unread_pages(session: Session, survey: Survey, now: datetime) -> bool:
     """Return whether a level's scan has not reached its end, or a shelf is still unread."""
     memory = session.get_state(PausedJobTypeCache)
-    scans = map(memory.scans.get, _iter_jobs_to_scan(session, survey, now))
+    scans = map(memory.scans.get, _iter_scan_targets(session, survey, now))
     return any(scan is None or scan.caught_up_at is None for scan in scans) or any(
         _iter_unread_shelves(memory, survey)
     )
@@ -215,22 +222,22 @@ def _iter_level_pages(
 ) -> Iterator[list[_DueJobRow]]:
     """Yield the next page of the plain, the unshelved and the due parked jobs of each level."""
     scans = session.get_state(PausedJobTypeCache).scans
-    for level in _iter_jobs_to_scan(session, survey, now):
-        scan = scans.setdefault(level, _ParkingScanPosition())
+    for due_jobs in _iter_scan_targets(session, survey, now):
+        scan = scans.setdefault(due_jobs, _ParkingScanPosition())
         if scan.expires_at and scan.expires_at <= now:
-            scan = scans[level] = _ParkingScanPosition()
+            scan = scans[due_jobs] = _ParkingScanPosition()
         elif scan.caught_up_at and abs(now - scan.caught_up_at) < _NEW_JOBS_SCAN_INTERVAL:
             continue
-        after = ShelfPosition(0, level.priority, scan.after)
+        after = ShelfPosition(0, due_jobs.priority, scan.after)
         page = session.executor.fetch(
-            level.page,
-            {**position_parameters(level.queue, after, size=PARKING_BATCH_SIZE), "now": now},
+            due_jobs.select_page,
+            {**position_parameters(due_jobs.queue, after, size=PARKING_BATCH_SIZE), "now": now},
         )
         scan.advance(page, now=now)
         yield page
 
 
-def _iter_jobs_to_scan(session: Session, survey: Survey, now: datetime) -> Iterator[_DueJobs]:
+def _iter_scan_targets(session: Session, survey: Survey, now: datetime) -> Iterator[_DueJobs]:
     """Yield each level's due plain jobs, its due keyed jobs, and its parked jobs that are due."""
     for level in survey.levels:
         if level.has_plain:

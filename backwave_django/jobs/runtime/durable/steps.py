@@ -98,10 +98,15 @@ class DurableSteps:
             is_cancelled = self._signals.cancel_reason is CancelReason.OPERATOR
             with suppress(Exception):  # A warning must not change how the attempt ends.
                 self.calls.save_skipped_call_names(is_cancelled=is_cancelled)
+        # If a step has ended the attempt with ``error`` itself, there is nothing to do: the call
+        # below clears errors only if no step has ended the attempt.
         if ending_error is None or ending_error is error:
             self._clear_errors_for_retry(error)
         elif ending_error.__cause__ is error:
-            return  # The function has not caught its usage error, which fails it like any other.
+            # When a step is misused, ``end_attempt_on_usage_error`` records an ending error whose
+            # cause is the original error. The job function has not caught that original error, so
+            # it fails the attempt like any other exception.
+            return
         elif isinstance(ending_error, GiveUp) or _is_only_cancellation(error):
             # A step's decision to give up wins over any later error. And a mere cancellation is
             # only the way in which a step has stopped the function, so the step's own exception is
@@ -116,6 +121,9 @@ class DurableSteps:
         if self._step_scheduler is not None:
             self._step_scheduler.uncancel_job_task()
         self.calls.warn_about_swallowed_signals(error)
+        # The first two cases may query the database, so they run in a thread. In the first, no step
+        # has ended the attempt, and stored exceptions may have to be cleared. Skipped calls are not
+        # handled in that case. In the second, the names of skipped calls may have to be saved.
         if self.checkpoints.ending_error is None and self.calls.has_any_call_raised:
             await sync_to_async(self._clear_errors_for_retry)(error)
         elif self.calls.skipped_calls:
