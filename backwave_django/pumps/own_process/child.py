@@ -215,6 +215,8 @@ class _PumpMessageRelay:
                 self._channel.send(timeout_stack=frames)
             elif "cancel" in message:
                 self._signals.cancel(CancelReason(message["cancel"]))
+            if "cancel" in message:
+                self._channel.send(whole_log=self._assignment.read_log())
             if "halt" in message:
                 self._halt(is_at_hard_limit=message.get("hard_limit", False))
 
@@ -225,6 +227,7 @@ class _PumpMessageRelay:
             self._channel.send(timeout_stack=read_stacks(self._assignment, owns_process=True))
             if self._assignment.may_be_running_statement():
                 self._channel.send(cancelling_sql=True)
+        self._channel.send(whole_log=self._assignment.read_log())
         self._assignment.halt()
         self._channel.send(halted=True)
 
@@ -249,6 +252,8 @@ class _PumpMessageRelay:
                 self._channel.send(waited_until=waited_until)
             for progress in self._progress.take():
                 _send_progress(self._channel, progress)
+            for _lease_id, log in self._progress.take_logs():  # for a pump that reads no journal
+                self._channel.send(log=log)
             if sample := sample_if_due(self._assignment, now=self._clock.now(), owns_process=True):
                 self._channel.send(stack=sample.frames)
 

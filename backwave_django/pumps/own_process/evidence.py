@@ -39,13 +39,22 @@ class RelayedEvidence:
         self._timeout_stack_sent = assignment.timeout_stack_sent = Future[None]()
 
     def receive(self, message: Mapping[str, Any]) -> None:
-        """Keep any stack in a message."""
+        """Keep any stack or log in a message."""
         assignment = self._assignment
         if frames := message.get("stack"):
             assignment.sample = StackSample(frames, self._clock.now())
         elif frames := message.get("timeout_stack"):
             assignment.timeout_sample = StackSample(frames, self._clock.now(), is_at_timeout=True)
             self._stop_waiting()
+        elif "whole_log" in message:
+            self._replace_log(message["whole_log"])
+        elif "log" in message.get("event", ()):
+            self._replace_log(message["event"]["log"])
+
+    def _replace_log(self, log: str | None) -> None:
+        """Keep a log that the process has sent. Unlike the journal, it has unflushed output too."""
+        self.read_log()  # From now on, only new lines in the journal replace it.
+        self._assignment.relayed_log = log
 
     def read_log(self) -> None:
         """Keep what the process has logged, and give any new lines to the next heartbeat."""

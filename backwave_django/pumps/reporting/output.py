@@ -55,10 +55,13 @@ class LineStream(TextIOBase):
             if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
                 self._pending = ""  # A nested bar gives way to whatever comes next.
             self._mark_redrawn_line(text)
+            # Flushing masks all that is held back. That would be too slow for each of the many
+            # small writes of something like ``json.dump``.
+            begins_with_whole_line = not self._pending and "\n" in text
             self._pending += text
             if self._pending.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
                 self._pass_on(len(self._pending))
-            elif "\n" in text or _REDRAW_PATTERN.search(text):
+            elif begins_with_whole_line or _REDRAW_PATTERN.search(text):
                 self.flush()
         return len(text)
 

@@ -1,5 +1,6 @@
 """Which part of its log an attempt keeps."""
 
+import json
 import logging
 import re
 
@@ -8,6 +9,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django.celery_broker import interrupts
 from backwave_django.pumps.joblog import MAX_LOG_CHARS, install_job_log_capture
+from backwave_django.pumps.reporting.output import LineStream
 from tests.support.pumps.attempts import AttemptHarness, call_on_new_thread, temporary_job_type
 
 logger = logging.getLogger(__name__)
@@ -203,3 +205,15 @@ def test_soft_time_limit_that_lands_in_our_code_reaches_the_task():
             logger.warning("cleaning up")
 
     assert messages(log_of(job)) == ["cleaning up"]
+
+
+def test_indented_json_is_not_masked_again_for_each_of_its_lines():
+    lines, masked = [], []
+    stream = LineStream(
+        add_line=lines.append, show_lines=len, mask=lambda text: masked.append(text) or text
+    )
+    data = list(range(1_000))
+    json.dump(data, stream, indent=2)
+    stream.write("\n")
+    assert json.loads("".join(lines)) == data
+    assert sum(map(len, masked)) < 2 * len(json.dumps(data, indent=2))

@@ -125,6 +125,16 @@ def convert(end, good_files=1):
     ENDS[end]()
 
 
+@backwave.job("evidence.print_and_hang", retry=ONCE, own_process=True, timeout=2)
+def print_and_hang(is_cooperative):
+    ctx = backwave.current()
+    ctx.stdout.write("page 1...")
+    if is_cooperative:
+        ctx.wait(60)
+        raise ConnectionError("gave up")
+    threading.Event().wait()
+
+
 @backwave.job("evidence.book", retry=ONCE, atomic=True)
 def book():
     Group.objects.create(name="booked")

@@ -34,3 +34,11 @@ def test_last_lines_before_a_hang_in_c_outlast_the_worker(runner):
     runner.start_pump(QUEUES=["other"])
     runner.until(Outcome.objects.exists)
     assert messages(Outcome.objects.get().log) == LAST_LINES
+
+
+def test_timeout_keeps_output_that_was_never_flushed(runner):
+    for is_cooperative in (False, True):
+        jobs.print_and_hang.enqueue(is_cooperative)
+    runner.runpumps()
+    runner.until(lambda: Outcome.objects.count() == 2)
+    assert [messages(outcome.log or "") for outcome in Outcome.objects.all()] == [["page 1..."]] * 2
