@@ -300,9 +300,14 @@ def _find_query_caches_on_backwave_tables(config: conf.Config) -> Iterator[tuple
             cachalot_settings.CACHALOT_ENABLED
             and config.database in cachalot_settings.CACHALOT_DATABASES
         )
-        if is_enabled and any(is_cachable(model._meta.db_table) for model in models):  # noqa: SLF001 - Django's API
+        if is_enabled and any(map(is_cachable, get_backwave_table_names())):
             yield "django-cachalot", 'Add "backwave" to CACHALOT_UNCACHABLE_APPS.'
     if apps.is_installed("cacheops") and import_string("cacheops.conf.settings").CACHEOPS_ENABLED:
         profiles = map(import_string("cacheops.conf.model_profile"), models)
         if any(profile and profile["ops"] for profile in profiles):
             yield "django-cacheops", 'In CACHEOPS, keep only "backwave.*": None for these tables.'
+
+
+def get_backwave_table_names() -> set[str]:
+    """Return the names of the tables of Backwave's models."""
+    return {model._meta.db_table for model in apps.get_app_config("backwave").get_models()}  # noqa: SLF001 - the documented way to a table's name

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from django.core import checks
 
+from backwave_django.checks.databases import get_backwave_table_names
 from backwave_django.conf import get_config
 
 #: For each setting, its risky values and a safe one.
@@ -48,7 +49,7 @@ WHERE relname LIKE 'backwave%' AND relkind = 'r' AND relpersistence = 'u'
 """
 _SELECT_TABLES_UNDER_POLICIES: Final = """
 SELECT relname FROM pg_class
-WHERE relname LIKE 'backwave%' AND relrowsecurity
+WHERE relname::text = ANY(%s) AND relrowsecurity
   AND pg_table_is_visible(oid) AND row_security_active(oid) ORDER BY 1
 """
 
@@ -155,7 +156,7 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
 
 def _check_row_security(connection: Any) -> Iterator[checks.Warning]:
     with connection.cursor() as cursor:
-        cursor.execute(_SELECT_TABLES_UNDER_POLICIES)
+        cursor.execute(_SELECT_TABLES_UNDER_POLICIES, [list(get_backwave_table_names())])
         tables = [table for (table,) in cursor.fetchall()]
     if tables:
         yield checks.Warning(

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from django.apps import apps
 from django.core import checks
 
+from backwave_django.checks.databases import get_backwave_table_names
 from backwave_django.store.backends import DATABASES
 from backwave_django.store.backends.mysql.connection import find_isolation_error
 
@@ -87,7 +87,7 @@ def check_mysql_server(connection: Any) -> Iterator[checks.CheckMessage]:
     yield from _check_risky_server_variables(connection)
     collation = DATABASES["mysql"].exact_collation(connection)
     for table, *engine_and_collation in tables:
-        if table in _get_backwave_table_names() and engine_and_collation != ["InnoDB", collation]:
+        if table in get_backwave_table_names() and engine_and_collation != ["InnoDB", collation]:
             yield checks.Error(
                 f"Table {table} has a different engine or collation from the one that its "
                 "migration set.",
@@ -117,7 +117,3 @@ def _check_risky_server_variables(connection: Any) -> Iterator[checks.CheckMessa
             hint="Send all writes to one server, and then silence this check.",
             id="backwave.W064",
         )
-
-
-def _get_backwave_table_names() -> set[str]:
-    return {model._meta.db_table for model in apps.get_app_config("backwave").get_models()}  # noqa: SLF001 - the documented way to a table's name

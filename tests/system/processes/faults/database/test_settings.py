@@ -45,7 +45,9 @@ def test_a_worker_warns_of_a_risky_setting_and_leaves_it_alone(runner, own_serve
 def test_row_level_security_that_hides_jobs_is_named(runner, own_server):
     role = f"{own_server.name}_worker"
     execute_sql(f"CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}")
-    execute_sql("ALTER TABLE backwave_job ENABLE ROW LEVEL SECURITY")
+    execute_sql("CREATE TABLE backwave_reports_invoice ()")  # This one is the project's own.
+    for table in ("backwave_job", "backwave_reports_invoice"):
+        execute_sql(f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY")
     as_worker = {"GROUND_DATABASE": json.dumps({"USER": role})}
     for command in (["runpumps", "--drain"], ["check", "--database=default"], ["backwave_doctor"]):
         process = runner.manage(*command, environ=as_worker)
