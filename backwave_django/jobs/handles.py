@@ -16,12 +16,13 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
-from django.db import connections
+from django.db import Error, connections
 
 from backwave_django import api_suggestions
 from backwave_django.conf import get_config
 from backwave_django.core.durations import as_timeout, format_exact_duration
 from backwave_django.core.errors import (
+    BackwaveError,
     InsideTransaction,
     InvalidOption,
     JobFailed,
@@ -758,7 +759,9 @@ def _describe_unfinished(handle: JobHandle | WorkflowHandle) -> str:
         if isinstance(handle, JobHandle):
             return app_ports.monitor.describe_unfinished_job(handle.id, clock=app_ports.now())
         return app_ports.monitor.describe_unfinished_workflow(handle.id, clock=app_ports.now())
-    except Exception:  # The caller expects WaitTimeout, whatever goes wrong with its explanation.
+    # Test runners raise the last two if a test may not use the database. Any other exception may be
+    # that of a signal handler, such as a request's time limit, which must reach the caller.
+    except (Error, BackwaveError, AssertionError, RuntimeError):
         logger.debug("could not read why %s has not finished", handle.id, exc_info=True)
         return ""
 

@@ -130,3 +130,17 @@ def test_explanation_that_fails_leaves_the_timeout_and_the_transaction(
             assert message_of(handle.wait).endswith("it is scheduled")
         assert completed == []
         assert Job.objects.filter(pk=handle.id).exists()
+
+
+def test_exception_of_a_signal_handler_is_not_swallowed_by_the_explanation(harness, charge):
+    class RequestTimeout(Exception):
+        pass
+
+    def interrupt_explanation(execute, sql, params, many, context):
+        if sql.startswith(f"SELECT {connection.ops.quote_name('backwave_queue')}."):
+            raise RequestTimeout
+        return execute(sql, params, many, context)
+
+    handle = charge.options(delay=60).enqueue()
+    with connection.execute_wrapper(interrupt_explanation), pytest.raises(RequestTimeout):
+        handle.wait(0)

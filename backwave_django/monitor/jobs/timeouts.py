@@ -6,7 +6,7 @@ it is listed here.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from itertools import islice
 from time import perf_counter
@@ -66,12 +66,13 @@ _TEXTS_WITHOUT_KEYS: Final = {
 def describe_unfinished_job(job_id: UUID, *, clock: datetime) -> str:
     """Return up to three reasons why a job has not finished, or ``""`` if none can be given.
 
-    Raises ``StatementTimeout`` if the database is slow. The caller's transaction stays usable.
+    None is given if the database is slow. The caller's transaction stays usable.
     """
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
-    with _time_limit():
-        job = jobs.filter(pk=job_id).first()
-        return "" if job is None else _describe(job, clock)
+    with suppress(StatementTimeout), _time_limit():
+        if job := jobs.filter(pk=job_id).first():
+            return _describe(job, clock)
+    return ""
 
 
 def describe_unfinished_workflow(workflow_id: UUID, *, clock: datetime) -> str:
@@ -82,13 +83,13 @@ def describe_unfinished_workflow(workflow_id: UUID, *, clock: datetime) -> str:
     rank = Case(
         When(state=JobState.SCHEDULED, then=0), When(state=JobState.LEASED, then=1), default=2
     )
-    with _time_limit():
+    with suppress(StatementTimeout), _time_limit():
         job = unfinished.order_by(rank, "due_at").first()
-        if job is None or not (reasons := _describe(job, clock)):
-            return ""
-    text = _("Its job %(type)s %(job)s is unfinished.")
-    text %= {"type": readable_job_name(job.wire_name), "job": job.pk}
-    return f"{text} {reasons}"
+        if job and (reasons := _describe(job, clock)):
+            text = _("Its job %(type)s %(job)s is unfinished.")
+            text %= {"type": readable_job_name(job.wire_name), "job": job.pk}
+            return f"{text} {reasons}"
+    return ""
 
 
 def _describe(job: Job, clock: datetime) -> str:
