@@ -14,6 +14,7 @@ from django.utils.version import get_version_tuple
 
 from backwave_django import conf
 from backwave_django.checks.settings import CHECK_TAG, CheckMessages, register_config_check
+from backwave_django.checks.tables import get_backwave_table_names
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.limitations import SERVER_CHECK_TAG, connections_needed, pool_capacity
 
@@ -306,8 +307,3 @@ def _find_query_caches_on_backwave_tables(config: conf.Config) -> Iterator[tuple
         profiles = map(import_string("cacheops.conf.model_profile"), models)
         if any(profile and profile["ops"] for profile in profiles):
             yield "django-cacheops", 'In CACHEOPS, keep only "backwave.*": None for these tables.'
-
-
-def get_backwave_table_names() -> set[str]:
-    """Return the names of the tables of Backwave's models."""
-    return {model._meta.db_table for model in apps.get_app_config("backwave").get_models()}  # noqa: SLF001 - the documented way to a table's name

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from django.core import checks
 
-from backwave_django.checks.databases import get_backwave_table_names
+from backwave_django.checks.tables import get_backwave_table_names
 from backwave_django.conf import get_config
 
 #: For each setting, its risky values and a safe one.

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from django.core import checks
 
-from backwave_django.checks.databases import get_backwave_table_names
+from backwave_django.checks.tables import get_backwave_table_names
 from backwave_django.store.backends import DATABASES
 from backwave_django.store.backends.mysql.connection import find_isolation_error
 
