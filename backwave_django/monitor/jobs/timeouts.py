@@ -66,7 +66,7 @@ _TEXTS_WITHOUT_KEYS: Final = {
 def describe_unfinished_job(job_id: UUID, *, clock: datetime) -> str:
     """Return up to three reasons why a job has not finished, or ``""`` if none can be given.
 
-    None is given if the database is slow. The caller's transaction stays usable.
+    The result is also empty if the database is slow. The caller's transaction stays usable.
     """
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
     with suppress(StatementTimeout), _time_limit():

@@ -46,15 +46,11 @@ class RelayedEvidence:
         elif frames := message.get("timeout_stack"):
             assignment.timeout_sample = StackSample(frames, self._clock.now(), is_at_timeout=True)
             self._stop_waiting()
-        elif "whole_log" in message:
-            self._replace_log(message["whole_log"])
-        elif "log" in message.get("event", ()):
-            self._replace_log(message["event"]["log"])
-
-    def _replace_log(self, log: str | None) -> None:
-        """Keep a log that the process has sent. Unlike the journal, it has unflushed output too."""
-        self.read_log()  # From now on, only new lines in the journal replace it.
-        self._assignment.relayed_log = log
+        elif log := message.get("whole_log") or message.get("event", {}).get("log"):
+            # Unlike the journal, this has unflushed output too. Reading the journal first ensures
+            # that only its later lines replace this log.
+            self.read_log()
+            assignment.relayed_log = log
 
     def read_log(self) -> None:
         """Keep what the process has logged, and give any new lines to the next heartbeat."""
