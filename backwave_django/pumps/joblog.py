@@ -30,6 +30,7 @@ from io import TextIOBase
 from itertools import accumulate, count
 from typing import TYPE_CHECKING, ClassVar, Final
 from uuid import UUID
+from weakref import ref
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -76,6 +77,7 @@ class JobLog:
         "_dropped_count",
         "_job",
         "_journal",
+        "_last_record",
         "_line_numbers",
         "_lines",
         "_mistakes",
@@ -99,6 +101,8 @@ class JobLog:
         self._pump = pump
         self._lines: list[str] = []
         self._line_numbers = count(1)
+        #: This is weak, so that it doesn't keep the record's exception and its frames alive.
+        self._last_record: ref[logging.LogRecord] | None = None
         #: The output of ``ctx.stdout`` that has been flushed, but has no final line break yet.
         self._unfinished_lines: list[str] = []
         self._dropped_count = 0
@@ -175,6 +179,9 @@ class JobLog:
         is_known_mistake = any(record.msg is text for text, _subject in self._mistakes)
         if is_known_mistake or get_config().history != "detail":
             return
+        if self._last_record is not None and self._last_record() is record:
+            return  # A handler has forwarded the record to another logger.
+        self._last_record = ref(record)
         if self._unfinished_lines and self._stream is not None:
             self._stream.pass_on_whole_lines()  # They were written before this record.
         line = self._filter_and_format(record)

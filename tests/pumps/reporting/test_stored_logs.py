@@ -217,3 +217,16 @@ def test_indented_json_is_not_masked_again_for_each_of_its_lines():
     stream.write("\n")
     assert json.loads("".join(lines)) == data
     assert sum(map(len, masked)) < 2 * len(json.dumps(data, indent=2))
+
+
+def test_record_that_a_handler_forwards_to_another_logger_is_stored_once(monkeypatch):
+    class Forwarder(logging.Handler):
+        def emit(self, record):
+            logging.getLogger("audit").handle(record)
+
+    def job():
+        logger.warning("refunded")
+        logger.warning("refunded")
+
+    monkeypatch.setattr(logger, "handlers", [Forwarder()])
+    assert messages(log_of(job)) == ["refunded", "refunded"]
