@@ -10,7 +10,7 @@ from django.db.migrations.executor import MigrationExecutor
 
 import backwave_django as backwave
 from backwave_django.core.limits.keys import join_keys
-from backwave_django.models import Job, Limit, Outcome, Pump, Schedule
+from backwave_django.models import Job, Lease, Limit, Outcome, Pump, Schedule
 from tests.support.paths import ROOT
 from tests.system.processes.faults.servers import fetch
 from tests.system.processes.processes import ProcessRunner
@@ -35,6 +35,16 @@ import django, backwave_django as backwave
 django.setup()
 from keeper.jobs import echo
 backwave.save_schedule("echo:7", every=1, job=echo.s(7))
+"""
+#: A settings module that also declares a job with its own process.
+CONVERTER = """
+import logging, backwave_django as backwave
+from keeper.settings import *
+
+@backwave.job("convert", own_process=True)
+def convert():
+    logging.getLogger("converter").warning("opening bad.pdf")
+    backwave.current().wait(60)
 """
 
 
@@ -197,3 +207,24 @@ def test_pump_that_ignores_the_dates_of_a_schedule_is_reported(runner, tmp_path)
     old.terminate()
     assert (old.wait(), "halted" in old.log) == (0, False)
     assert "dates_ignored" not in alert_codes()
+
+
+@pytest.mark.cost("long")
+@pytest.mark.platform("posix")
+def test_pump_of_1_6_gets_the_log_of_a_process_that_runs_this_tree(runner, tmp_path):
+    call_command("migrate", verbosity=0)
+    connection.close()
+    (tmp_path / "converter.py").write_text(CONVERTER)
+    installed = tmp_path / "installed"
+    installed.symlink_to(unpack("1.6.0", directory=tmp_path))
+    path = os.pathsep.join(map(str, (installed, tmp_path, HERE / "project")))
+    environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "converter"}
+    django = (sys.executable, "-P", "-m", "django")
+    runner.start(*django, "runpumps", environ=environ)
+    runner.until(Pump.objects.exists)
+
+    # The package is upgraded in place, and the pump is not restarted yet.
+    installed.unlink()
+    installed.symlink_to(ROOT)
+    assert runner.start(*django, "backwave_enqueue", "convert", environ=environ).wait() == 0
+    runner.until(Lease.objects.filter(log__endswith="opening bad.pdf").exists)
