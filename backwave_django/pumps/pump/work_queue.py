@@ -82,7 +82,8 @@ class WorkQueue(Generic[T]):
                 if self._unrestricted:
                     item = self._unrestricted.popleft()
                 else:
-                    _next_item, thread_limit = self._held_back[0]
+                    # A variable for the item would keep its job alive while this thread sleeps.
+                    thread_limit = self._held_back[0][1]
                     if len(self._threads_running_held_back) >= thread_limit:
                         raise IndexError  # noqa: TRY301 - handled like an empty queue
                     item, _thread_limit = self._held_back.popleft()

@@ -2,6 +2,8 @@
 
 import threading
 import time
+import weakref
+from concurrent.futures import ThreadPoolExecutor
 from queue import Empty
 
 import pytest
@@ -51,6 +53,20 @@ def test_busy_worker_does_not_block_others():
 def test_waiting_ends():
     with pytest.raises(Empty):
         WorkQueue().take(seconds=0.001)
+
+
+def test_thread_that_waited_in_vain_keeps_no_item_alive():
+    class Item:
+        pass
+
+    queue = WorkQueue()
+    queue.put([], [(Item(), 1), (Item(), 1)])
+    queue.take()
+    with ThreadPoolExecutor() as pool:
+        # An idle worker keeps this exception, and so the frame of ``take``, while it waits again.
+        error = pool.submit(queue.take, seconds=0.001).exception()
+    second = weakref.ref(queue.take())
+    assert (type(error), second()) == (Empty, None)
 
 
 def test_held_back_pieces_take_turns_and_all_begin_when_they_are_stuck():
