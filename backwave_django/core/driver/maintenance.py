@@ -260,7 +260,7 @@ class SweepsBeforeIdleStop:
         self._needs_expiry_sweep = False
         self._settle_sweeps_left = 0
         #: Whether the last sweep found rows while the pump was idle; see ``take``.
-        self._must_wait_for_poll = False
+        self._has_swept = False
         # A new pump owes the same sweeps as one that has just run jobs.
         self.record_jobs_ran()
 
@@ -284,7 +284,7 @@ class SweepsBeforeIdleStop:
         If the last sweep found rows but made no job due, this returns none until the next poll.
         Those rows may be locked, and the pump would otherwise sweep them in a busy loop.
         """
-        must_wait, self._must_wait_for_poll = self._must_wait_for_poll, False
+        must_wait, self._has_swept = self._has_swept, False
         return [] if must_wait else self.pending_commands()
 
     def record_jobs_ran(self) -> None:
@@ -295,7 +295,7 @@ class SweepsBeforeIdleStop:
         # Twice, because the store may answer one sweep from what it saw a moment ago. A pump that
         # does not stop when idle needs none.
         self._settle_sweeps_left = 2 if self._stops_when_idle else 0
-        self._must_wait_for_poll = False
+        self._has_swept = False
 
     def record_lost_jobs(self) -> None:
         """Record that leases have expired.
@@ -316,7 +316,7 @@ class SweepsBeforeIdleStop:
         # ready. So the count of settle sweeps starts over, just as it does after jobs have run.
         if result.count or not idle:
             self.record_jobs_ran()
-            self._must_wait_for_poll = idle
+            self._has_swept = idle
         elif command == SETTLE_COMMAND:
             self._settle_sweeps_left -= 1
         return idle
