@@ -51,7 +51,7 @@ _BEFORE_UNCLOSED_STRING: Final = re.compile(r'(?:[^"]++|"(?>(?:[^"\\]++|\\.)*)")
 class DisplayedPayloadOrOutput(Struct, frozen=True):
     """A job's payload or output for display.
 
-    If it is ``hidden``, ``text`` has only the types of its values.
+    If it is ``hidden``, ``text`` has only the keys, types and sizes of its values.
     """
 
     text: str

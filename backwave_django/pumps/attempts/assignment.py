@@ -7,9 +7,10 @@ Three kinds of thread use an ``Assignment``:
   it makes the job's synchronous calls.
 - *The sampler* is the node's supervising thread, which reads the stacks of slow jobs.
 
-There is no lock, because a job that hangs or is interrupted must never block the pump. Instead,
-each field has one writer at a time, which replaces the whole value. So a reader sees either the old
-value or the new one. A reader that uses a value twice must copy it to a variable first.
+An assignment has no lock of its own, because a job that hangs or is interrupted must never block
+the pump. Instead, each field has one writer at a time, which replaces the whole value. So a reader
+sees either the old value or the new one. A reader that uses a value twice must copy it to a
+variable first.
 
 A job's own process has a second ``Assignment``. There, the thread that receives the pump's messages
 plays the pump and the sampler. In the pump's process, the worker thread then copies what that
@@ -87,7 +88,8 @@ class Assignment(Struct, eq=False):
     journal: LogJournal | None = None
 
     # --- The lease. The pump writes it, and the attempt reads it. A stale value cannot make an
-    # outcome count twice, because the database checks the lease again with each write.
+    # outcome count twice, because the database checks the lease again with each write. A node that
+    # exits also sets ``has_lost_lease``, from the threads on which it calls ``halt``.
     has_lost_lease: bool = False
     #: When the lease expires, by the pump's clock. ``None`` until a heartbeat renews it.
     renewed_until: datetime | None = None

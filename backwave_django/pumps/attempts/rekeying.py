@@ -89,7 +89,7 @@ def rekey_jobs(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
     if timeout is not None:
         seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
     deadline = began + seconds
-    # This becomes true if no jobs of other types are waiting behind those that need a key.
+    # This becomes true if the jobs behind this one all seem to need a new key too.
     can_wait = False
     key = _compute_new_key(job, job.limit_key)
     if key is None:

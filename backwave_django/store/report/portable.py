@@ -66,6 +66,7 @@ WHERE l.id = %(lease)s {lock:l, j}
 _DELETE_LEASES: Final = Statement("{delete:lease leases}")
 # ``blamed`` is set before ``interrupted``, because MySQL would otherwise read the new value.
 # Unlike on PostgreSQL, the counters have no cap. SQLite needs none, as its integers have 64 bits.
+# On MySQL, a counter can overflow only if somebody has edited the row.
 _UPDATE_JOB_FROM_OUTCOME: Final = Statement(
     """
 UPDATE {job}{index:PRIMARY} SET state = %(state)s, cause = %(cause)s,
