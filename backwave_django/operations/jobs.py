@@ -458,9 +458,15 @@ def on_jobs(
 
 
 def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
+    """Return the store's method for ``action``, wrapped in the steps that go with that action.
+
+    Each wrapper takes the function that it wraps as its first argument, so the wrapper that is
+    added last runs first. A wrapper keeps the options that it names, and passes on the rest.
+    """
     apply_action = partial(_apply_to_current_tenant_jobs, getattr(default_store(), action))
     if action == "requeue":
-        apply_action = partial(_requeue_and_check_steps, partial(_requeue_and_warn, apply_action))
+        apply_action = partial(_requeue_and_warn, apply_action)
+        apply_action = partial(_requeue_and_check_steps, apply_action)
         return partial(_requeue_without_duplicates, apply_action, side_effects.dependents)
     if action == "cancel":
         return partial(_cancel_and_log_skipped_steps, apply_action)
@@ -491,10 +497,12 @@ def _run_in_batches(
 ) -> Iterator[ActionAnswer]:
     from backwave_django.operations.batches import BulkAction  # noqa: PLC0415
 
-    # ``may_repeat`` has the jobs that may be requeued although their unique key has succeeded
-    # since. ``None`` stands for all jobs.
-    repeat_succeeded = options.pop("repeat_succeeded", None) if action == "requeue" else True
+    # Requeuing a job repeats work if another job with its unique key has succeeded since. The
+    # caller can allow that (true), forbid it (false), or leave it to the default (``None``).
+    repeat_succeeded = None
     if action == "requeue":
+        repeat_succeeded = options.pop("repeat_succeeded", None)
+        # The store wants the IDs of the jobs that may repeat work, or ``None`` for all jobs.
         options["may_repeat"] = None if repeat_succeeded else ()
     bulk = BulkAction(
         name=action,
@@ -506,11 +514,11 @@ def _run_in_batches(
     )
     for batch in iter_batches(job_ids):
         if bulk.summary is None and chosen is None and len(batch) == 1:
-            # A single job that was chosen by its ID needs no summary in the audit log. By default,
-            # it is requeued even if it repeats a success or is outdated.
-            if repeat_succeeded is None:
-                options["may_repeat"] = batch
+            # A single job that was chosen by its ID needs no summary in the audit log.
             if action == "requeue":
+                # By default, such a job is requeued even if it repeats work or is outdated.
+                if repeat_succeeded is None:
+                    options["may_repeat"] = batch
                 options["allows_outdated"] = repeat_succeeded is not False
             yield from apply_action(batch, actor=actor, now=now, **options)
         else:

@@ -153,7 +153,9 @@ class JobChangeList(KeysetChangeList):
         """Return the order of the list: by due time, or by the index of the tab's state."""
         segments = self.wanted.segments_for_state(self.state)
         if self._is_sorted_by_due_time:
-            # SQLite uses an index for each side of an OR only if the side names its first column.
+            # Only scheduled jobs are sorted this way. They are in two indexes, for the jobs without
+            # and with a limit key, so there are two segments. The condition on ``queue`` is always
+            # true, but SQLite uses an index for a side of an OR only if it names the first column.
             plain, keyed = (segment.condition & Q(queue__gte="") for segment in segments)
             segments = [Segment(columns=("due_at", "id"), condition=plain | keyed)]
         if not self.order:
@@ -214,9 +216,12 @@ class JobChangeList(KeysetChangeList):
         )
         # This is the range of jobs to scan, or ``None`` if an index finds the matches directly.
         scan_condition = self.wanted.scan_range_condition(by_name=bool(self.term.strip()))
-        if scan_condition is not None and (search_filter := self.wanted.search_filter()):
+        if scan_condition is None:
+            return super().read_current_page(**cursors)
+        if search_filter := self.wanted.search_filter():
             return self._read_text_search_page(search_filter, scan_condition, cursors)
-        if scan_condition is None or self.problem or parse_job_id_prefix(self.term):
+        # An invalid condition matches nothing, and the primary key finds the start of an ID.
+        if self.problem or parse_job_id_prefix(self.term):
             return super().read_current_page(**cursors)
         return read_page_by_scanning(
             self.queryset.filter(scan_condition),
@@ -249,6 +254,7 @@ class JobChangeList(KeysetChangeList):
         self.skipped_note = describe_skipped_masked_arguments(search_filter.skipped)
         # If the scan ran out of time, and only the search and the tab narrow the list, fill the
         # page with the jobs whose unique key or type matches. Indexes find those at any age.
+        # ``named`` is set if the user's search also covers those two columns.
         if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
             rows = self.queryset.filter(search_term_condition(self.term))
             free_rows = self.page_size - len(page.rows)

@@ -24,6 +24,7 @@ class RoundTimer:
         self._inbox_read_at = now
         #: The time from the last event of the inbox to the last result that followed it.
         self.time_away = timedelta(0)
+        #: Whether the last result came late. Unlike the next flag, this outlasts reading the inbox.
         self.is_store_slow = False
         #: Whether no round may begin before the next event of the inbox.
         self.must_read_inbox = False
@@ -34,13 +35,18 @@ class RoundTimer:
         """Record the event of a step."""
         if isinstance(event, e.StoreResultEvent):
             self.time_away = now - self._inbox_read_at
-            self.must_read_inbox = self.is_store_slow = self.time_away > MAX_TIME_AWAY_FROM_INBOX
-        elif not (self.must_read_inbox and isinstance(event, _NOTES)):
+            self.is_store_slow = self.time_away > MAX_TIME_AWAY_FROM_INBOX
+            self.must_read_inbox = self.is_store_slow
+        elif self.must_read_inbox and isinstance(event, _NOTES):
+            pass  # The ends of attempts may still be waiting behind this note.
+        else:
             self._inbox_read_at = now
             self.must_read_inbox = False
-        self.may_have_missed_ends = self.must_read_inbox or (
-            self.may_have_missed_ends and not isinstance(event, e.InboxEmpty)
-        )
+
+        if self.must_read_inbox:
+            self.may_have_missed_ends = True
+        elif isinstance(event, e.InboxEmpty):  # Only now has the pump surely seen every end.
+            self.may_have_missed_ends = False
 
     def shift_deadlines(self, delta: timedelta) -> None:
         """Shift the stored time after the clock was set back."""

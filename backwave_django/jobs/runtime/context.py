@@ -315,7 +315,8 @@ class JobContext:
             yield row
             self.progress(done, total, message or self._progress.message_for_loops)
             if message:
-                self._progress.message_for_loops = ""  # It would not describe a later loop.
+                # A later loop must not inherit this loop's message.
+                self._progress.message_for_loops = ""
 
     @property
     def position(self) -> Any:
@@ -364,6 +365,8 @@ class JobContext:
         The loop reports its rows as progress, unless the job passes a count to ``progress`` itself.
         The job's last message stays.
         """
+        # Users do write ``chunks(track(rows))``. The loop then uses the message and the rows that
+        # they have passed to ``track``.
         track_arguments = _get_track_arguments(rows)
 
         def report(done: int, total: Callable[[], int | None]) -> None:
@@ -372,7 +375,8 @@ class JobContext:
             message = track_arguments.get("message")
             self._progress.report(done, total(), message or self._progress.message_for_loops, None)
             if message:
-                self._progress.message_for_loops = ""  # It would not describe a later loop.
+                # A later loop must not inherit this loop's message.
+                self._progress.message_for_loops = ""
 
         with self._steps.checkpoints.end_attempt_on_usage_error():
             return self._steps.loops.begin(

@@ -19,12 +19,17 @@ def may_group_be_absent(group: str) -> bool | None:
 
 
 def get_allowed_wait_for_worker(queue: str) -> timedelta:
-    """Return how long a queue's due work may wait for a worker to start, apart from a deploy."""
+    """Return how long a queue's due work may wait for a worker to start before that is an alert.
+
+    Zero means that a worker should always be running. Callers still allow for the gap in a deploy.
+    """
     config = get_config()
     if config.workers_may_be_absent is None:
+        # The project has not said, so only a ``MAX_WAIT`` shows that it expects jobs to wait.
         return get_queue_max_wait(queue) or timedelta(0)
     groups = [group.name for group in config.groups.values() if queue in group.queues]
     if groups and all(map(may_group_be_absent, groups)):
+        # Workers start on demand, so some wait is normal, even without a ``MAX_WAIT``.
         return get_queue_max_wait(queue) or DEFAULT_STALL_THRESHOLD
     return timedelta(0)
 

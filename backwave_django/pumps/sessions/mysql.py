@@ -103,10 +103,15 @@ class PersistentMySQLSession(MySQLSession):
         return self._is_state_usable()
 
     def is_in_transaction(self, wrapper: Any, *, may_give_up: bool = False) -> bool:
-        """Return whether a transaction is open. The same query reads all that reuse depends on."""
+        """Return whether a transaction is open, and record what the next attempt needs to know.
+
+        One query serves both purposes, which saves a round trip after each attempt.
+        """
         state = self._state = self._read_state(may_give_up=may_give_up)
         if state is None:
-            return may_give_up or super().is_in_transaction(wrapper)
+            if may_give_up:
+                return True  # The server has not answered, so assume the worst.
+            return super().is_in_transaction(wrapper)
         # The next attempt can skip Django's setup if the isolation level is still the configured
         # one, and the engine adds no setup of its own.
         has_level = wrapper.isolation_level == state.isolation_level.replace("-", " ").lower()

@@ -60,10 +60,9 @@ _SELECT_PARENT_EDGES: Final = Statement(
 _SELECT_DECLARED_PARENT_EDGES: Final = Statement(
     _PARENT_EDGES_SQL + "AND COALESCE(kind, 'inherited') = 'inherited' ORDER BY id", Edge
 )
-# Whatever the planner believes of the tables, edges are looked up parent by parent.
-# This finds the unsuccessful ``jobs``, and the descendants that were cancelled because of them. It
-# leaves out jobs of the type ``trial``, which is ``REQUEUE_REST_JOB_TYPE``.
-# That job continues a requeue of many jobs after the first few have been tried.
+# This finds the unsuccessful ``jobs``, and the descendants that were cancelled because of them.
+# An operator can requeue a few jobs as a trial. The job that then requeues the rest is a child of
+# those few, and must not be requeued with them. The ``trial`` parameter names that job's type.
 _CANCELLED_DESCENDANTS_SQL: Final = """
 WITH RECURSIVE below (id) AS (
   SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'
@@ -102,6 +101,8 @@ def _find_cancelled_descendants_in_steps(
     )
 
 
+# ``LATERAL`` with ``OFFSET 0`` makes the planner look up the edges parent by parent, whatever it
+# believes of the tables.
 SELECT_CANCELLED_DESCENDANTS: Final = Statement(
     fill_sql(
         _CANCELLED_DESCENDANTS_SQL,
@@ -197,7 +198,10 @@ class Requeuer(Struct):
             return ActionResult.CONFLICT, KEY_SUCCEEDED
         if job.id in self.outdated:
             return ActionResult.CONFLICT, OUTDATED
-        if holder := holder or self.reschedule(job, keeps_due=keeps_due):
+        if holder is None:
+            # This requeues the job, unless another job has taken the key in the meantime.
+            holder = self.reschedule(job, keeps_due=keeps_due)
+        if holder is not None:
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         return ActionResult.DONE, KEY_SUCCEEDED if repeats else ""
 
@@ -226,7 +230,8 @@ class Requeuer(Struct):
     def reschedule(self, job: LockedJob, *, keeps_due: bool) -> UUID | str | None:
         """Requeue a job in any state, and return ``None``.
 
-        If another job holds its unique key, return that holder instead.
+        If another job holds its unique key, change nothing, and return that job's ID. If that ID
+        can't be read any more, return words that take its place in a message.
         """
         if holder := self.find_unique_key_holder(job):
             return holder
