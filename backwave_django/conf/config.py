@@ -240,8 +240,9 @@ class Config(StoreSettings, JobDefaults):
         validate_bool,
         True,  # noqa: FBT003 - the default
         check="E088",
-        meaning="Whether a timeout, or the end of a worker, [cancels a job's running SQL]"
-        "(../how-to/operate/databases.md#cancelled-sql) on PostgreSQL and MySQL.",
+        meaning="Whether [a job's running SQL is cancelled]"
+        "(../how-to/operate/databases.md#cancelled-sql) when the job times out, or when its worker "
+        "exits or is killed. This applies to PostgreSQL and MySQL.",
     )
     limits: Mapping[str, LimitSpec] = setting(
         queues.limits,
@@ -329,7 +330,7 @@ class Config(StoreSettings, JobDefaults):
         {},
         check="E075",
         meaning=(
-            "How long jobs may stay due before the [health "
+            "How long due jobs may wait to start before the [health "
             "check](../how-to/operate/monitor.md#health-check) fails: "
             'one duration, or one per queue, as in `{"mail": "5m", "*": "2h"}`.'
         ),

@@ -94,7 +94,8 @@ class JobDefaults(SettingsSection):
         check="E019",
         meaning=(
             'Whether jobs reuse database connections. With `"fresh"`, a connection is reused only '
-            "if that passes no more state from job to job than a new connection would. With "
+            "where that isolates jobs as well as a new connection would, for example because "
+            "Backwave can reset its session. With "
             '`"persistent"`, connections are reused even if they cannot be reset. With '
             '`"new_session"`, each attempt opens a new connection. See '
             "[Database connections](../how-to/operate/databases.md#database-connections)."

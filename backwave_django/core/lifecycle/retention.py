@@ -23,7 +23,8 @@ class JobRetention(SettingsSection):
         _validate_max_age,
         WEEK,
         meaning="Jobs that succeeded. A schedule's last successful run stays longer, with its "
-        "output, unless this is 0 or the schedule comes from `save_schedule`.",
+        "output. That doesn't apply if you set `SUCCEEDED` to 0, or to schedules that you create "
+        "at runtime.",
     )
     cancelled: timedelta | None = setting(_validate_max_age, WEEK, meaning="Cancelled jobs.")
     expired: timedelta | None = setting(

@@ -17,9 +17,10 @@ class Command(DatabaseCommand):
     """Adopt a copy of another environment's database."""
 
     help = (
-        "Let the pumps of this ENVIRONMENT use a copy of another environment's database. All "
-        "queues and schedules are paused until you run backwave_resume --all. Running the "
-        "command again changes nothing, so a release script can run it every time."
+        "Let your workers use a copy of another environment's database, by storing the name from "
+        "your ENVIRONMENT setting in it. All queues and schedules are paused until you run "
+        "backwave_resume --all. Running the command again changes nothing, so a release script can "
+        "run it every time."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -27,8 +28,8 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--not-a-copy",
             action="store_true",
-            help="this is the real database, and you have changed or removed ENVIRONMENT, as in a "
-            "rollback: pause nothing",
+            help="Pause nothing. Use this only on your real database, after you have changed or "
+            "removed the ENVIRONMENT setting.",
         )
         add_actor_arguments(parser)
 

@@ -34,8 +34,9 @@ class Command(DatabaseCommand):
             "--number",
             type=int,
             help=(
-                "The number of matching jobs, as a confirmation. Only conditions need it: without "
-                "it, they print the number. Jobs given by ID are deleted immediately."
+                "The number of matching jobs, as a confirmation. You need it if you select jobs "
+                "by conditions such as --type. Without it, the command only prints the number. "
+                "Jobs given by ID are deleted immediately."
             ),
         )
         parser.add_argument(

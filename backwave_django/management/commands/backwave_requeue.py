@@ -34,12 +34,13 @@ class Command(DatabaseCommand):
             "--repeat-succeeded",
             action="store_true",
             default=None,
-            help="Also requeue jobs whose unique key has succeeded since.",
+            help="Requeue a job even if a later job with the same unique key has succeeded.",
         )
         parser.add_argument(
             "--drop-events",
             action="store_true",
-            help="With --from-step or --from-beginning, wait again for events such as approvals.",
+            help="With --from-step or --from-beginning, discard the events that the job has "
+            "received, such as approvals, so that it waits for them again.",
         )
         start = parser.add_mutually_exclusive_group()
         start.add_argument(

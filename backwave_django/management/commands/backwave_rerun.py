@@ -15,8 +15,8 @@ class Command(DatabaseCommand):
 
     help = (
         "Run succeeded jobs again, as new jobs with the same arguments. A bulk rerun skips jobs "
-        "that have been rerun before, and the parts of other selected jobs. Exits with 1 if any "
-        "job was not rerun."
+        "that have been rerun before, and jobs that another selected job has started with "
+        "ctx.gather. Exits with 1 if any job was not rerun."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -26,8 +26,9 @@ class Command(DatabaseCommand):
             "--number",
             type=int,
             help=(
-                "The number of matching jobs, as a confirmation. Only conditions need it: without "
-                "it, they print what would be repeated. Jobs given by ID are rerun immediately."
+                "The number of matching jobs, as a confirmation. You need it if you select jobs "
+                "by conditions such as --type. Without it, the command only prints what it would "
+                "repeat. Jobs given by ID are rerun immediately."
             ),
         )
         parser.add_argument(

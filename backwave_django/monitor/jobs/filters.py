@@ -150,7 +150,7 @@ FILTERS: Final = {
         is_personal=False,
     ),
     TIMING: JobFilter(
-        "Scheduled jobs that are due, delayed, retrying, or held back because their type is "
+        "Why a job has not started yet: due, delayed, retrying, or paused if its job type is "
         "paused.",
         normalize=str.lower,
         is_personal=False,
@@ -245,7 +245,7 @@ FILTERS: Final = {
     ),
     "stopped_by": JobFilter(
         "A failure, as TYPE:FINGERPRINT. Selects the jobs that this failure has dead-lettered, and "
-        "the jobs whose deadlines passed while they were waiting in line behind those.",
+        "later jobs with the same unique key that expired while they were waiting for those.",
         label=gettext_lazy("Stopped by failure"),
         condition=stopped_by_condition,
     ),
