@@ -24,7 +24,7 @@ class JobRetention(SettingsSection):
         WEEK,
         meaning="Jobs that succeeded. A schedule's last successful run stays longer, with its "
         "output. That doesn't apply if you set `SUCCEEDED` to 0, or to schedules that you create "
-        "at runtime.",
+        "with `save_schedule`.",
     )
     cancelled: timedelta | None = setting(_validate_max_age, WEEK, meaning="Cancelled jobs.")
     expired: timedelta | None = setting(

@@ -29,7 +29,7 @@ class Command(DatabaseCommand):
             "--not-a-copy",
             action="store_true",
             help="Pause nothing. Use this only on your real database, after you have changed or "
-            "removed the ENVIRONMENT setting.",
+            "removed the ENVIRONMENT setting, as you do if you roll back the deploy that added it.",
         )
         add_actor_arguments(parser)
 

@@ -150,8 +150,8 @@ FILTERS: Final = {
         is_personal=False,
     ),
     TIMING: JobFilter(
-        "Why a job has not started yet: due, delayed, retrying, or paused if its job type is "
-        "paused.",
+        "Why a job in the scheduled state is waiting: due, delayed, retrying, or paused if its job "
+        "type is paused.",
         normalize=str.lower,
         is_personal=False,
     ),
