@@ -98,7 +98,8 @@ def test_pumps_wait_for_their_migrations(caplog):
 
     def migrate():
         try:
-            until(lambda: "has unapplied backwave migrations" in caplog.text)
+            # The pumps' thread may log this before the server has been told that startup is over.
+            until(lambda: events and "has unapplied backwave migrations" in caplog.text)
             events.append(Pump.objects.count())
         finally:
             applied.save()
