@@ -24,6 +24,8 @@ def find_living_processes(logs):
     return living
 
 
+# A process that is stuck in C code has only 0.2 s to write its stack.
+@pytest.mark.cost(sensitive=True)
 def test_each_kind_of_hang_ends_as_an_ordinary_timeout(runner):
     ways = ("socket", "C", "programs", "polite")
     handles = [jobs.hard.options(timeout=3).enqueue(way) for way in ways]
