@@ -311,4 +311,4 @@ def test_only_conditions_need_a_number(world, name, jobs_left):
     manage(name, job.id)
     assert Job.objects.count() == jobs_left
     text = load_command_class("backwave_django", name).create_parser("", name).format_help()
-    assert "Only conditions need it" in " ".join(text.split())
+    assert "You need it if you select jobs" in " ".join(text.split())
