@@ -44,7 +44,7 @@ _CORRUPTS: Final[Mapping[str, _Rules]] = {
 _SILENCE_ADVICE: Final = "If you accept the risk, silence this check."
 _SELECT_UNLOGGED_TABLES: Final = """
 SELECT relname FROM pg_class
-WHERE relname LIKE 'backwave%' AND relkind = 'r' AND relpersistence = 'u'
+WHERE relname::text = ANY(%s) AND relkind = 'r' AND relpersistence = 'u'
   AND pg_table_is_visible(oid) ORDER BY 1
 """
 _SELECT_TABLES_UNDER_POLICIES: Final = """
@@ -134,7 +134,7 @@ def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[ch
     from backwave_django.store.reads.server import has_asynchronous_standby  # noqa: PLC0415
 
     with connection.cursor() as cursor:
-        cursor.execute(_SELECT_UNLOGGED_TABLES)
+        cursor.execute(_SELECT_UNLOGGED_TABLES, [list(get_backwave_table_names())])
         unlogged = [table for (table,) in cursor.fetchall()]
     if unlogged:
         yield checks.Warning(

@@ -119,6 +119,13 @@ def test_the_doctor_and_the_startup_name_the_setting(
         assert any(check_id in line and named in line for line in output.splitlines())
 
 
+@pytest.mark.database("postgresql")
+def test_an_unlogged_table_of_the_project_is_no_risk_to_jobs(execute):
+    execute("CREATE UNLOGGED TABLE backwave_reports_cache ()", "DROP TABLE backwave_reports_cache")
+    found = check_guarantees_hold(databases=["default"])
+    assert "backwave.W093" not in [message.id for message in found]
+
+
 @pytest.mark.database("sqlite")
 def test_a_silenced_warning_is_left_out(execute, settings):
     execute("PRAGMA synchronous = NORMAL")
