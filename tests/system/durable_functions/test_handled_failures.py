@@ -154,16 +154,23 @@ def test_retry_after_a_later_step_is_logged(start, caplog, has_cleanup):
     assert ("'flaky work' although the later step 'release'" in caplog.text) == has_cleanup
 
 
+def refuse():
+    raise ConnectionError
+
+
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("first_call", [int, refuse])
 def test_cancelled_job_names_the_step_that_will_not_run(
-    start, harness, caplog, is_async, is_running
+    start, harness, caplog, *, is_async, is_running, first_call
 ):
     def cancel():
         if is_running:
             ctx().signals.cancel(CancelReason.OPERATOR)
 
     def body():
+        with suppress(ConnectionError):
+            ctx().remember("first", first_call)
         try:
             cancel()
             ctx().snooze("night", DAY)
@@ -171,6 +178,8 @@ def test_cancelled_job_names_the_step_that_will_not_run(
             ctx().remember("release", int)
 
     async def abody():
+        with suppress(ConnectionError):
+            await ctx().aremember("first", first_call)
         try:
             cancel()
             await ctx().asnooze("night", DAY)

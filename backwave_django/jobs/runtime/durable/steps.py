@@ -122,8 +122,8 @@ class DurableSteps:
             self._step_scheduler.uncancel_job_task()
         self.calls.warn_about_swallowed_signals(error)
         # The first two cases may query the database, so they run in a thread. In the first, no step
-        # has ended the attempt, and stored exceptions may have to be cleared. Skipped calls are not
-        # handled in that case. In the second, the names of skipped calls may have to be saved.
+        # has ended the attempt, so no call was skipped, but stored exceptions may have to be
+        # cleared. In the second, the names of skipped calls may have to be saved.
         if self.checkpoints.ending_error is None and self.calls.has_any_call_raised:
             await sync_to_async(self._clear_errors_for_retry)(error)
         elif self.calls.skipped_calls:
