@@ -34,7 +34,7 @@ class Command(DatabaseCommand):
             "--repeat-succeeded",
             action="store_true",
             default=None,
-            help="Requeue a job even if a later job with the same unique key has succeeded.",
+            help="Requeue a job even if another job with its unique key has succeeded since.",
         )
         parser.add_argument(
             "--drop-events",
