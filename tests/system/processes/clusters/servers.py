@@ -8,11 +8,13 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 from urllib.request import ProxyHandler, Request, build_opener
 
 import psutil  # type: ignore[import-untyped]  # it ships no types
+from django.db import connection
 
 from testproject.devmysql import WITHOUT_SYNC, PrivateMySQL
 from testproject.devpostgres import free_port
@@ -114,13 +116,16 @@ def galera_cluster() -> Iterator[list[PrivateMySQL]]:
             shutil.copytree(*data, ignore=shutil.ignore_patterns("galera.cache"))
         for node in nodes:
             node.start()
-            until(
-                lambda node=node: (
-                    read_status_variable(node, "wsrep_local_state_comment") == "Synced"
-                )
-            )
+            until(partial(has_joined, node), what="the node has joined the cluster")
         nodes[0].create_database("shop")
         yield nodes
+
+
+def has_joined(node):
+    try:
+        return read_status_variable(node, "wsrep_local_state_comment") == "Synced"
+    except connection.Database.OperationalError:  # A joining node may drop its connections.
+        return False
 
 
 def read_status_variable(node, name):
