@@ -22,6 +22,7 @@ COMMITS = {
     "1.4.0": "1240109730105ae91cdca431d5ee8d590660dc08",
     "1.5.0": "04f6a3a105a6a7fd45c473212c839d6822fb2e52",
     "1.6.0": "7d732f90f474d89dd37b8ba365caa9d04ae3961b",
+    "1.7.0": "d24b6cd0f6bdab398b6167e4eca9add61ec6783f",
 }
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
 CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
