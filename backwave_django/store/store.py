@@ -12,6 +12,7 @@ from backwave_django.store import (
 from backwave_django.store.claim import claim, permits, report_and_claim, spending
 from backwave_django.store.enqueue import cancellation, dependencies, enqueue
 from backwave_django.store.maintenance import (
+    dead_pumps,
     deadlines,
     expired,
     heartbeat,
@@ -19,6 +20,7 @@ from backwave_django.store.maintenance import (
     purge,
     shutdown_locks,
     trials,
+    unknown_leases,
 )
 from backwave_django.store.operators import (
     delete,
@@ -67,8 +69,8 @@ class DatabaseStore(Session):
     register = translate_errors(pumps.register)
     retire = translate_errors(pumps.retire)
     heartbeat = translate_errors(heartbeat.heartbeat)
-    release_unknown_leases = translate_errors(expired.release_unknown_leases)
-    expire_dead_pump_leases = translate_errors(expired.expire_dead_pump_leases)
+    release_unknown_leases = translate_errors(unknown_leases.release_unknown_leases)
+    expire_dead_pump_leases = translate_errors(dead_pumps.expire_dead_pump_leases)
     release_killed_pump_leases = translate_errors(killed_pumps.release_killed_pump_leases)
     start_trials = translate_errors(trials.start_trials)
     expire_leases = translate_errors(expired.expire_leases)

@@ -10,11 +10,18 @@ from uuid import UUID
 from backwave_django.core.contract import SweepResult
 from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.lifecycle.leases import PUMP_DIED_MESSAGE
-from backwave_django.core.lifecycle.shutdowns import is_silent_without_excuse
-from backwave_django.core.limits.keys import DeclaredLimits
-from backwave_django.store.maintenance.expired import take_over_leases
+from backwave_django.core.lifecycle.shutdowns import (
+    StrandedJob,
+    is_silent_without_excuse,
+    may_take_over,
+)
+from backwave_django.core.limits.keys import DeclaredLimits, queue_and_limit_keys
+from backwave_django.store.claim.capacity import LimitUsage
+from backwave_django.store.maintenance.leases import SELECT_LEASES_OF_PUMPS
+from backwave_django.store.maintenance.lost_attempts import end_leases_as_expired, pair_with_jobs
 from backwave_django.store.maintenance.shutdown_locks import read_shutdown_lock
 from backwave_django.store.pumps import retire
+from backwave_django.store.sql.rows import ANY_LEASE
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -60,3 +67,26 @@ def _was_killed(
         return False
     lock = read_shutdown_lock(session, pump.id)
     return lock.is_free and lock.server == pump.shutdown_lock_server
+
+
+def take_over_leases(
+    session: Session, pump_id: UUID, *, declared: DeclaredLimits, now: datetime
+) -> SweepResult:
+    """End those leases of a seemingly killed pump that may end early.
+
+    The result is ``full`` if some of them remain, because their rows were locked.
+    """
+    leases = session.executor.fetch(SELECT_LEASES_OF_PUMPS, {"pumps": [pump_id]})
+    jobs = {
+        lease: StrandedJob(
+            job.wire_name, lease.queue, job.limit_key, job.at_most_once, job.runs_alone
+        )
+        for lease, job in pair_with_jobs(session, leases)
+    }
+    keys = {key for job in jobs.values() for key in queue_and_limit_keys(job.queue, job.limit_key)}
+    chosen = LimitUsage(session, keys).operator_limits
+    leases = [
+        lease for lease, job in jobs.items() if may_take_over(job, chosen=chosen, declared=declared)
+    ]
+    count, clock = end_leases_as_expired(session, leases, fence=ANY_LEASE, now=now)
+    return SweepResult(count=count, full=count < len(leases), clock=clock)

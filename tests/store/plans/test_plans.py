@@ -34,13 +34,14 @@ from backwave_django.store.claim.subqueues import (
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.enqueue.unique_keys import SELECT_LAST_ENDED_PER_KEY
 from backwave_django.store.maintenance.deadlines import TRY_LOCK_JOBS_PAST_DEADLINE
-from backwave_django.store.maintenance.expired import SELECT_EXPIRED_LEASES, TRY_LOCK_ORPHANED_JOBS
+from backwave_django.store.maintenance.expired import SELECT_EXPIRED_LEASES
 from backwave_django.store.maintenance.heartbeat import (
     RENEW_LEASES,
     SELECT_DRAIN_REQUEST_AND_PEERS,
     SELECT_OWNED_LEASES,
     UPDATE_PUMP_STATUS,
 )
+from backwave_django.store.maintenance.orphaned_jobs import TRY_LOCK_ORPHANED_JOBS
 from backwave_django.store.maintenance.purge import (
     SELECT_LAST_SUCCESSES,
     SELECT_OLDEST_ROW_TIMES,

@@ -1,0 +1,21 @@
+"""The sweep for leases whose job somebody has deleted."""
+
+from typing import Final
+
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chain_statements, delete_found_ids_sql, lock_by_ids_sql
+
+# The leases of jobs that somebody has deleted. The subquery forces a lookup of each job by its key.
+_JOBLESS_LEASES_SQL: Final = """
+  SELECT l.id FROM {lease} l WHERE (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NULL
+  ORDER BY l.id LIMIT %(limit)s"""
+DELETE_JOBLESS_LEASES: Final = Statement(
+    # PostgreSQL may run a plain subquery again for each row, and it would find more each time.
+    "DELETE FROM {lease} WHERE id IN (WITH picked AS MATERIALIZED ("  # noqa: S608 - constants
+    + _JOBLESS_LEASES_SQL
+    + " {skip_locked:l}) SELECT id FROM picked) RETURNING id",
+    IdRow,
+    stepwise=chain_statements(
+        _JOBLESS_LEASES_SQL, lock_by_ids_sql("lease"), delete_found_ids_sql("lease"), rows=IdRow
+    ),
+)

@@ -1,0 +1,81 @@
+"""How a sweep reads leases, and ends them with outcomes that no pump has reported."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.crashes import (
+    NextState,
+)
+from backwave_django.core.lifecycle.outcomes import (
+    Outcome,
+    OutcomeKind,
+    ReportStatus,
+)
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.hints import announce_jobs_in_any_queue
+from backwave_django.store.report.report import record_outcomes
+from backwave_django.store.sql.rows import LeaseConditions
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class LeaseRow(NamedTuple):
+    """A lease to end.
+
+    It is read without a lock, because ending it checks that it still exists.
+    """
+
+    id: UUID
+    job_id: UUID
+    acquired_at: datetime
+    retry: str
+    queue: str
+    pump_id: UUID
+    trial: str | None
+    progress_done: int | None
+    progress_total: int | None
+    progress_message: str | None
+    progress_data: str | None
+    pending_timeout: str | None
+    log: str | None
+    stack: str | None
+    sampled_at: datetime | None
+
+
+SELECT_LEASES_SQL: Final = (
+    "SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue, l.pump_id, l.trial,"
+    " l.progress_done, l.progress_total, l.progress_message, l.progress_data, l.pending_timeout,"
+    " l.log, l.stack, l.sampled_at FROM {lease} l"
+)
+SELECT_LEASES_OF_PUMPS: Final = Statement(
+    SELECT_LEASES_SQL + " WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", LeaseRow
+)
+
+
+def end_leases_with_outcomes(
+    session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> tuple[dict[UUID, JobState | None], datetime]:
+    """Record the outcomes.
+
+    Return the jobs' new states by the IDs of the leases that ended, and the database's time.
+    """
+    rows, clock = record_outcomes(session, outcomes, fence=fence, now=now)
+    ended = {row.lease_id: row.state for row in rows if row.verdict is ReportStatus.APPLIED}
+    if ended and any(outcome.due_at is not None and outcome.due_at <= now for outcome in outcomes):
+        announce_jobs_in_any_queue(session)  # the sweeping pump may serve other queues, or be full
+    return ended, clock
+
+
+def build_outcome(
+    lease: LeaseRow, kind: OutcomeKind, next_state: NextState, *, now: datetime
+) -> Outcome:
+    return Outcome(
+        lease_id=lease.id,
+        job_id=lease.job_id,
+        kind=kind,
+        started_at=lease.acquired_at,
+        finished_at=now,
+        **next_state._asdict(),
+    )
