@@ -17,11 +17,11 @@ from backwave_django.store.maintenance import (
     expired,
     heartbeat,
     killed_pumps,
-    purge,
     shutdown_locks,
     trials,
     unknown_leases,
 )
+from backwave_django.store.maintenance.purge import sweep as purge_sweep
 from backwave_django.store.operators import (
     delete,
     job_types,
@@ -75,7 +75,7 @@ class DatabaseStore(Session):
     start_trials = translate_errors(trials.start_trials)
     expire_leases = translate_errors(expired.expire_leases)
     settle = translate_errors(deadlines.settle)
-    purge = translate_errors(purge.purge)
+    purge = translate_errors(purge_sweep.purge)
 
     # Beside the contract:
     clock_for_enqueue = translate_errors(Session.clock)

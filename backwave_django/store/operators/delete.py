@@ -8,11 +8,10 @@ from uuid import UUID
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.store.job_deletion import EndedJob, delete_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
-from backwave_django.store.maintenance.purge import (
+from backwave_django.store.maintenance.purge.candidates import (
     CHILDREN_HAVE_ENDED,
-    EndedJob,
-    delete_jobs,
     find_unfinished_workflows,
 )
 from backwave_django.store.operators.audit import audited_transaction

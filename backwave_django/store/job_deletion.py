@@ -1,0 +1,119 @@
+"""Deletes ended jobs with all their related rows, for the purge and for operators."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.store.repeats import find_jobs_already_done
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import (
+    delete_where,
+)
+
+
+class EndedJob(NamedTuple):
+    """An ended job and its workflow, if it has one."""
+
+    id: UUID
+    workflow: UUID | None
+
+
+# When a success is deleted, the failed jobs with its unique key must remember that their work was
+# done, in ``key_has_succeeded``. This finds the keys ``k`` of the successes to be deleted. It
+# leaves out a key that has a later success with the same tags, so that a busy key need not be
+# searched. IS TRUE hides the indexes of ended jobs, which look empty to a planner with old
+# statistics.
+_SUCCEEDED_KEYS_SQL: Final = """
+SELECT j.id FROM (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
+  WHERE s.id {any:jobs} AND (s.state = 'succeeded' AND s.unique_key IS NOT NULL) IS TRUE
+    AND COALESCE(s.if_duplicate, '') <> 'wait' AND (SELECT n.tags = s.tags
+    FROM {job} n{index:backwave_job_unique_last} WHERE n.unique_key {is_key:s.unique_key}
+      AND (n.state = 'succeeded' AND n.terminal_at > s.terminal_at) IS TRUE
+      AND COALESCE(n.if_duplicate, '') <> 'wait'
+    ORDER BY n.unique_key DESC, n.id DESC LIMIT 1) IS NOT TRUE) k
+"""
+_UNMARKED_SQL: Final = (
+    "j.unique_key = k.unique_key AND j.state <> 'succeeded' AND j.key_has_succeeded IS NULL"
+)
+_LATERAL_JOBS_OF_KEY_SQL: Final = (
+    f"CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNMARKED_SQL} OFFSET 0) j"  # noqa: S608 - constants
+)
+_JOIN_JOBS_OF_KEY_SQL: Final = (
+    "{join_in_order} {job} j{index:backwave_job_unique_last} ON " + _UNMARKED_SQL
+)
+_SELECT_JOBS_SHARING_SUCCEEDED_KEYS: Final = Statement(
+    _SUCCEEDED_KEYS_SQL + _LATERAL_JOBS_OF_KEY_SQL,
+    IdRow,
+    without_lateral=_SUCCEEDED_KEYS_SQL + _JOIN_JOBS_OF_KEY_SQL,
+)
+_TRY_LOCK_JOBS: Final = Statement(
+    "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", IdRow
+)
+_SELECT_JOBS_WITH_SAME_KEYS: Final = Statement(
+    """
+SELECT s.id FROM {job} s{index:PRIMARY} WHERE s.id {any:jobs}
+  AND s.unique_key IN (SELECT j.unique_key FROM {job} j{index:PRIMARY} WHERE j.id {any:ids})
+""",
+    IdRow,
+)
+_MARK_KEY_SUCCEEDED: Final = Statement(
+    "UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}"
+)
+
+_DELETE_PARENT_EDGES: Final = delete_where(
+    "dependency", "child_id {any:jobs}", index="backwave_dependency_child"
+)
+_DELETE_WITH_RELATED: Final = (
+    delete_where("outcome", "job_id {any:jobs}", index="backwave_outcome_run"),
+    delete_where("checkpoint", "job_id {any:jobs}", index="backwave_checkpoint_name"),
+    delete_where("dependency", "parent_id {any:jobs}", index="backwave_dependency_edge"),
+    # The order keeps PostgreSQL from searching the whole index of parents for these children.
+    Statement(
+        "DELETE FROM {dependency} WHERE id = ANY(ARRAY(SELECT d.id FROM {dependency} d"
+        " {in_index_order} WHERE d.child_id {any:jobs} ORDER BY d.child_id))",
+        without_lateral=_DELETE_PARENT_EDGES.text,
+        stepwise=_DELETE_PARENT_EDGES.steps,
+    ),
+    delete_where("settle", "parent_id {any:jobs}", index="backwave_settle_parent"),
+    Statement("{delete:job jobs}"),
+)
+_DELETE_EMPTY_WORKFLOWS: Final = delete_where(
+    "workflow",
+    """id {any:flows} AND (SELECT 1 FROM {job} j{index:backwave_job_workflow}
+  WHERE j.workflow = {workflow}.id LIMIT 1) IS NULL""",
+)
+
+
+def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = True) -> int:
+    """Delete jobs with their related rows and their empty workflows. Return how many jobs.
+
+    Without ``may_wait``, a job stays if another transaction has locked a job with the same key.
+    """
+    fetch = session.executor.fetch
+    ids = [job.id for job in jobs]
+    # These failed jobs would repeat the work of a success that is about to be deleted, so they get
+    # a mark. Keeping the success for them instead would keep its key from being used again.
+    repeats = sorted(
+        find_jobs_already_done(
+            session, [row.id for row in fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})]
+        )
+    )
+    if repeats and not may_wait:
+        locked = {row.id for row in fetch(_TRY_LOCK_JOBS, {"jobs": repeats})}
+        busy = sorted(set(repeats) - locked)
+        repeats = sorted(locked)
+        staying = (
+            {row.id for row in fetch(_SELECT_JOBS_WITH_SAME_KEYS, {"jobs": ids, "ids": busy})}
+            if busy
+            else ()
+        )
+        jobs = [job for job in jobs if job.id not in staying]
+    if repeats:
+        session.executor.execute(_MARK_KEY_SUCCEEDED, {"jobs": repeats})
+    for statement in _DELETE_WITH_RELATED:
+        session.executor.execute(statement, {"jobs": [job.id for job in jobs]})
+    workflows = {job.workflow for job in jobs if job.workflow is not None}
+    if workflows:
+        session.executor.execute(_DELETE_EMPTY_WORKFLOWS, {"flows": sorted(workflows)})
+    return len(jobs)

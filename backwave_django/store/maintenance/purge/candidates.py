@@ -1,0 +1,182 @@
+"""Chooses the oldest jobs for a batch of the purge, and remembers where the next one starts."""
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from itertools import chain
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct, field
+
+from backwave_django.core.bounds import PURGE_INTERVAL
+from backwave_django.store.maintenance.purge.targets import PurgeTarget
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import IdRow, Statement
+
+
+class _PurgeCandidateRow(NamedTuple):
+    terminal_at: datetime
+    id: UUID
+    workflow: UUID | None
+    schedule: str | None
+
+
+#: All jobs that depend on the job ``j`` have ended. The subqueries force lookups by key.
+CHILDREN_HAVE_ENDED: Final = """(SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id
+  AND (SELECT c.state FROM {job} c WHERE c.id = d.child_id) NOT IN {terminal} LIMIT 1) IS NULL
+"""
+_PURGE_CANDIDATES_SQL: Final = (
+    """
+SELECT j.terminal_at, j.id, j.workflow, j.schedule
+FROM {job} j{index:backwave_job_retention} {in_index_order}
+WHERE j.state = %(state)s AND j.state IN {terminal} AND j.queue = %(queue)s
+  AND j.terminal_at < %(horizon)s AND (j.kept_until IS NULL OR j.kept_until <= %(now)s) AND """
+    + CHILDREN_HAVE_ENDED
+)
+_AFTER_LAST_ROW_SQL: Final = (
+    "  AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)\n"
+)
+_OLDEST_FIRST_SQL: Final = "ORDER BY j.terminal_at, j.id LIMIT %(limit)s"
+SELECT_PURGE_CANDIDATES: Final = Statement(
+    _PURGE_CANDIDATES_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow
+)
+_SELECT_MORE_PURGE_CANDIDATES: Final = Statement(
+    _PURGE_CANDIDATES_SQL + _AFTER_LAST_ROW_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow
+)
+_SELECT_UNFINISHED_WORKFLOWS: Final = Statement(
+    "SELECT DISTINCT w.workflow AS id FROM {job} w{index:backwave_job_workflow}"
+    " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
+    IdRow,
+)
+# Schedules with a shape come from ``save_schedule``. There may be millions, whose jobs would stay
+# at the head of the index of retention. IS TRUE keeps the planner off the indexes of ended jobs.
+SELECT_LAST_SUCCESSES: Final = Statement(
+    """
+SELECT (SELECT j.id FROM {job} j{index:backwave_job_one_tick}
+  WHERE j.schedule = s.name AND j.scheduled_for IS NOT NULL AND (j.state = 'succeeded') IS TRUE
+  ORDER BY j.scheduled_for DESC LIMIT 1) AS id
+FROM {schedule} s WHERE s.name {any:names} AND (s.retired_at IS NULL AND s.shape = '') IS TRUE
+""",
+    IdRow,
+)
+
+
+class _PurgeDependencyCache(Struct):
+    """What earlier batches have found out about workflows, and about jobs that others wait for.
+
+    Without it, each batch of a large workflow would read the whole workflow again.
+    """
+
+    until: datetime | None = None
+    finished_workflows: set[UUID] = field(default_factory=set)
+    is_needed: dict[UUID, bool] = field(default_factory=dict)
+
+
+class PurgeScanPosition(Struct):
+    """Where the next purge batch starts, by state and queue.
+
+    ``starts`` has the end time of the oldest deletable job, as of the last full batch. Older jobs
+    have to stay, so the next batch need not scan them again. ``None`` means that all jobs stay.
+    """
+
+    starts: dict[tuple[str, str], datetime | None] = field(default_factory=dict)
+    targets: list[PurgeTarget] = field(default_factory=list)
+    findings: _PurgeDependencyCache = field(default_factory=_PurgeDependencyCache)
+
+
+def choose_jobs_to_purge(
+    session: Session,
+    targets: list[PurgeTarget],
+    scan: PurgeScanPosition,
+    *,
+    limit: int,
+    now: datetime,
+) -> list[UUID]:
+    """Return the oldest ``limit`` jobs whose children and workflows have ended."""
+    starts, scan.starts = scan.starts, {}
+    if not starts or now >= (scan.findings.until or now):
+        scan.findings = _PurgeDependencyCache(until=now + PURGE_INTERVAL)
+    finished = scan.findings.finished_workflows
+    candidates: dict[tuple[str, str], list[_PurgeCandidateRow]] = {}
+    for target in targets:
+        key = (target.kind, target.queue)
+        since = starts.get(key)
+        is_done = key in starts and since is None
+        candidates[key] = (
+            []
+            if is_done
+            else find_purge_candidates(session, target, finished, since=since, limit=limit, now=now)
+        )
+    chosen = [job.id for job in sorted(chain(*candidates.values()))[:limit]]
+    if len(chosen) == limit:
+        scan.starts = {
+            key: jobs[0].terminal_at if jobs else None for key, jobs in candidates.items()
+        }
+    elif starts:  # The backlog ends here, unless jobs that had to stay are free by now.
+        return choose_jobs_to_purge(session, targets, scan, limit=limit, now=now)
+    return chosen
+
+
+def find_purge_candidates(
+    session: Session,
+    target: PurgeTarget,
+    finished: set[UUID],
+    *,
+    since: datetime | None,
+    limit: int,
+    now: datetime,
+) -> list[_PurgeCandidateRow]:
+    """Return at least the oldest ``limit`` deletable jobs of one state and queue, if any.
+
+    The workflows in ``finished`` are not read again, and newly found ones are added to it.
+    """
+    parameters = {"state": target.kind, "queue": target.queue, "horizon": target.horizon}
+    parameters |= {"limit": limit, "now": now}
+    candidates: list[_PurgeCandidateRow] = []
+    unfinished = set[UUID]()
+    first = {"at": since, "id": UUID(int=0)}
+    page = session.executor.fetch(
+        SELECT_PURGE_CANDIDATES if since is None else _SELECT_MORE_PURGE_CANDIDATES,
+        parameters | first,
+    )
+    while True:
+        workflows = {job.workflow for job in page if job.workflow} - finished - unfinished
+        unfinished |= find_unfinished_workflows(session, workflows)
+        finished |= workflows - unfinished
+        last_successes = _find_last_successes(session, target, page, now=now)
+        candidates += [
+            job for job in page if job.workflow not in unfinished and job.id not in last_successes
+        ]
+        if not page or len(page) < limit or len(candidates) >= limit:
+            return candidates
+        after = {"at": page[-1].terminal_at, "id": page[-1].id}
+        page = session.executor.fetch(_SELECT_MORE_PURGE_CANDIDATES, parameters | after)
+
+
+def _find_last_successes(
+    session: Session, target: PurgeTarget, jobs: Sequence[_PurgeCandidateRow], *, now: datetime
+) -> set[UUID]:
+    """Return the newest success of each live schedule that has a run among ``jobs``.
+
+    Failures are kept longer, so without that job, a schedule that has recovered would be shown as
+    failing. It is skipped rather than postponed, so that it goes as soon as a later run succeeds.
+    """
+    names = sorted({job.schedule for job in jobs if job.schedule is not None})
+    is_retention_zero = target.horizon >= now
+    if target.kind != "succeeded" or is_retention_zero or not names:
+        return set()
+    return {row.id for row in session.executor.fetch(SELECT_LAST_SUCCESSES, {"names": names})}
+
+
+def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:
+    """Return the ``workflows`` with a job that has not ended.
+
+    This reads each workflow once. As a condition on jobs, it would do so for each of its jobs.
+    """
+    workflow_ids = sorted({workflow for workflow in workflows if workflow is not None})
+    rows = (
+        session.executor.fetch(_SELECT_UNFINISHED_WORKFLOWS, {"flows": workflow_ids})
+        if workflow_ids
+        else ()
+    )
+    return {row.id for row in rows}

@@ -1,0 +1,127 @@
+"""Finds the old jobs that must stay, because a job that may still run would need them."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
+from backwave_django.store.job_deletion import EndedJob
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class _KeepReasonRow(NamedTuple):
+    """A reason to keep the job or workflow ``needed``.
+
+    The job ``id`` may still run, and would need it.
+    """
+
+    id: UUID
+    state: str
+    queue: str
+    ended_at: datetime | None
+    needed: UUID
+
+
+def _build_keep_reasons_query(
+    select: str, *, job: str, where: str, column: str, index: str
+) -> Statement[_KeepReasonRow]:
+    """Return a SELECT that finds rows by ``column``, and their ``job`` by its key, as ``j``.
+
+    ``index`` is the index on that column. PostgreSQL takes no hints, so the query asks for its
+    order. With a plain join, a plan that was made for small tables would read all jobs.
+    """
+    start = f"SELECT j.id, j.state, j.queue, j.terminal_at AS ended_at, {select}"
+    lookup = f"CROSS JOIN LATERAL (SELECT * FROM {{job}} WHERE id = {job} LIMIT 1) j"  # noqa: S608 - constants
+    join = f"{{join_in_order}} {{job}} j{{index:PRIMARY}} ON j.id = {job} WHERE {where}"
+    return Statement(
+        f"{start} {lookup} {{in_index_order}} WHERE {where} ORDER BY {column}",
+        _KeepReasonRow,
+        without_lateral=f"{start} {join}",
+        stepwise=f"{start}{{index:{index}}} {join}",
+    )
+
+
+# A job needs its parents and parts, the dependents that it cancelled, and its workflow.
+_KEEP_REASON_QUERIES: Final = (
+    _build_keep_reasons_query(
+        "d.parent_id AS needed FROM {dependency} d",
+        job="d.child_id",
+        where="d.parent_id {any:ids} AND COALESCE(d.kind, '') <> 'line'",
+        column="d.parent_id",
+        index="backwave_dependency_edge",
+    ),
+    _build_keep_reasons_query(
+        "d.child_id AS needed FROM {dependency} d",
+        job="d.parent_id",
+        where="d.child_id {any:ids} AND d.mode = 'on_success' AND j.state <> 'succeeded'"
+        " AND (SELECT c.cause FROM {job} c WHERE c.id = d.child_id) = 'parent'",
+        column="d.child_id",
+        index="backwave_dependency_child",
+    ),
+    Statement(
+        "SELECT j.id, j.state, j.queue, j.terminal_at AS ended_at, j.workflow AS needed"
+        " FROM {job} j{index:backwave_job_workflow}"
+        " WHERE j.workflow {any:ids} AND j.state <> 'succeeded'",
+        _KeepReasonRow,
+    ),
+)
+_SELECT_HANDLE_REFERENCES: Final = _build_keep_reasons_query(
+    "c.value AS needed FROM {checkpoint} c",
+    job="c.job_id",
+    where="c.name {any:names}",
+    column="c.name",
+    index="backwave_checkpoint_by_name",
+)
+#: Without this bound, an endless chain would keep all its jobs.
+MAX_DEPENDENCY_DEPTH: Final = 100
+
+
+def find_jobs_still_needed(
+    session: Session, jobs: Sequence[EndedJob], known: dict[UUID, bool], *, now: datetime
+) -> set[UUID]:
+    """Return the ``jobs`` that an unfinished or requeueable job still needs.
+
+    ``known`` says for workflows and other jobs whether they are needed. New findings are added.
+    """
+    needed = set[UUID]()
+    visited = set[UUID]()
+    rows = list[_KeepReasonRow]()
+    batch_ids = {job.id for job in jobs}
+    # First follow the reasons outwards, from the IDs of the jobs and their workflows to the jobs
+    # that need them, one generation at a time.
+    frontier = {key for job in jobs for key in job if key}
+    fetch = session.executor.fetch
+    for _ in range(MAX_DEPENDENCY_DEPTH):
+        visited |= frontier
+        cached = (frontier - batch_ids) & known.keys()
+        needed |= {key for key in cached if known[key]}
+        frontier -= cached
+        if not frontier:
+            break
+        handle_rows = fetch(
+            _SELECT_HANDLE_REFERENCES,
+            {"names": [f"{HANDLE_PREFIX}{referenced_id}" for referenced_id in frontier]},
+        )
+        reasons = [row._replace(needed=UUID(str(row.needed))) for row in handle_rows]
+        reasons += [
+            row for query in _KEEP_REASON_QUERIES for row in fetch(query, {"ids": sorted(frontier)})
+        ]
+        rows += reasons
+        for job_id, state, queue, ended_at, _key in reasons:
+            cutoff = ended_at and session.settings.retention.purge_cutoff(
+                state, queue=queue, now=now
+            )
+            # A job may still run if it is unfinished, or if it did not succeed and is within its
+            # retention, so that it can be requeued. Without a cutoff, it is kept forever.
+            if ended_at is None or (state != "succeeded" and ended_at >= (cutoff or ended_at)):
+                needed.add(job_id)
+        frontier = {row.id for row in reasons} - visited - needed
+    # Then go back: whatever a needed job needs is needed too.
+    for _ in range(MAX_DEPENDENCY_DEPTH if needed else 0):
+        needed |= {row.needed for row in rows if row.id in needed}
+    if not frontier:  # A search that was cut short says nothing about its last generations.
+        known.update({key: key in needed for key in visited - batch_ids})
+    # A job is a pair of its ID and its workflow's, and stays if either is needed.
+    return {job.id for job in jobs if not needed.isdisjoint(job)}

@@ -1,0 +1,106 @@
+"""One call of the purge: the order of its steps, its transaction and the size of its batch."""
+
+from datetime import datetime
+
+from msgspec import Struct
+
+from backwave_django.core.bounds import PURGE_BATCH
+from backwave_django.core.contract import SweepResult
+from backwave_django.store.claim.floors import are_reads_slow
+from backwave_django.store.maintenance.purge.candidates import PurgeScanPosition
+from backwave_django.store.maintenance.purge.jobs import purge_jobs
+from backwave_django.store.maintenance.purge.limit_state import LIMIT_STATE_CLEANUPS
+from backwave_django.store.maintenance.purge.records import (
+    DELETE_RECORDS_BY_KIND,
+    archive_pump_names,
+    delete_old_failure_groups,
+)
+from backwave_django.store.maintenance.purge.targets import PurgeTarget, find_purge_targets
+from backwave_django.store.report.attempt_counts import delete_old_attempt_counts
+from backwave_django.store.sql.faults import database_errors, is_foreign_key_violation
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.write_lock import yield_to_other_writers
+
+
+def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
+    """Delete rows past their retention; see ``Store.purge``."""
+    for statement, kept_for in LIMIT_STATE_CLEANUPS:
+        session.executor.execute(statement, {"horizon": now - kept_for, "most": PURGE_BATCH})
+    counted_until = session.settings.retention.purge_cutoff("attempt_counts", now=now)
+    if counted_until is not None:
+        delete_old_attempt_counts(session, before=counted_until)
+    delete_old_failure_groups(session, now=now)
+    targets, clock = _find_or_reuse_targets(session, now=now)
+    if not targets:
+        return SweepResult(count=0, full=False, clock=session.record_database_time(clock))
+    count, full = _purge_batch_halving_on_fk_error(session, targets, limit=limit, now=now)
+    if full:
+        yield_to_other_writers(session)
+    return SweepResult(count=count, full=full, clock=session.clock())
+
+
+def _find_or_reuse_targets(
+    session: Session, *, now: datetime
+) -> tuple[list[PurgeTarget], datetime]:
+    """Keep a backlog's targets while the search for them would read past all purged jobs."""
+    scan = session.get_state(PurgeScanPosition)
+    # The last batch was full, and what it found out has not expired yet.
+    is_continued = scan.targets and scan.starts and now < (scan.findings.until or now)
+    if is_continued and are_reads_slow(session):
+        return scan.targets, now
+    scan.targets, clock = find_purge_targets(session.executor, session.settings.retention, now=now)
+    return scan.targets, clock
+
+
+class _ReducedPurgeBatchSize(Struct):
+    """The size of the next batch, while foreign keys keep it below the caller's limit."""
+
+    reduced: int | None = None
+
+
+def _purge_batch_halving_on_fk_error(
+    session: Session, targets: list[PurgeTarget], *, limit: int, now: datetime
+) -> tuple[int, bool]:
+    """Purge one batch. Return how many jobs were deleted, and whether the batch was full.
+
+    A foreign key of the project may refuse the commit, without saying for which jobs. The batch is
+    then halved until it succeeds or has a single job, which stays for a day.
+    """
+    batch = session.get_state(_ReducedPurgeBatchSize)
+    size = min(batch.reduced or limit, limit)
+    is_referenced = False
+    while True:
+        try:
+            count, kept = _purge_batch(session, targets, limit=size, keep=is_referenced, now=now)
+        except database_errors() as error:
+            if is_referenced or not is_foreign_key_violation(error):
+                raise
+            # If a batch of one job is refused, that job is the referenced one. The next try keeps
+            # it.
+            size, is_referenced = max(size // 2, 1), size == 1
+        else:
+            full = count + kept == size
+            # While reduced batches are full, their size doubles again, except right after a
+            # referenced job was found. Otherwise the next batch has the caller's limit.
+            batch.reduced = (size if is_referenced else 2 * size) if full and size < limit else None
+            return count, full
+
+
+def _purge_batch(
+    session: Session, targets: list[PurgeTarget], *, limit: int, keep: bool, now: datetime
+) -> tuple[int, int]:
+    """Delete old jobs and records in one transaction.
+
+    With ``keep``, the jobs stay for a day.
+    """
+    with session.executor.transaction():
+        job_targets = [target for target in targets if target.kind not in DELETE_RECORDS_BY_KIND]
+        counts = purge_jobs(session, job_targets, limit=limit, keep=keep, now=now)
+        for target in targets:
+            if target.kind == "dead_pumps":
+                archive_pump_names(session, before=target.horizon, now=now)
+            if target.kind in DELETE_RECORDS_BY_KIND:
+                session.executor.execute(
+                    DELETE_RECORDS_BY_KIND[target.kind], {"horizon": target.horizon}
+                )
+    return counts
