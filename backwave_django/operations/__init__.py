@@ -12,27 +12,15 @@ The API reference lists the functions for applications. The others serve the adm
 """
 
 from backwave_django.operations.arguments import STATES, actor_for
-from backwave_django.operations.jobs import (
-    Jobs,
-    cancel,
-    count_dependents,
-    delete,
-    dependents_of,
-    end_wait,
-    find_outdated,
-    find_overlaps,
+from backwave_django.operations.bulk import (
     find_parts,
-    find_repeats,
-    left_out,
     on_jobs,
     redact_conditions,
-    requeue,
-    run_job_type,
-    run_now,
-    send_event,
     tally,
     target_states,
 )
+from backwave_django.operations.events import end_wait, send_event
+from backwave_django.operations.jobs import Jobs, cancel, delete, requeue, run_now
 from backwave_django.operations.limits import (
     lift_hold,
     limit_key,
@@ -42,6 +30,7 @@ from backwave_django.operations.limits import (
     rate_queue,
     set_limit,
 )
+from backwave_django.operations.manual_runs import run_job_type
 from backwave_django.operations.pauses import (
     pause,
     pause_all,
@@ -49,6 +38,14 @@ from backwave_django.operations.pauses import (
     resume,
     resume_all,
     resume_job_type,
+)
+from backwave_django.operations.requeues import (
+    count_dependents,
+    dependents_of,
+    find_outdated,
+    find_overlaps,
+    find_repeats,
+    left_out,
 )
 from backwave_django.operations.schedules import (
     acknowledge_schedule,

@@ -21,13 +21,8 @@ from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.runtime.context import current
 from backwave_django.operations.arguments import put_lines_in_order, run_in_write_transaction
-from backwave_django.operations.jobs import (
-    find_outdated,
-    find_repeats,
-    on_jobs,
-    redact_conditions,
-    tally,
-)
+from backwave_django.operations.bulk import on_jobs, redact_conditions, tally
+from backwave_django.operations.requeues import find_outdated, find_repeats
 
 #: Passes ``repeat_succeeded`` to the job that requeues the rest. It is a tag, because pumps of
 #: earlier releases would refuse another option.

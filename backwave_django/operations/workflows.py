@@ -24,7 +24,8 @@ from backwave_django.operations.arguments import (
     to_time,
     warn_code_of_leftovers,
 )
-from backwave_django.operations.jobs import find_parts, keep_or_drop_events, on_jobs
+from backwave_django.operations.bulk import find_parts, on_jobs
+from backwave_django.operations.requeues import keep_or_drop_events
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 

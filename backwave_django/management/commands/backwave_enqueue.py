@@ -14,12 +14,12 @@ from backwave_django.management.base import (
     actor_from_options,
     parse_duration_argument,
 )
-from backwave_django.operations.jobs import enqueue_as_operator
 from backwave_django.operations.json_arguments import (
     convert_json_arguments,
     convert_json_scalars,
     find_plain_parameters,
 )
+from backwave_django.operations.manual_runs import enqueue_as_operator
 
 _ARGUMENTS_FORMAT_HINT = (
     """use "[42]" or '{"order_id": 42}'. In cmd.exe, use """

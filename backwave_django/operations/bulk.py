@@ -1,0 +1,283 @@
+"""Applies an operator action to any number of jobs, in batches. Start with ``on_jobs``.
+
+A *batch action* takes a batch of job IDs, and returns a result, or *answer*, for each. The store
+provides the basic ones, and ``_build_batch_action`` wraps them in further steps. A *rerun* enqueues
+a succeeded job again as a new job.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from django.db.models import F
+
+from backwave_django import monitor
+from backwave_django.conf import get_config
+from backwave_django.core.actions import (
+    ActionAnswer,
+    ActionResult,
+    Actor,
+)
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.checkpoints import (
+    CLEANUP_ADVICE,
+    SKIPPED_STEPS_CHECKPOINT,
+)
+from backwave_django.core.lifecycle.states import (
+    JobState,
+)
+from backwave_django.jobs.enqueue.options import check_priority
+from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.known_failures import note_state
+from backwave_django.logs import SafeLogger
+from backwave_django.models import Checkpoint
+from backwave_django.operations.arguments import (
+    OTHER_TENANT_WARNING,
+    STATES,
+    filter_current_tenant_jobs,
+    iter_batches,
+    run_in_write_transaction,
+    to_actor,
+    to_time,
+    validate_queue_name,
+    warn_code_of_leftovers,
+)
+from backwave_django.operations.requeues import (
+    repeats_steps,
+    requeue_and_check_steps,
+    requeue_and_warn,
+    requeue_without_duplicates,
+    validate_restart_point,
+)
+from backwave_django.store import default_store
+from backwave_django.store.pooled import releases_pooled_connection
+
+if TYPE_CHECKING:
+    from backwave_django.operations.batches import BatchAction, SideEffects
+
+
+logger = SafeLogger("backwave.job")
+
+
+def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
+    """Return the states of the jobs that a bulk action applies to, limited to ``asked``.
+
+    Cancelled jobs are requeued only if ``asked`` is that state, because they were ended on purpose.
+    """
+    if asked is not None:
+        return STATES[action] & {asked}
+    return STATES[action] - ({JobState.CANCELLED} if action == "requeue" else set())
+
+
+@releases_pooled_connection
+def find_parts(job_ids: Iterable[UUID], *, action: str = "cancel") -> list[UUID]:
+    """Find the ``ctx.gather`` jobs, at any depth, that ``with_parts`` would add to an action."""
+    from backwave_django.operations.parts import group_parts  # noqa: PLC0415
+
+    selected = set(job_ids)
+    parts = {part.id for group in group_parts(action, selected).values() for part in group}
+    return sorted(parts - selected)
+
+
+def reject_other_tenant_job(job_id: UUID) -> ActionAnswer:
+    logger.warning(OTHER_TENANT_WARNING, "job", job_id)
+    return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
+
+
+def _apply_to_current_tenant_jobs(
+    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Apply an action to the current tenant's jobs in a batch.
+
+    The result for all other jobs is ``gone``.
+    """
+    answers = {
+        answer.job_id: answer
+        for answer in apply_action(filter_current_tenant_jobs(batch), **options)
+    }
+    return tuple(answers.get(job_id) or reject_other_tenant_job(job_id) for job_id in batch)
+
+
+@releases_pooled_connection
+def on_jobs(
+    action: str,
+    job_ids: Iterable[UUID],
+    *,
+    actor: Actor | str,
+    reason: str = "",
+    now: datetime | None = None,
+    chosen: Mapping[str, str] | None = None,
+    with_parts: bool = False,
+    **options: Any,
+) -> Iterator[ActionAnswer]:
+    """Act on any number of jobs, and yield a result for each. Raises ``InvalidOption``.
+
+    ``action`` is ``cancel``, ``requeue``, ``rerun``, ``run_now``, ``move`` (with a ``queue`` or a
+    ``priority``, high first) or ``delete``. Each batch of up to 500 jobs is one transaction. It is
+    read from ``job_ids`` and run only when its first result is needed. An action on several jobs
+    has a summary entry in the audit log, which counts the results and keeps the conditions
+    ``chosen``.
+    """
+    from backwave_django.operations.batches import SideEffects  # noqa: PLC0415
+    from backwave_django.operations.parts import ActionWithParts  # noqa: PLC0415
+
+    actor = to_actor(actor, reason)
+    now = to_time(now)
+    if action == "move":
+        options = _validate_move_options(**options)
+    validate_restart_point(options)
+    # Parts get only these options, because one such as from_step is about the job's own steps.
+    part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
+    if action == "requeue":
+        part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
+
+    def act_on_parts(name: str, ids: Sequence[UUID]) -> Iterator[ActionAnswer]:
+        of_parts = SideEffects()
+        apply_action = _build_batch_action(name, of_parts)
+        return _run_in_batches(
+            name, apply_action, of_parts, ids, actor=actor, now=now, **part_options
+        )
+
+    side_effects = SideEffects()
+    apply_action = _build_batch_action(action, side_effects)
+    if action != "rerun":  # A rerun gathers its own parts.
+        apply_action = ActionWithParts(
+            action, apply_action, act_on_parts, with_parts, side_effects.parts
+        )
+    if action == "requeue" and (with_parts or repeats_steps(options)):
+        # The job must not start before its parts and events are as the caller wants them.
+        apply_action = partial(run_in_write_transaction, apply_action)
+    for answer in _run_in_batches(
+        action, apply_action, side_effects, job_ids, actor=actor, now=now, chosen=chosen, **options
+    ):
+        warn_code_of_leftovers(answer, subject=f"job {answer.job_id}", actor=actor)
+        # The caller now knows which jobs have failed, and may read them without a warning.
+        for each in (answer, *answer.dependents, *answer.parts):
+            note_state(each.job_id, each.state)
+        yield answer
+
+
+def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
+    """Return the store's method for ``action``, wrapped in the steps that go with that action.
+
+    Each wrapper takes the function that it wraps as its first argument, so the wrapper that is
+    added last runs first. A wrapper keeps the options that it names, and passes on the rest.
+    """
+    apply_action = partial(_apply_to_current_tenant_jobs, getattr(default_store(), action))
+    if action == "requeue":
+        apply_action = partial(requeue_and_warn, apply_action)
+        apply_action = partial(requeue_and_check_steps, apply_action)
+        return partial(requeue_without_duplicates, apply_action, side_effects.dependents)
+    if action == "cancel":
+        return partial(_cancel_and_log_skipped_steps, apply_action)
+    return partial(_rerun_and_warn, apply_action) if action == "rerun" else apply_action
+
+
+def _rerun_and_warn(
+    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Rerun a batch of jobs. Code sees no confirmation, so its warnings are logged."""
+    from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415
+
+    for warning in plan_rerun(batch).warnings if options["actor"].source == "code" else ():
+        logger.warning("rerun: %s", warning)
+    return apply_action(batch, new_id=new_id, **options)
+
+
+def _run_in_batches(
+    action: str,
+    apply_action: BatchAction,
+    side_effects: SideEffects,
+    job_ids: Iterable[UUID],
+    *,
+    actor: Actor,
+    now: datetime,
+    chosen: Mapping[str, str] | None = None,
+    **options: Any,
+) -> Iterator[ActionAnswer]:
+    from backwave_django.operations.batches import BulkAction  # noqa: PLC0415
+
+    # Requeuing a job repeats work if another job with its unique key has succeeded since. The
+    # caller can allow that (true), forbid it (false), or leave it to the default (``None``).
+    repeat_succeeded = None
+    if action == "requeue":
+        repeat_succeeded = options.pop("repeat_succeeded", None)
+        # The store wants the IDs of the jobs that may repeat work, or ``None`` for all jobs.
+        options["may_repeat"] = None if repeat_succeeded else ()
+    bulk = BulkAction(
+        name=action,
+        apply_action=apply_action,
+        side_effects=side_effects,
+        conditions=redact_conditions(chosen or {}, action=action),
+        actor=actor,
+        now=now,
+    )
+    for batch in iter_batches(job_ids):
+        if bulk.summary is None and chosen is None and len(batch) == 1:
+            # A single job that was chosen by its ID needs no summary in the audit log.
+            if action == "requeue":
+                # By default, such a job is requeued even if it repeats work or is outdated.
+                if repeat_succeeded is None:
+                    options["may_repeat"] = batch
+                options["allows_outdated"] = repeat_succeeded is not False
+            yield from apply_action(batch, actor=actor, now=now, **options)
+        else:
+            yield from bulk.run_batch(batch, **options)
+
+
+def _cancel_and_log_skipped_steps(
+    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Cancel a batch of jobs, and log the steps that waiting jobs will skip.
+
+    For running jobs, the pumps log this.
+    """
+    answers = apply_action(batch, **options)
+    cancelled_ids = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
+    rows = Checkpoint.objects.using(get_config().database).filter(
+        job_id__in=cancelled_ids, name=SKIPPED_STEPS_CHECKPOINT
+    )
+    for job_id, value in rows.filter(run=F("job__run")).values_list("job_id", "value"):
+        step_names = json.loads(value)
+        message = "job %s was cancelled, so step %s will not run: %s"
+        logger.warning(message, job_id, ", ".join(map(repr, step_names)), CLEANUP_ADVICE)
+    return answers
+
+
+def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:
+    """Return a bulk action's job filters as the audit log keeps them, without personal data.
+
+    The log outlasts the erasure of a customer's jobs, so it never has a business object, a search
+    text or a tag's value. For a deletion, it keeps nothing that may reveal whose jobs they were.
+    """
+    return {name: _redact_condition(name, value, action=action) for name, value in chosen.items()}
+
+
+def _redact_condition(name: str, value: str, *, action: str) -> str:
+    job_filter = monitor.FILTERS.get(name)
+    if job_filter and job_filter.redact:
+        return job_filter.redact(value)
+    is_personal = job_filter is None or job_filter.is_personal
+    return "..." if is_personal and action == "delete" else value
+
+
+def tally(answers: Iterable[ActionAnswer]) -> dict[ActionResult, int]:
+    """Count the jobs by the result of the action."""
+    return dict(Counter(answer.result for answer in answers))
+
+
+def _validate_move_options(
+    *, queue: str | None = None, priority: int | None = None
+) -> dict[str, Any]:
+    if queue is None and priority is None:
+        raise InvalidOption("queue", queue, "choose a queue, a priority or both")
+    return {
+        "queue": None if queue is None else validate_queue_name(queue),
+        "priority": None if priority is None else check_priority(priority),
+    }
