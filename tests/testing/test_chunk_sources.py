@@ -13,7 +13,7 @@ from django.core.paginator import Paginator
 from django.db.models import F
 
 from backwave_django.core.errors import UsageError
-from backwave_django.jobs.runtime.durable.chunks import _iter_chunks_by_offset
+from backwave_django.jobs.runtime.durable.chunks_by_offset import iter_chunks_by_offset
 from backwave_django.jobs.runtime.saved_codec import (
     decode_checkpoint_value,
     encode_checkpoint_value,
@@ -72,14 +72,14 @@ ROWS = [(pk, pk % 5) for pk in range(1, 41)]
 
 def resume(before, after, *, done):
     """Return how many rows a loop gets from ``after``, or ``None`` if it is refused."""
-    _, position = next(_iter_chunks_by_offset(before, done, done=0, saved_digest=None))
+    _, position = next(iter_chunks_by_offset(before, done, done=0, saved_digest=None))
     digest = decode_checkpoint_value(
         encode_checkpoint_value(position, where="position", limit=4096)
     )["chunks_digest"]
     try:
         return sum(
             len(rows)
-            for rows, _ in _iter_chunks_by_offset(after, 99, done=done, saved_digest=digest)
+            for rows, _ in iter_chunks_by_offset(after, 99, done=done, saved_digest=digest)
         )
     except UsageError:
         return None

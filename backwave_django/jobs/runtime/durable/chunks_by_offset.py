@@ -1,0 +1,199 @@
+"""Reads any iterable in chunks, and resumes it by counting the finished rows.
+
+That is safe only if those rows are the same in each attempt, so they are compared with the digest
+of the saved position.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Mapping
+from itertools import chain, islice
+from typing import Any, Final, TypeAlias
+
+from django.db.models import Model, QuerySet
+
+from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.jobs.payload.extended_types import IntWithMetadata
+from backwave_django.jobs.runtime.checkpoints import CHUNKS_DIGEST_KEY
+from backwave_django.jobs.runtime.durable.chunk_positions import (
+    ROW_COUNT_KEY,
+    ROWS_CHANGED_MESSAGE,
+    STABLE_SCALAR_TYPES,
+    ChunksWithPositions,
+    add_row_to_checksum,
+    checksum_queryset_filters,
+    get_row_identity,
+)
+from backwave_django.jobs.runtime.durable.fingerprints import RowFingerprint
+from backwave_django.jobs.runtime.durable.remaining import RemainingRows, UnpageableRows
+from backwave_django.logs import warn_in_job as warn
+
+#: What identifies a row: a function of it, or the name or index of a field.
+RowKey: TypeAlias = "Callable[[Any], object] | str | int"
+#: The key under which a position's digest describes the rows that are still to do.
+_REMAINING_KEY: Final = "remaining"
+_ROW_KEY_HINT: Final = "pass key= to say what identifies a row"
+
+
+def sort_set_items(rows: Iterable[Any], *, lacks_saved_digest: bool) -> list[Any]:
+    """Return the items of a set sorted, so that each process gets the same order."""
+    if lacks_saved_digest:
+        raise UsageError(
+            "chunks() cannot continue a set whose order was not saved: "
+            "requeue the job from the beginning"
+        )
+    try:
+        return sorted(rows, key=lambda row: row.pk if isinstance(row, Model) else row)
+    except TypeError as error:
+        raise UsageError(f"chunks() cannot sort this set ({error}): pass a list") from error
+
+
+def close_source_on_usage_error(
+    rows: Iterable[Any], chunks: ChunksWithPositions
+) -> ChunksWithPositions:
+    """Yield the chunks in ``chunks``. If that raises ``UsageError``, close the generator ``rows``.
+
+    Otherwise the garbage collector closes the cursor of ``iterator()`` during another job.
+    """
+    try:
+        yield from chunks
+    except UsageError:
+        if isinstance(rows, Generator):
+            rows.close()
+        raise
+
+
+def validate_key_option(key: object, rows: Iterable[Any]) -> None:
+    if key is not None and isinstance(rows, QuerySet):
+        raise InvalidOption("key", key, "a queryset is read by its primary key: leave key out")
+    if not (key is None or callable(key) or type(key) in {str, int}):
+        raise InvalidOption("key", key, "must be a function, or the name or index of a field")
+
+
+def _compute_row_key(row: Any, key: RowKey) -> str:
+    """Return the string that identifies a row, according to the user's ``key``.
+
+    Raises ``InvalidOption``.
+    """
+    if callable(key):
+        value = key(row)
+    else:
+        is_attribute = isinstance(key, str) and not isinstance(row, Mapping)
+        try:
+            value = getattr(row, str(key)) if is_attribute else row[key]
+        except (AttributeError, LookupError, TypeError):
+            raise InvalidOption("key", key, f"a {type(row).__name__} has no such field") from None
+    parts = value if isinstance(value, tuple) else (value,)
+    if not all(
+        part is None or isinstance(part, STABLE_SCALAR_TYPES) or get_row_identity(part)
+        for part in parts
+    ):
+        hint = "must give a string, a number, a date, a UUID or a tuple of these"
+        raise InvalidOption("key", key, hint)
+    return "\0".join(map(get_row_identity, parts))
+
+
+def iter_chunks_by_offset(
+    rows: Iterable[Any],
+    size: int,
+    *,
+    done: int,
+    saved_digest: int | None,
+    key: RowKey | None = None,
+    is_checked: bool = True,
+) -> ChunksWithPositions:
+    iterator = iter(rows)
+    fingerprint = RowFingerprint(rows)
+    count = digest = 0
+    are_rows_scalar = True
+
+    def add_to_digests(row: object) -> None:
+        nonlocal count, digest, are_rows_scalar
+        row = row if key is None else _compute_row_key(row, key)
+        count = count + 1
+        digest = add_row_to_checksum(digest, row)
+        are_rows_scalar = are_rows_scalar and (
+            isinstance(row, STABLE_SCALAR_TYPES) or bool(get_row_identity(row))
+        )
+        fingerprint.add(None if are_rows_scalar else row)
+
+    for row in islice(iterator, done):
+        add_to_digests(row)
+    if count < done:
+        raise UsageError(
+            f"{done:,} rows were processed, but there are only {count:,}: "
+            "chunks() needs the same rows in the same order in each attempt"
+        )
+    if saved_digest not in {None, digest}:
+        raise UsageError(ROWS_CHANGED_MESSAGE)
+    chunk = list(islice(iterator, size))
+    if not are_rows_scalar and is_checked:
+        _verify_compound_rows(fingerprint, saved_digest, next_rows=chunk, done=done)
+    while chunk:
+        for row in chunk:
+            add_to_digests(row)
+        stored_digest = digest if are_rows_scalar else IntWithMetadata(digest, fingerprint.state())
+        yield chunk, {ROW_COUNT_KEY: count, CHUNKS_DIGEST_KEY: stored_digest}
+        chunk = list(islice(iterator, size))
+
+
+def iter_unpageable_chunks(
+    source: UnpageableRows, size: int, *, done: int, saved_digest: int | None, key: RowKey | None
+) -> ChunksWithPositions:
+    """Yield chunks by offset, and continue with the unfinished rows even if these have moved."""
+    rows = list(source)
+    remaining = RemainingRows(
+        [
+            (get_row_identity(row) or repr(row)) if key is None else _compute_row_key(row, key)
+            for row in rows
+        ],
+        query_digest=checksum_queryset_filters(source.queryset),
+    )
+    found = remaining.find(getattr(saved_digest, "note", {}).get(_REMAINING_KEY), expected_at=done)
+    chunks = iter_chunks_by_offset(iter(rows), size, done=done, saved_digest=saved_digest, key=key)
+    # The unfinished rows have moved if there are some, and they no longer start at the saved
+    # offset.
+    has_moved = found is not None and found.start not in {done, found.stop}
+    try:
+        first = [] if has_moved else list(islice(chunks, 1))  # This checks the finished rows.
+    except UsageError:
+        if found is None:
+            raise
+        first = []
+        has_moved = True
+    if found is not None and has_moved:
+        # Any later rows may be finished ones that have moved to the end.
+        rows = rows[: found.stop]
+        remaining = remaining.only(slice(found.stop))
+        chunks = iter_chunks_by_offset(
+            iter(rows), size, done=found.start, saved_digest=None, key=key, is_checked=False
+        )
+    for chunk, position in chain(first, chunks):
+        digest = position[CHUNKS_DIGEST_KEY]
+        note = {_REMAINING_KEY: remaining.after(position[ROW_COUNT_KEY])}
+        digest = IntWithMetadata(digest, getattr(digest, "note", {}) | note)
+        yield chunk, position | {CHUNKS_DIGEST_KEY: digest}
+
+
+def _verify_compound_rows(
+    fingerprint: RowFingerprint, saved_digest: int | None, *, next_rows: list[Any], done: int
+) -> None:
+    """Compare the compound rows of a resumed loop with the saved checksum.
+
+    Compound rows are tuples, dicts and the like. This raises if they differ, and warns if it cannot
+    tell.
+    """
+    uncertainty: str | None = "the position has no digest of these rows"
+    if isinstance(saved_digest, IntWithMetadata) and "fields" in saved_digest.note:
+        uncertainty = fingerprint.compare_with_saved(saved_digest.note, next_rows)
+    # ``None`` means that the rows differ, ``""`` that they are the same, and any other text says
+    # why that is uncertain.
+    if uncertainty is None:
+        raise UsageError(
+            f"{ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}"
+        )
+    if uncertainty:
+        message = (
+            "chunks() continued after row %d, but %s: if rows have moved, some are skipped; %s"
+        )
+        warn(message, done, uncertainty, _ROW_KEY_HINT)
