@@ -6,49 +6,43 @@ A *declared* schedule comes from ``@schedule`` or ``add_schedule``, and a *saved
 
 from __future__ import annotations
 
-import json
 import threading
 from collections.abc import Callable
-from contextlib import nullcontext
 from contextvars import copy_context
-from datetime import UTC, datetime, tzinfo
+from datetime import tzinfo
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from zoneinfo import ZoneInfo
 
 from django.apps import apps
 from django.conf import settings
 from msgspec import Struct
-from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
-from backwave_django.core.cron import normalize_cron_expression, normalize_timezone_name
-from backwave_django.core.durations import Duration, as_duration
+from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.schedules.rules import ScheduleDate, ScheduleRule, add_dates
 from backwave_django.core.schedules.schedule import (
-    INHERITED_OPTIONS_TAG,
     NO_RUN_LEFT,
     CatchUp,
     CatchUpName,
-    ScheduleRow,
     ScheduleSpec,
 )
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.limits import (
-    compute_limit_key,
-    join_limit_keys,
-    match_stored_keys_to_limits,
-)
-from backwave_django.jobs.enqueue.shares import compute_share
 from backwave_django.jobs.enqueue.signatures import Signature, is_called_during_import
 from backwave_django.jobs.ports import get_ports
-from backwave_django.jobs.runtime.carried import apply_carried_values, current_tenant_schema
-from backwave_django.jobs.tags import CARRY_TAG_PREFIX, causing_observers
+from backwave_django.jobs.runtime.carried import current_tenant_schema
+from backwave_django.jobs.schedule_arguments import (
+    VALIDATION_ANCHOR,
+    get_timezone_name,
+    parse_schedule_rule,
+    validate_name_and_catch_up,
+)
+from backwave_django.jobs.schedule_options import mark_inherited_options
+from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_key
-from backwave_django.logs import SafeLogger, warn_once
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
@@ -57,12 +51,8 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave")
 
-#: An arbitrary start for the timetables that are only built to validate a rule.
-_VALIDATION_ANCHOR: Final = datetime(2024, 1, 1, tzinfo=UTC)
 #: The owner of saved schedules. No deploy has it, so ``migrate`` of any release leaves them alone.
 _SAVED_SCHEDULE_OWNER: Final = "backwave.save_schedule"
-_INHERITED_OPTIONS: Final = ("queue", "priority")
-_RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...), not both'
 
 
 class DeclaredSchedule(Struct, frozen=True, kw_only=True):
@@ -89,7 +79,7 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
         rule = ScheduleRule(
             cron=self.rule.cron, every_seconds=self.rule.every_seconds, timezone=zone
         )
-        rule.timetable(anchor=_VALIDATION_ANCHOR)  # This raises if the rule is invalid.
+        rule.timetable(anchor=VALIDATION_ANCHOR)  # This raises if the rule is invalid.
         return self.call.schedule_spec(
             self.name,
             rule=add_dates(rule, start_at=self.start_at, end_at=self.end_at),
@@ -193,8 +183,8 @@ def schedule(
     ... def nightly(): ...
     """
     # Wrong arguments raise here, before there is a job type.
-    _parse_schedule_rule(cron, every, timezone)
-    _validate_name_and_catch_up(name, catch_up)
+    parse_schedule_rule(cron, every, timezone)
+    validate_name_and_catch_up(name, catch_up)
     options: dict[str, Any] = {"every": every, "timezone": timezone, "catch_up": catch_up}
     options |= {"start_at": start_at, "end_at": end_at}
 
@@ -298,25 +288,12 @@ def save_schedule(
     context = copy_context()
     context.run(causing_observers.set, "")
     spec = context.run(declared.spec, include_carried_values=True)
-    spec = _mark_inherited_options(spec)
+    spec = mark_inherited_options(spec)
     store = get_ports().enqueue_store
     saved = store.save_runtime_schedule(spec, owner=owner, now=store.clock())
     _raise_if_name_is_taken(name, saved)
     if saved.detail == NO_RUN_LEFT:
         logger.warning("schedule %r was saved, but %s", name, NO_RUN_LEFT)
-
-
-def _mark_inherited_options(spec: ScheduleSpec) -> ScheduleSpec:
-    """Note in a tag which options are the job type's, so that later runs can follow it."""
-    job_type = registry.declared(spec.wire_name)
-    inherited = [
-        option
-        for option in _INHERITED_OPTIONS
-        if getattr(spec, option) == getattr(job_type, option, None)
-    ]
-    return replace(
-        spec, tags=json.dumps(json.loads(spec.tags) | {INHERITED_OPTIONS_TAG: " ".join(inherited)})
-    )
 
 
 def delete_schedule(name: str, /) -> bool:
@@ -332,61 +309,6 @@ def delete_schedule(name: str, /) -> bool:
     deletion = get_ports().enqueue_store.delete_runtime_schedule(stored_name, owner=owner)
     _raise_if_name_is_taken(name, deletion)
     return deletion.result is ActionResult.DONE
-
-
-def apply_current_job_type_options(row: ScheduleRow) -> ScheduleRow:
-    """Return ``row`` with its job type's current queue, priority and limits.
-
-    This only affects schedules from ``save_schedule``.
-    """
-    spec = row.spec
-    is_saved_schedule = bool(row.shape)  # Only ``save_schedule`` fills in this column.
-    if not is_saved_schedule or (job_type := registry.declared(spec.wire_name)) is None:
-        return row
-    keys = match_stored_keys_to_limits(job_type.limits, spec.limit_key)
-    limit_key = join_limit_keys((limit, keys.get(limit.key)) for limit in job_type.limits)
-    _tags, inherited = spec.split_tags_and_followed_options()
-    options = {
-        option: getattr(job_type, option) for option in _INHERITED_OPTIONS if option in inherited
-    }
-    return replace(row, spec=replace(spec, limit_key=limit_key, **options))
-
-
-def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
-    """Return ``apply_current_job_type_options(row)``, with its limit keys and share recomputed.
-
-    This calls the job type's ``by`` and ``share``. If that fails, the stored values apply, because
-    one schedule must not stop the runs of the others.
-    """
-    row = apply_current_job_type_options(row)
-    spec = row.spec
-    is_saved_schedule = bool(row.shape)  # Only ``save_schedule`` fills in this column.
-    if not is_saved_schedule or (job_type := registry.declared(spec.wire_name)) is None:
-        return row
-    if job_type.unique is not None:
-        message = "saved schedules of %s ignore its unique=: remove it, and pass no_overlap=True"
-        warn_once(message, spec.wire_name, logger="backwave")
-    try:
-        return replace(row, spec=_recompute_limit_key_and_share(spec, job_type))
-    except Exception as error:
-        message = "saved schedules of %s keep their limit keys and share: computing them raised %s"
-        warn_once(message, spec.wire_name, type(error).__name__, logger="backwave")
-        return row
-
-
-def _recompute_limit_key_and_share(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
-    share = job_type.share
-    limits = job_type.limits
-    parameters = job_type.parameters
-    if share is None and not any(limit.by for limit in limits):
-        return replace(spec, share="")
-    with apply_carried_values(spec.tags) if CARRY_TAG_PREFIX in spec.tags else nullcontext():
-        call = job_type.decode(spec.payload, spec.payload_version)
-        return replace(
-            spec,
-            limit_key=compute_limit_key(limits, parameters, *call),
-            share="" if share is None else compute_share(share, parameters, *call),
-        )
 
 
 def _get_stored_name_and_owner(name: str) -> tuple[str, str]:
@@ -427,7 +349,7 @@ def build_declared_schedule(
 
     Raises ``InvalidOption``.
     """
-    name_and_catch_up = _validate_name_and_catch_up(name, catch_up)
+    name_and_catch_up = validate_name_and_catch_up(name, catch_up)
     call = job if isinstance(job, Signature) else _signature_without_arguments(job)
     call.check_schedulable()
     if timezone is None and cron is None:
@@ -435,8 +357,8 @@ def build_declared_schedule(
         timezone = getattr(getattr(start_at, "tzinfo", None), "key", None)
     return DeclaredSchedule(
         name=name_and_catch_up[0],
-        rule=_parse_schedule_rule(cron, every, timezone),
-        timezone=_get_timezone_name(timezone),
+        rule=parse_schedule_rule(cron, every, timezone),
+        timezone=get_timezone_name(timezone),
         start_at=start_at,
         end_at=end_at,
         catch_up=name_and_catch_up[1],
@@ -476,107 +398,6 @@ def _signature_without_arguments(job: object) -> Signature:
         hint = "pass a job type, a task or one call, such as cleanup.s(30); a job can start a chain"
         raise InvalidOption("job", job, hint)
     return Signature(job_type.options(), (), {})
-
-
-def build_operator_schedule_spec(
-    *,
-    wire_name: str,
-    arguments: object,
-    queue: str | None = None,
-    priority: int | None = None,
-    **options: Any,
-) -> ScheduleSpec:
-    """Return the schedule that an operator creates in the admin.
-
-    See ``build_schedule_spec`` for ``options``.
-
-    ``arguments`` is a list, or a dictionary of arguments by name. If ``queue`` or ``priority`` is
-    ``None``, that of the job type applies. Raises ``UnknownJobType`` if the job type does not exist
-    or is not ``schedulable``, ``WrongArguments`` and ``InvalidOption``.
-    """
-    job_type = registry.get_schedulable(wire_name)
-    args, kwargs = _split_json_arguments(arguments)
-    call: Signature = Signature(job_type.options(queue=queue, priority=priority), args, kwargs)
-    call.check_schedulable()
-    return build_schedule_spec(call, **options)
-
-
-def build_schedule_spec(
-    call: Signature,
-    *,
-    name: str,
-    cron: str | None = None,
-    every: Duration | None = None,
-    timezone: str = "UTC",
-    start_at: ScheduleDate | None = None,
-    end_at: ScheduleDate | None = None,
-    catch_up: str = CatchUp.SKIP,
-    no_overlap: bool = False,
-) -> ScheduleSpec:
-    """Return a schedule that runs ``call``.
-
-    Raises ``WrongArguments`` and ``InvalidOption``.
-    """
-    rule = add_dates(_parse_schedule_rule(cron, every, timezone), start_at=start_at, end_at=end_at)
-    name_and_catch_up = _validate_name_and_catch_up(name, catch_up)
-    return call.schedule_spec(
-        name_and_catch_up[0],
-        rule=rule,
-        catch_up=name_and_catch_up[1] or CatchUp.SKIP,
-        no_overlap=no_overlap,
-    )
-
-
-def _split_json_arguments(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    if isinstance(arguments, list):
-        return tuple(arguments), {}
-    if isinstance(arguments, dict):
-        return (), arguments
-    raise InvalidOption(
-        "arguments", arguments, 'must be a JSON list or object, such as {"days": 30}'
-    )
-
-
-def _parse_schedule_rule(
-    cron: object, every: object, timezone: str | tzinfo | None
-) -> ScheduleRule:
-    if (cron is None) == (every is None):
-        raise InvalidOption("every" if cron is None else "cron", cron, _RULE_HINT)
-    if cron is not None and not isinstance(cron, str):
-        raise InvalidOption("cron", cron, _RULE_HINT)
-    timezone = _get_timezone_name(timezone)
-    seconds = None
-    if every is not None:
-        interval = as_duration(every, option="every")
-        seconds = interval.total_seconds()
-    rule = ScheduleRule(
-        cron=None if cron is None else normalize_cron_expression(cron),
-        every_seconds=seconds,
-        timezone=normalize_timezone_name(timezone or "UTC"),
-    )
-    rule.timetable(anchor=_VALIDATION_ANCHOR)  # This raises if the rule is invalid.
-    return rule
-
-
-def _get_timezone_name(timezone: object) -> str | None:
-    if timezone is None or isinstance(timezone, str):
-        return timezone
-    if timezone is UTC:
-        return "UTC"
-    if isinstance(timezone, ZoneInfo) and timezone.key:
-        return timezone.key
-    raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
-
-
-def _validate_name_and_catch_up(
-    name: object, catch_up: object
-) -> tuple[str | None, CatchUp | None]:
-    if name is not None:
-        check_key("name", name, cap=MAX_SCHEDULE_CHARS)
-    if catch_up not in (*CatchUp, None):
-        raise InvalidOption("catch_up", catch_up, "must be 'skip' or 'coalesce'")
-    policy = None if catch_up is None else CatchUp(str(catch_up))
-    return (None if name is None else str(name)), policy
 
 
 def _is_reloaded_schedule(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:

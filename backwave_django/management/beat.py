@@ -16,7 +16,7 @@ from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.payload.documents import read_json
-from backwave_django.jobs.schedules import build_schedule_spec
+from backwave_django.jobs.schedule_arguments import build_schedule_spec
 
 PERIODIC_TASK_TABLE: Final = "django_celery_beat_periodictask"
 #: Celery's own clean-up of results is left out: pumps purge old jobs without a schedule.

@@ -33,7 +33,8 @@ from backwave_django.core.schedules.schedule import (
 )
 from backwave_django.core.schedules.transitions import find_changed_fields
 from backwave_django.jobs.ids import derive_celery_task_id
-from backwave_django.jobs.schedules import apply_current_job_type_options, schedules
+from backwave_django.jobs.schedule_options import apply_current_job_type_options
+from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job, Queue, Schedule
 from backwave_django.monitor.blockers import is_paused
 from backwave_django.monitor.labels import state_label

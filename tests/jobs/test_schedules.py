@@ -17,7 +17,8 @@ from backwave_django.core.errors import (
 )
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
-from backwave_django.jobs.schedules import build_operator_schedule_spec, schedules
+from backwave_django.jobs.schedule_arguments import build_operator_schedule_spec
+from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job
 
 QUARTER = timedelta(minutes=15)

@@ -17,7 +17,7 @@ from backwave_django.admin.schedules.forms import (
 )
 from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.schedules import build_operator_schedule_spec
+from backwave_django.jobs.schedule_arguments import build_operator_schedule_spec
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise

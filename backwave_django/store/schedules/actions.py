@@ -7,7 +7,7 @@ from functools import partial
 from backwave_django.core.actions import ActionResult, Actor, ScheduleActionResult
 from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec, ScheduleSyncResult
-from backwave_django.jobs.schedules import recompute_schedule_job_options
+from backwave_django.jobs.schedule_options import recompute_schedule_job_options
 from backwave_django.logs import SafeLogger
 from backwave_django.store.operators.audit import AuditLogBuffer, audited_transaction
 from backwave_django.store.schedules.rows import (

@@ -25,7 +25,7 @@ from backwave_django.core.schedules.schedule import (
     ScheduledRunStatus,
     SchedulePage,
 )
-from backwave_django.jobs.schedules import recompute_schedule_job_options
+from backwave_django.jobs.schedule_options import recompute_schedule_job_options
 from backwave_django.logs import SafeLogger
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs

@@ -5,7 +5,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.enqueue.about import format_about_subject
-from backwave_django.jobs.schedules import build_schedule_spec
+from backwave_django.jobs.schedule_arguments import build_schedule_spec
 from backwave_django.models import Job, JobType, Outcome
 from testproject.shop.models import Order
 

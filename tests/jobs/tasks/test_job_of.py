@@ -13,7 +13,8 @@ from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import OPTIONS, TaskOptions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import observers
-from backwave_django.jobs.schedules import build_operator_schedule_spec, schedules
+from backwave_django.jobs.schedule_arguments import build_operator_schedule_spec
+from backwave_django.jobs.schedules import schedules
 from backwave_django.jobs.tasks.adapter import find_task_job_by_path
 from backwave_django.models import Job
 from backwave_django.testing import Harness

@@ -9,7 +9,7 @@ from django.urls import reverse
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.schedules import build_schedule_spec
+from backwave_django.jobs.schedule_arguments import build_schedule_spec
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor import database_clock
 from backwave_django.store import default_store
