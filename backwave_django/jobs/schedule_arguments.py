@@ -84,6 +84,7 @@ def _split_json_arguments(arguments: object) -> tuple[tuple[Any, ...], dict[str,
 
 
 def parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | None) -> ScheduleRule:
+    """Return the rule for either a cron expression or an interval. Raises ``InvalidOption``."""
     if (cron is None) == (every is None):
         raise InvalidOption("every" if cron is None else "cron", cron, _RULE_HINT)
     if cron is not None and not isinstance(cron, str):
@@ -103,6 +104,7 @@ def parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | No
 
 
 def get_timezone_name(timezone: object) -> str | None:
+    """Return the name of a time zone, or ``None`` if none is given. Raises ``InvalidOption``."""
     if timezone is None or isinstance(timezone, str):
         return timezone
     if timezone is UTC:
@@ -113,6 +115,7 @@ def get_timezone_name(timezone: object) -> str | None:
 
 
 def validate_name_and_catch_up(name: object, catch_up: object) -> tuple[str | None, CatchUp | None]:
+    """Return the name and the catch-up policy, each ``None`` if unset. Raises ``InvalidOption``."""
     if name is not None:
         check_key("name", name, cap=MAX_SCHEDULE_CHARS)
     if catch_up not in (*CatchUp, None):

@@ -86,6 +86,7 @@ def find_parts(job_ids: Iterable[UUID], *, action: str = "cancel") -> list[UUID]
 
 
 def reject_other_tenant_job(job_id: UUID) -> ActionAnswer:
+    """Warn that a job belongs to another tenant, and return the result ``gone`` for it."""
     logger.warning(OTHER_TENANT_WARNING, "job", job_id)
     return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
 

@@ -117,10 +117,12 @@ def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
 
 
 def repeats_steps(options: Mapping[str, Any]) -> bool:
+    """Return whether a requeue with these options runs finished steps again."""
     return bool(options.get("from_beginning") or options.get("from_step"))
 
 
 def validate_restart_point(options: Mapping[str, Any]) -> None:
+    """Raise ``InvalidOption`` if the options for where a job restarts are invalid or conflict."""
     if (from_step := options.get("from_step")) is not None:
         check_key("from_step", from_step, cap=bounds.MAX_CHECKPOINT_NAME_CHARS)
         if options.get("from_beginning"):

@@ -1,1 +1,12 @@
-"""Maintenance: renew leases, recover expired ones, settle, and purge."""
+"""What pumps do in the store besides claiming and reporting, with a module for each duty.
+
+- ``heartbeat`` renews a pump's leases.
+- ``expired``, ``dead_pumps`` and ``killed_pumps`` recover the jobs of pumps that are gone.
+- ``unknown_leases`` releases the jobs of a claim whose response was lost.
+- ``orphaned_jobs`` and ``jobless_leases`` clean up after rows that were deleted by hand.
+- ``trials`` lets a job run alone if it is suspected of crashing its process.
+- ``deadlines`` ends overdue jobs, and settles the dependents that no report has settled.
+- ``purge`` deletes rows that are past their retention.
+
+The other modules serve these duties.
+"""

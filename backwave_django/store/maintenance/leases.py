@@ -71,6 +71,7 @@ def end_leases_with_outcomes(
 def build_outcome(
     lease: LeaseRow, kind: OutcomeKind, next_state: NextState, *, now: datetime
 ) -> Outcome:
+    """Return an outcome that ends ``lease`` now, and puts its job into ``next_state``."""
     return Outcome(
         lease_id=lease.id,
         job_id=lease.job_id,

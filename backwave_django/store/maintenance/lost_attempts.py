@@ -128,6 +128,7 @@ def end_leases_as_expired(
 
 
 def log_dead_letter(job_id: UUID, wire_name: str, reason: str) -> None:
+    """Warn that an ``at_most_once`` job was dead-lettered, although its work may be done."""
     message = "job %s (%s) was dead-lettered, because %s; %s"
     logger.warning(message, job_id, wire_name, reason, AT_MOST_ONCE_CAUTION)
 

@@ -84,6 +84,7 @@ def _iter_stable_filters(node: object, *, is_negated: bool) -> Iterator[str]:
 
 
 def add_row_to_checksum(digest: int, row: object) -> int:
+    """Return the checksum of the rows in ``digest``, followed by ``row``."""
     return crc32(f"{get_row_identity(row)}\0".encode(errors="replace"), digest)
 
 

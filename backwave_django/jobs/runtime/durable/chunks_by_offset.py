@@ -64,6 +64,7 @@ def close_source_on_usage_error(
 
 
 def validate_key_option(key: object, rows: Iterable[Any]) -> None:
+    """Raise ``InvalidOption`` if ``key`` is given, but cannot be used with these rows."""
     if key is not None and isinstance(rows, QuerySet):
         raise InvalidOption("key", key, "a queryset is read by its primary key: leave key out")
     if not (key is None or callable(key) or type(key) in {str, int}):
@@ -102,6 +103,11 @@ def iter_chunks_by_offset(
     key: RowKey | None = None,
     is_checked: bool = True,
 ) -> ChunksWithPositions:
+    """Yield the rows after the first ``done``, in chunks.
+
+    Raises ``UsageError`` if the skipped rows do not match ``saved_digest``. Without ``is_checked``,
+    compound rows such as tuples are not compared.
+    """
     iterator = iter(rows)
     fingerprint = RowFingerprint(rows)
     count = digest = 0

@@ -65,6 +65,7 @@ def order_by_primary_key(rows: QuerySet[Any]) -> QuerySet[Any]:
 
 
 def check_pageable(rows: QuerySet[Any]) -> None:
+    """Raise ``UsageError`` if a queryset cannot be read in the order of its primary key."""
     query = rows.query
     has_window = any(annotation.contains_over_clause for annotation in query.annotations.values())
     for is_unsupported, problem in (
@@ -79,6 +80,7 @@ def check_pageable(rows: QuerySet[Any]) -> None:
 
 
 def yields_models(rows: QuerySet[Any]) -> bool:
+    """Return whether a queryset yields model instances, rather than dicts, tuples or values."""
     return issubclass(rows._iterable_class, ModelIterable)  # noqa: SLF001 - no public API
 
 
