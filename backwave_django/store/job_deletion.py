@@ -90,30 +90,32 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
 
     Without ``may_wait``, a job stays if another transaction has locked a job with the same key.
     """
-    fetch = session.executor.fetch
-    ids = [job.id for job in jobs]
-    # These failed jobs would repeat the work of a success that is about to be deleted, so they get
-    # a mark. Keeping the success for them instead would keep its key from being used again.
-    repeats = sorted(
-        find_jobs_already_done(
-            session, [row.id for row in fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})]
-        )
-    )
-    if repeats and not may_wait:
-        locked = {row.id for row in fetch(_TRY_LOCK_JOBS, {"jobs": repeats})}
-        busy = sorted(set(repeats) - locked)
-        repeats = sorted(locked)
-        staying = (
-            {row.id for row in fetch(_SELECT_JOBS_WITH_SAME_KEYS, {"jobs": ids, "ids": busy})}
-            if busy
-            else ()
-        )
-        jobs = [job for job in jobs if job.id not in staying]
-    if repeats:
-        session.executor.execute(_MARK_KEY_SUCCEEDED, {"jobs": repeats})
+    staying = _mark_succeeded_keys(session, [job.id for job in jobs], may_wait=may_wait)
+    jobs = [job for job in jobs if job.id not in staying]
     for statement in _DELETE_WITH_RELATED:
         session.executor.execute(statement, {"jobs": [job.id for job in jobs]})
     workflows = {job.workflow for job in jobs if job.workflow is not None}
     if workflows:
         session.executor.execute(_DELETE_EMPTY_WORKFLOWS, {"flows": sorted(workflows)})
     return len(jobs)
+
+
+def _mark_succeeded_keys(session: Session, ids: list[UUID], *, may_wait: bool) -> set[UUID]:
+    """Mark the failed jobs that would repeat the work of a success among ``ids``.
+
+    Keeping the success for them instead would keep its key from being used again. Return the
+    ``ids`` that must stay for now, because a job with their key is locked and could not be marked.
+    """
+    fetch = session.executor.fetch
+    unmarked = fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})
+    repeats = sorted(find_jobs_already_done(session, [row.id for row in unmarked]))
+    staying = set[UUID]()
+    if repeats and not may_wait:
+        locked = {row.id for row in fetch(_TRY_LOCK_JOBS, {"jobs": repeats})}
+        if busy := sorted(set(repeats) - locked):
+            rows = fetch(_SELECT_JOBS_WITH_SAME_KEYS, {"jobs": ids, "ids": busy})
+            staying = {row.id for row in rows}
+        repeats = sorted(locked)
+    if repeats:
+        session.executor.execute(_MARK_KEY_SUCCEEDED, {"jobs": repeats})
+    return staying

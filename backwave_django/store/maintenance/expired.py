@@ -11,9 +11,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django.core.contract import SweepResult
-from backwave_django.store.hints import announce_jobs_in_any_queue
 from backwave_django.store.maintenance.due import Sweep, get_cached_pending_sweeps
-from backwave_django.store.maintenance.jobless_leases import DELETE_JOBLESS_LEASES
+from backwave_django.store.maintenance.jobless_leases import delete_jobless_leases
 from backwave_django.store.maintenance.leases import SELECT_LEASES_SQL, LeaseRow
 from backwave_django.store.maintenance.lost_attempts import end_leases_as_expired
 from backwave_django.store.maintenance.orphaned_jobs import reschedule_orphaned_jobs
@@ -65,14 +64,7 @@ def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepResult
 
 def _expire_leases_if_pending(session: Session, *, limit: int, now: datetime) -> SweepResult:
     pending = get_cached_pending_sweeps(session, Sweep.EXPIRE, now=now)
-    deleted = (
-        len(session.executor.fetch(DELETE_JOBLESS_LEASES, {"limit": limit}))
-        if pending.jobless
-        else 0
-    )
-    if deleted:
-        # Deleting these leases has freed slots under limits.
-        announce_jobs_in_any_queue(session)
+    deleted = delete_jobless_leases(session, limit=limit) if pending.jobless else 0
     if not (pending.lapsed or pending.orphaned):
         return SweepResult(count=deleted, full=deleted >= limit, clock=pending.clock)
     expired = _find_expired_leases(session, SELECT_EXPIRED_LEASES, limit=limit, now=now)

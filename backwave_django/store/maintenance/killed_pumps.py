@@ -48,7 +48,7 @@ def release_killed_pump_leases(
     count = 0
     for pump in session.executor.fetch(_SELECT_PUMPS_WITH_LOCKS, {}):
         if _was_killed(session, pump, outage_ended_at=outage_ended_at, now=now):
-            result = take_over_leases(session, pump.id, declared=declared, now=now)
+            result = _take_over_leases(session, pump.id, declared=declared, now=now)
             count += result.count
             # ``full`` means that some leases were locked, and are left for the next sweep.
             if not result.full:
@@ -69,7 +69,7 @@ def _was_killed(
     return lock.is_free and lock.server == pump.shutdown_lock_server
 
 
-def take_over_leases(
+def _take_over_leases(
     session: Session, pump_id: UUID, *, declared: DeclaredLimits, now: datetime
 ) -> SweepResult:
     """End those leases of a seemingly killed pump that may end early.

@@ -40,7 +40,8 @@ def purge_jobs(
 ) -> tuple[int, int]:
     """Delete old jobs.
 
-    Return how many were deleted, and how many stay for a day because others need them.
+    Return how many were deleted, and how many stay for a day because others need them. With
+    ``keep``, all of them stay.
     """
     scan = session.get_state(PurgeScanPosition)
     chosen = choose_jobs_to_purge(session, targets, scan, limit=limit, now=now)
@@ -48,7 +49,8 @@ def purge_jobs(
         return 0, 0
     locked = session.executor.fetch(_TRY_LOCK_ENDED_JOBS, {"jobs": chosen})
     needed = find_jobs_still_needed(session, locked, scan.findings.is_needed, now=now)
-    if kept := {job.id for job in locked} if keep else needed:
+    kept = {job.id for job in locked} if keep else needed
+    if kept:
         session.executor.execute(
             _POSTPONE_PURGE, {"jobs": sorted(kept), "until": now + timedelta(days=1)}
         )

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
+from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.store.job_deletion import EndedJob
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -92,7 +93,7 @@ def find_jobs_still_needed(
     # First follow the reasons outwards, from the IDs of the jobs and their workflows to the jobs
     # that need them, one generation at a time.
     frontier = {key for job in jobs for key in job if key}
-    fetch = session.executor.fetch
+    retention = session.settings.retention
     for _ in range(MAX_DEPENDENCY_DEPTH):
         visited |= frontier
         cached = (frontier - batch_ids) & known.keys()
@@ -100,23 +101,9 @@ def find_jobs_still_needed(
         frontier -= cached
         if not frontier:
             break
-        handle_rows = fetch(
-            _SELECT_HANDLE_REFERENCES,
-            {"names": [f"{HANDLE_PREFIX}{referenced_id}" for referenced_id in frontier]},
-        )
-        reasons = [row._replace(needed=UUID(str(row.needed))) for row in handle_rows]
-        reasons += [
-            row for query in _KEEP_REASON_QUERIES for row in fetch(query, {"ids": sorted(frontier)})
-        ]
+        reasons = _read_keep_reasons(session, frontier)
         rows += reasons
-        for job_id, state, queue, ended_at, _key in reasons:
-            cutoff = ended_at and session.settings.retention.purge_cutoff(
-                state, queue=queue, now=now
-            )
-            # A job may still run if it is unfinished, or if it did not succeed and is within its
-            # retention, so that it can be requeued. Without a cutoff, it is kept forever.
-            if ended_at is None or (state != "succeeded" and ended_at >= (cutoff or ended_at)):
-                needed.add(job_id)
+        needed |= {row.id for row in reasons if _may_still_run(row, retention, now=now)}
         frontier = {row.id for row in reasons} - visited - needed
     # Then go back: whatever a needed job needs is needed too.
     for _ in range(MAX_DEPENDENCY_DEPTH if needed else 0):
@@ -125,3 +112,24 @@ def find_jobs_still_needed(
         known.update({key: key in needed for key in visited - batch_ids})
     # A job is a pair of its ID and its workflow's, and stays if either is needed.
     return {job.id for job in jobs if not needed.isdisjoint(job)}
+
+
+def _read_keep_reasons(session: Session, ids: set[UUID]) -> list[_KeepReasonRow]:
+    """Return the jobs that would directly need one of these jobs or workflows in order to run."""
+    fetch = session.executor.fetch
+    # A job that has saved another job's handle has a checkpoint with that ID, stored as text.
+    names = [f"{HANDLE_PREFIX}{referenced_id}" for referenced_id in ids]
+    handle_rows = fetch(_SELECT_HANDLE_REFERENCES, {"names": names})
+    reasons = [row._replace(needed=UUID(str(row.needed))) for row in handle_rows]
+    for query in _KEEP_REASON_QUERIES:
+        reasons += fetch(query, {"ids": sorted(ids)})
+    return reasons
+
+
+def _may_still_run(job: _KeepReasonRow, retention: Retention, *, now: datetime) -> bool:
+    """Return whether a job is unfinished, or can be requeued and is within its retention."""
+    if job.ended_at is None:
+        return True
+    cutoff = retention.purge_cutoff(job.state, queue=job.queue, now=now)
+    is_retained = cutoff is None or job.ended_at >= cutoff
+    return is_retained and job.state != "succeeded"

@@ -4,6 +4,7 @@ from datetime import datetime
 from typing import Final
 
 from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
+from backwave_django.store.maintenance.purge.targets import PurgeTarget
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import (
@@ -16,7 +17,7 @@ _OLD_AUDIT_ENTRIES_SQL: Final = (
     f" SELECT a.id FROM {{action}} a WHERE a.at < %(horizon)s ORDER BY a.at LIMIT {PURGE_BATCH}"  # noqa: S608 - a constant
 )
 #: The records that are deleted along with jobs, by the setting that says when.
-DELETE_RECORDS_BY_KIND: Final = {
+_DELETE_RECORDS_BY_KIND: Final = {
     "operator_actions": Statement(
         f"DELETE FROM {{action}} WHERE id IN ({_OLD_AUDIT_ENTRIES_SQL})",  # noqa: S608 - a constant
         stepwise=chain_statements(_OLD_AUDIT_ENTRIES_SQL, delete_found_ids_sql("action")),
@@ -48,7 +49,19 @@ _DELETE_OLD_FAILURE_GROUPS: Final = delete_where(
 )
 
 
-def archive_pump_names(session: Session, *, before: datetime, now: datetime) -> None:
+def is_record_target(target: PurgeTarget) -> bool:
+    """Return whether a target is the audit log or the dead pumps, rather than jobs."""
+    return target.kind in _DELETE_RECORDS_BY_KIND
+
+
+def purge_records(session: Session, target: PurgeTarget, *, now: datetime) -> None:
+    """Delete old audit entries or dead pumps, whichever ``target`` names."""
+    if target.kind == "dead_pumps":
+        _archive_pump_names(session, before=target.horizon, now=now)
+    session.executor.execute(_DELETE_RECORDS_BY_KIND[target.kind], {"horizon": target.horizon})
+
+
+def _archive_pump_names(session: Session, *, before: datetime, now: datetime) -> None:
     """Keep the names of pumps that are about to be deleted, for as long as the audit log."""
     session.executor.execute(_ARCHIVE_PUMP_NAMES, {"horizon": before})
     cutoff = session.settings.retention.purge_cutoff("operator_actions", now=now)

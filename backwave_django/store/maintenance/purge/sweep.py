@@ -4,16 +4,17 @@ from datetime import datetime
 
 from msgspec import Struct
 
-from backwave_django.core.bounds import PURGE_BATCH
 from backwave_django.core.contract import SweepResult
 from backwave_django.store.claim.floors import are_reads_slow
 from backwave_django.store.maintenance.purge.candidates import PurgeScanPosition
 from backwave_django.store.maintenance.purge.jobs import purge_jobs
-from backwave_django.store.maintenance.purge.limit_state import LIMIT_STATE_CLEANUPS
+from backwave_django.store.maintenance.purge.limit_state import (
+    purge_limit_state,
+)
 from backwave_django.store.maintenance.purge.records import (
-    DELETE_RECORDS_BY_KIND,
-    archive_pump_names,
     delete_old_failure_groups,
+    is_record_target,
+    purge_records,
 )
 from backwave_django.store.maintenance.purge.targets import PurgeTarget, find_purge_targets
 from backwave_django.store.report.attempt_counts import delete_old_attempt_counts
@@ -24,8 +25,7 @@ from backwave_django.store.sql.write_lock import yield_to_other_writers
 
 def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
     """Delete rows past their retention; see ``Store.purge``."""
-    for statement, kept_for in LIMIT_STATE_CLEANUPS:
-        session.executor.execute(statement, {"horizon": now - kept_for, "most": PURGE_BATCH})
+    purge_limit_state(session, now=now)
     counted_until = session.settings.retention.purge_cutoff("attempt_counts", now=now)
     if counted_until is not None:
         delete_old_attempt_counts(session, before=counted_until)
@@ -91,16 +91,12 @@ def _purge_batch(
 ) -> tuple[int, int]:
     """Delete old jobs and records in one transaction.
 
-    With ``keep``, the jobs stay for a day.
+    Return how many jobs were deleted, and how many stay for a day. With ``keep``, all of them stay.
     """
     with session.executor.transaction():
-        job_targets = [target for target in targets if target.kind not in DELETE_RECORDS_BY_KIND]
+        job_targets = [target for target in targets if not is_record_target(target)]
         counts = purge_jobs(session, job_targets, limit=limit, keep=keep, now=now)
         for target in targets:
-            if target.kind == "dead_pumps":
-                archive_pump_names(session, before=target.horizon, now=now)
-            if target.kind in DELETE_RECORDS_BY_KIND:
-                session.executor.execute(
-                    DELETE_RECORDS_BY_KIND[target.kind], {"horizon": target.horizon}
-                )
+            if is_record_target(target):
+                purge_records(session, target, now=now)
     return counts
