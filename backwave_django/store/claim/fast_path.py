@@ -13,7 +13,6 @@ from msgspec import Struct, field
 from backwave_django.core.claim.tables import PARKED_SHELF, Survey
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
-from backwave_django.store.sql.session import Session
 
 
 class FastPathCache(Struct):
@@ -34,29 +33,25 @@ class FastPathCache(Struct):
     #: A keyed job that is due after this time ends the fast path.
     keyed_after: datetime = FIRST_POSITION.due_at
 
-    def cached_subqueues(
-        self, queues: Sequence[str], hinted: Iterable[tuple[str, int]] = (), *, now: datetime
-    ) -> list[Subqueue]:
-        """Return the plain subqueues of ``queues`` in claim order.
-
-        The list is empty if the cache is stale. ``hinted`` has the queues and priorities (high
-        first) from wake-up notifications. This records that the pump is no longer idle, and adds
-        the hinted levels to the cache.
-        """
+    def can_skip_survey(self, queues: Sequence[str], *, has_hint: bool, now: datetime) -> bool:
+        """Return whether a claim from ``queues`` may rely on the cached levels."""
         if not self.queues.issuperset(queues) or self.expects_keyed:
-            return []
-        hinted_levels = {
-            (queue, -priority): FIRST_POSITION for queue, priority in hinted if queue in queues
-        }
+            return False
         if self.idle:
-            # An idle pump trusts one hint, however old the survey is. It then stops being idle,
-            # because further hints must not delay the next survey.
-            if not hinted_levels:
-                return []
-            self.idle = False
-        elif now >= self.trusted_until:
-            return []
-        self.last_claimed = hinted_levels | self.last_claimed
+            # An idle pump trusts one hint, however old the survey is.
+            return has_hint
+        return now < self.trusted_until
+
+    def record_claim_start(self, hinted_levels: Iterable[tuple[str, int]]) -> None:
+        """Add the hinted levels to the cache, and note that the pump is no longer idle.
+
+        If it stayed idle, further hints could delay the next survey forever.
+        """
+        self.idle = False
+        self.last_claimed = dict.fromkeys(hinted_levels, FIRST_POSITION) | self.last_claimed
+
+    def list_subqueues(self, queues: Sequence[str]) -> list[Subqueue]:
+        """Return the cached plain subqueues of ``queues``, in claim order."""
         subqueues = [Subqueue(*level) for level in self.last_claimed if level[0] in queues]
         return sorted(
             subqueues, key=lambda subqueue: (queues.index(subqueue.queue), subqueue.priority)
@@ -105,14 +100,22 @@ class FastPathCache(Struct):
         return self.last_claimed.get((subqueue.queue, subqueue.priority), FIRST_POSITION)
 
 
-def get_fast_path_subqueues(
-    session: Session, request: ClaimRequest, *, now: datetime
+def begin_fast_claim(
+    cache: FastPathCache, request: ClaimRequest, *, now: datetime
 ) -> list[Subqueue]:
-    """Return the plain subqueues to claim from, or none if a survey is needed."""
+    """Record the start of a claim in ``cache``, and return the plain subqueues to claim from.
+
+    If a survey is needed, the list is empty and the cache stays as it is.
+    """
     # A request for no jobs has nothing to lease here. And the jobs that await rekeying must be
     # passed over, which only a search can do.
     if request.limit < 1 or request.awaiting_rekeying:
         return []
-    return session.get_state(FastPathCache).cached_subqueues(
-        request.queues, request.hinted, now=now
-    )
+    # A level has the stored priority, which is negated.
+    hinted_levels = [
+        (queue, -priority) for queue, priority in request.hinted if queue in request.queues
+    ]
+    if not cache.can_skip_survey(request.queues, has_hint=bool(hinted_levels), now=now):
+        return []
+    cache.record_claim_start(hinted_levels)
+    return cache.list_subqueues(request.queues)

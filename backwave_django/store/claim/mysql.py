@@ -4,7 +4,7 @@ from datetime import datetime
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.store.claim.fast_path import get_fast_path_subqueues
+from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
 from backwave_django.store.claim.paused_types import load_job_type_pauses
 from backwave_django.store.claim.survey import SELECT_SERVED_QUEUES
 from backwave_django.store.sql.own_environment import environment_sql_parameters
@@ -15,7 +15,7 @@ def claim_by_fast_path(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
     """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
-    subqueues = get_fast_path_subqueues(session, request, now=now)
+    subqueues = begin_fast_claim(session.get_state(FastPathCache), request, now=now)
     if not subqueues:
         return None
     parameters = {"queues": list(request.queues), "now": now, **environment_sql_parameters(session)}

@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits.buckets import RateBucket, encode_starts
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 from backwave_django.store.claim.buckets import BUCKET_VALUES_SQL, build_bucket_row, find_bucket_sql
-from backwave_django.store.claim.fast_path import FastPathCache, get_fast_path_subqueues
+from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
 from backwave_django.store.claim.floors import Floors, floor_parameters
 from backwave_django.store.claim.lease_census import NEW_LEASE_ID_SQL
 from backwave_django.store.claim.paused_types import PausedJobTypeCache
@@ -170,7 +170,7 @@ def claim_by_fast_path(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
     """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
-    subqueues = get_fast_path_subqueues(session, request, now=now)
+    subqueues = begin_fast_claim(session.get_state(FastPathCache), request, now=now)
     if not subqueues:
         return None
     query = _build_fast_path_query(session, request, subqueues, now=now)
@@ -259,7 +259,7 @@ def report_and_claim(
 
     This does nothing and returns ``None`` if the queues must first be searched for jobs.
     """
-    subqueues = get_fast_path_subqueues(session, request, now=now)
+    subqueues = begin_fast_claim(session.get_state(FastPathCache), request, now=now)
     if not subqueues:
         return None
     report_rows, claimed = session.executor.fetch_all(

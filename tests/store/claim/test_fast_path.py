@@ -8,7 +8,7 @@ from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.models import Lease
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.fast_path import FastPathCache
+from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
 from tests.support.builders import (
     ACTOR,
     SECOND,
@@ -35,9 +35,8 @@ def plain(queue: str = "a", priority: int = 0) -> Level:
 def remembered(
     memory: FastPathCache, *queues: str, at: timedelta = MS, hints: Sequence[tuple[str, int]] = ()
 ) -> list[tuple[str, int]]:
-    return [
-        (each.queue, each.priority) for each in memory.cached_subqueues(queues, hints, now=T0 + at)
-    ]
+    subqueues = begin_fast_claim(memory, claim_request(*queues, hinted=tuple(hints)), now=T0 + at)
+    return [(each.queue, each.priority) for each in subqueues]
 
 
 def test_levels_come_in_the_order_of_the_queues_and_then_urgent_first() -> None:

@@ -118,7 +118,9 @@ of_levels = pytest.mark.parametrize(
 
 def known_levels(store: PumpStore, queues: tuple[str, ...]) -> list[Subqueue]:
     """Return what the store knows of queues in which it has just looked: a level in each."""
-    levels = store.get_state(FastPathCache).cached_subqueues(queues, now=T0 + 60 * SECOND)
+    cache = store.get_state(FastPathCache)
+    assert cache.can_skip_survey(queues, has_hint=False, now=T0 + 60 * SECOND)
+    levels = cache.list_subqueues(queues)
     assert [level.queue for level in levels] == list(queues)
     return levels
 
