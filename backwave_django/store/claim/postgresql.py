@@ -16,7 +16,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits.buckets import RateBucket, encode_starts
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
-from backwave_django.store.claim.buckets import BUCKET_VALUES_SQL, build_bucket_row, find_bucket_sql
+from backwave_django.store.claim.buckets import build_bucket_row
 from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
 from backwave_django.store.claim.floors import Floors, floor_parameters
 from backwave_django.store.claim.lease_census import NEW_LEASE_ID_SQL
@@ -325,14 +325,19 @@ def _retry_policies_to_json(policies: tuple[tuple[str, str], ...]) -> str:
 #
 # ``{locked:keys}`` tries to take the limit key's advisory lock. A claim holds that lock from
 # reading the bucket until it has written it back, and would overwrite any change in between.
+#
+# ``buckets`` explains why the row is found by a backward read.
 _REPLACE_BUCKET: Final = Statement(
-    f"""
-UPDATE {{bucket}} SET (full_at, rate, taken_at, queue, starts) = ({BUCKET_VALUES_SQL})
-WHERE ctid = {find_bucket_sql("n.ctid", "%(key)s::text")}
+    """
+UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts) = \
+({instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text)
+WHERE ctid = (
+  SELECT n.ctid FROM {bucket} n WHERE n.key >= %(key)s::text AND n.key <= %(key)s::text
+  ORDER BY n.key DESC LIMIT 1)
   AND rate = %(old_rate)s::text AND starts = %(old_starts)s::text
-  AND {{clock}} <= {{instant:until}} AND EXISTS (SELECT FROM {{locked:keys}})
-RETURNING {{clock}} AS clock
-""",  # noqa: S608 - constants
+  AND {clock} <= {instant:until} AND EXISTS (SELECT FROM {locked:keys})
+RETURNING {clock} AS clock
+""",
     ClockRow,
 )
 
