@@ -24,7 +24,7 @@ _PERMANENT_HTTP_STATUSES: Final = {
     HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
     HTTPStatus.UNPROCESSABLE_ENTITY,
 }
-_REFUSED_STATUSES: Final = {"invalid", "rejected"}
+_UNSENT_STATUSES: Final = {"failed", "invalid", "rejected"}
 #: The prefixes of Amazon SES's error codes for a permanent refusal. The HTTP status is not enough,
 #: because SES also responds with 400 while sending is paused.
 _SES_PERMANENT_CODE_PREFIXES: Final = (
@@ -87,35 +87,34 @@ def _send(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int
 
 
 def _read_recipient_statuses(backend: Any, message: EmailMessage) -> dict[str, RecipientStatus]:
-    """Return Anymail's result for each address.
-
-    A retry goes to all recipients or to none.
-    """
+    """Return whether each address has got the mail, was refused, or is waiting for a retry."""
     anymail_status: Any = vars(message).get("anymail_status")
-    statuses = {
-        key: str(recipient.status)
-        for key, recipient in getattr(anymail_status, "recipients", {}).items()
+    reported = {
+        address: str(recipient.status)
+        for address, recipient in getattr(anymail_status, "recipients", {}).items()
     }
-    unsent = {*_REFUSED_STATUSES, "failed"}
-    if "unknown" in statuses.values() and _is_unknown_status_unsent(
-        backend, anymail_status.esp_response
-    ):
-        unsent.add("unknown")
-    is_sent = any(status not in unsent for status in statuses.values())
-    # The status "failed" allows a retry, unless somebody already has the mail or the HTTP status is
-    # permanent. Mailjet and Postmark give their reasons with HTTP 400 and 422, for which Anymail
-    # raises nothing.
-    refused = (
-        unsent
-        if is_sent or _http_status(message) in _PERMANENT_HTTP_STATUSES
-        else unsent - {"failed"}
-    )
-    return {
-        address: RecipientStatus(
-            "refused" if status in refused else "sent" if is_sent else "waiting", status
-        )
-        for address, status in statuses.items()
+    sent_statuses = {
+        status for status in set(reported.values()) if _means_sent(status, backend, anymail_status)
     }
+    # A retry goes to all recipients, so there is none once somebody has the mail. The HTTP status
+    # matters because Mailjet and Postmark refuse with 400 and 422, and Anymail raises nothing.
+    may_retry = not sent_statuses and _http_status(message) not in _PERMANENT_HTTP_STATUSES
+    results = {}
+    for address, status in reported.items():
+        if status in sent_statuses:
+            results[address] = RecipientStatus("sent", status)
+        elif status == "failed" and may_retry:
+            results[address] = RecipientStatus("waiting", status)
+        else:
+            results[address] = RecipientStatus("refused", status)
+    return results
+
+
+def _means_sent(status: str, backend: Any, anymail_status: Any) -> bool:
+    """Return whether the provider has taken the mail for the recipients with this ``status``."""
+    if status == "unknown":
+        return not _is_unknown_status_unsent(backend, anymail_status.esp_response)
+    return status not in _UNSENT_STATUSES
 
 
 def _is_unknown_status_unsent(backend: Any, response: Any) -> bool:
