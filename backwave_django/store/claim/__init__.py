@@ -1,23 +1,51 @@
 """The claim: how a pump gets its next jobs.
 
-A *level* is the scheduled jobs of one queue and priority. A *subqueue* is the jobs of a level that
-have one share and one limit key. Jobs with neither are *plain*, and all others are *keyed*.
+A plain job
+-----------
 
-1. **Survey.** One statement finds the levels that have due jobs, with a few index lookups each. The
-   claim visits them in order, so priorities hold for any number of keys. A level with only plain
-   jobs is first in, first out, and needs nothing more.
-2. **Discover.** For a level with keyed jobs, the pump keeps a *backlog*: the subqueues that have
-   due jobs. It finds them among the unshelved jobs, and on the shelves that it has not read yet.
-3. **Plan.** The claim reads the first jobs and the limits of the subqueues whose turn is next. A
-   subqueue with a full key is set aside behind that key, and costs nothing until the key opens.
-4. **Lock and lease.** The claim locks the keys of its plan, counts their running jobs again, leases
-   what still fits, and charges the rates, all in one transaction. Only this step enforces limits.
-   The backlog merely says where to look, and a new pump rebuilds it from the jobs.
-5. **Reserve.** Jobs that other queues or other keys would starve reserve a key's next slot.
-6. **Shelve.** If many jobs are blocked, the claim *shelves* a batch of them, which takes them out
-   of the index that the survey and the discovery read.
+Suppose that ``send_receipt`` is due in the default queue, and that a pump has a free slot.
 
-These rules hold for any values of ``ClaimTuning``:
+The pump first asks the database which of its queues have due jobs, and at which priorities. That
+one statement is the *survey*, and the jobs of one queue and priority are a *level*. The pump goes
+to the first level, and takes the job that has been due the longest, skipping any that another pump
+has locked. In one transaction, it marks the job as leased and inserts its lease. The job can run.
+
+That is the whole claim for a *plain* job, which has neither a limit key nor a share. While a pump
+finds only such jobs, it even reuses its last survey: see ``fast_path``.
+
+A job with a limit
+------------------
+
+Now suppose that ``sync_account`` has ``Limit("customer:*", 2, by="customer_id")``. Customer 7 has
+two jobs running and 10,000 due, and behind those is one job of customer 8. The oldest job cannot
+start, and reading past 10,000 jobs in every claim would be too slow.
+
+So the pump divides the level into *subqueues*, here one per customer. In general, a subqueue has
+the jobs of one limit key and one share, and jobs that have either are *keyed*. When the survey
+reports keyed jobs, the claim goes on like this:
+
+1. **Discover.** The pump finds that both customers' subqueues have due jobs. It remembers them
+   between claims, as the level's *backlog*.
+2. **Plan.** It reads the first jobs and the limits of the subqueues whose turn is next.
+   ``customer:7`` is full, so its subqueue is set aside, and costs nothing until that key opens.
+   ``customer:8`` has a free slot, so its job goes into the plan.
+3. **Lock and lease.** Another pump may have made the same plan. So the claim locks ``customer:8``,
+   counts its running jobs again, leases what still fits, and charges any rate, all in one
+   transaction. Only this step enforces limits. The backlog merely says where to look, and a new
+   pump rebuilds it from the jobs.
+
+Customer 8's job can now run. Two more steps look after the jobs that remain blocked:
+
+4. **Reserve.** If other queues or other keys would starve them, they reserve their key's next slot.
+5. **Shelve.** If there are many, as for customer 7, the claim puts a batch of them on a *shelf*.
+   That takes them out of the index in which the survey and the discovery look for new jobs. Each
+   pump discovers them by reading the shelves that it has not read yet.
+
+What always holds
+-----------------
+
+The claim visits the levels in order, so priorities hold for any number of keys. These rules hold
+for any values of ``ClaimTuning``:
 
 - What a pump remembers, or has no room to remember, never keeps a job from starting. Each due keyed
   job is unshelved, on an unread shelf, ahead of a scan, in a remembered subqueue, or covered by the
@@ -32,10 +60,13 @@ These rules hold for any values of ``ClaimTuning``:
   that it concerns. Pausing or resuming a job type makes each pump read the shelves once more. Other
   operator actions cost the claim nothing.
 
-``core.claim`` makes these decisions, and this package runs its SQL: start with ``tables``. While a
-pump finds only plain jobs, it skips the survey: see ``fast_path``. For paused job types, see
-``paused_types``. Under a strict rate, a job also needs one of the ``permits``. While a long
-transaction makes complete reads slow, a pump makes them less often: see ``floors``.
+Where to read on
+----------------
+
+``core.claim`` makes these decisions, and this package runs its SQL: start with ``claim``, and then
+``tables``. For paused job types, see ``paused_types``. Under a strict rate, a job also needs one of
+the ``permits``. While a long transaction makes complete reads slow, a pump makes them less often:
+see ``floors``.
 
 Why the database says which jobs are shelved, but only memory says why: no index order can tell a
 slow transaction's job from the blocked ones around it, so that takes a write per blocked job. But
