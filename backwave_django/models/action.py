@@ -9,7 +9,7 @@ from django.db import models
 from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import JSONDictField, PartiallyIndexedModel
+from backwave_django.models.base import JSONDictField, PartiallyIndexedModel
 
 
 class _NoneIfDeletedDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # generic in stubs only

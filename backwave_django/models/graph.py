@@ -3,7 +3,7 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import JSONDictField, PartiallyIndexedModel
+from backwave_django.models.base import JSONDictField, PartiallyIndexedModel
 
 
 class Dependency(PartiallyIndexedModel):

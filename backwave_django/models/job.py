@@ -5,16 +5,16 @@ from django.db.models import F, Q
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.core.strings import readable_job_name
+from backwave_django.models.base import (
+    JSONDictField,
+    PartiallyIndexedModel,
+    PartialUniqueConstraint,
+)
 from backwave_django.models.choices import (
     FAILING_STATES,
     STATE_CHOICES,
     STATES,
     TERMINAL_STATES,
-)
-from backwave_django.models.shapes import (
-    JSONDictField,
-    PartiallyIndexedModel,
-    PartialUniqueConstraint,
 )
 
 

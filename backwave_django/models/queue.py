@@ -8,7 +8,7 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.shapes import PartiallyIndexedModel
+from backwave_django.models.base import PartiallyIndexedModel
 
 
 class Queue(models.Model):

@@ -9,7 +9,7 @@ from django.utils.translation import gettext_lazy as _
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import ScheduleRule
-from backwave_django.models.shapes import JSONDictField, PartiallyIndexedModel
+from backwave_django.models.base import JSONDictField, PartiallyIndexedModel
 
 _ARBITRARY_ANCHOR_TIME = datetime(2024, 1, 1, tzinfo=UTC)
 
