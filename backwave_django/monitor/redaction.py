@@ -1,8 +1,8 @@
-"""Redaction of a job's values: users see their shape, or the values with secrets masked.
+"""Redaction of a job's values: users see their outline, or the values with secrets masked.
 
 Nothing in here is HTML: templates and commands escape what these functions return.
 
-The *shape* of a value is its keys, types and sizes.
+The *outline* of a value is its keys, types and sizes.
 """
 
 import json
@@ -36,7 +36,7 @@ from backwave_django.monitor.jobs.checkpoints import DurableStepView
 #: The maximum number of characters of a value that a page shows.
 MAX_CHARS: Final = 16_000
 PREVIEW_CHARS: Final = 80
-#: The maximum number of keys that the shape of a dict lists.
+#: The maximum number of keys that the outline of a dict lists.
 MAX_ITEMS: Final = 50
 
 
@@ -238,12 +238,12 @@ def _replace_values_with_types(value: object) -> object:
     if isinstance(value, dict) and any("@" in str(key) for key in value):
         return f"dict({len(value)})"  # Its keys are addresses, as in the merge data of a mail.
     if isinstance(value, dict):
-        shapes = {
+        outline = {
             key: _replace_values_with_types(item) for key, item in list(value.items())[:MAX_ITEMS]
         }
         if len(value) > MAX_ITEMS:
-            shapes["…"] = f"{len(value) - MAX_ITEMS} more"
-        return shapes
+            outline["…"] = f"{len(value) - MAX_ITEMS} more"
+        return outline
     if isinstance(value, list | tuple):
         type_names = sorted({type(item).__name__ for item in value})
         return f"{type(value).__name__}({len(value)}) of {', '.join(type_names) or 'nothing'}"

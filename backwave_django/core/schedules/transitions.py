@@ -105,7 +105,7 @@ def apply_runtime_save(
         return None, result
     updated, sync_result = apply_declaration(row, spec, owner=owner, now=now)
     detail = sync_result.detail if row is None else ""
-    return updated and replace(updated, shape=_hash_job_call_signature(spec)), replace(
+    return updated and replace(updated, shape=_compute_shape(spec)), replace(
         result, result=ActionResult.DONE, detail=detail
     )
 
@@ -346,7 +346,7 @@ def _new_dates_keep_next_run(row: ScheduleRow, spec: ScheduleSpec, *, cursor: da
     return row.next_at is not None and row.next_at == replanned.next_at
 
 
-def _hash_job_call_signature(spec: ScheduleSpec) -> str:
+def _compute_shape(spec: ScheduleSpec) -> str:
     """Return a schedule's *shape*: a hash of its call that ignores the arguments' values."""
     call = json.loads(spec.payload)
     arguments = len(call.get("args", ())), sorted(call.get("kwargs", ()))

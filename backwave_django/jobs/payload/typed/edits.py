@@ -32,7 +32,10 @@ class Edited(Struct):
 
 
 class Rebuilt(Struct):
-    """Data with another shape than the stored value. Stored objects may have been moved into it."""
+    """Data whose structure differs from the stored value's.
+
+    Stored objects may have been moved into it.
+    """
 
     value: Any
 
