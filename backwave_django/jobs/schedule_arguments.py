@@ -117,7 +117,7 @@ def get_timezone_name(timezone: object) -> str | None:
 def validate_name_and_catch_up(name: object, catch_up: object) -> tuple[str | None, CatchUp | None]:
     """Return the name and the catch-up policy, each ``None`` if unset. Raises ``InvalidOption``."""
     if name is not None:
-        check_key("name", name, cap=MAX_SCHEDULE_CHARS)
+        check_key("name", name, max_chars=MAX_SCHEDULE_CHARS)
     if catch_up not in (*CatchUp, None):
         raise InvalidOption("catch_up", catch_up, "must be 'skip' or 'coalesce'")
     policy = None if catch_up is None else CatchUp(str(catch_up))

@@ -318,7 +318,7 @@ def _get_stored_name_and_owner(name: str) -> tuple[str, str]:
     """
     schema = current_tenant_schema()
     prefix = "" if schema is None else f"{schema}/"
-    stored_name = prefix + check_key("name", name, cap=MAX_SCHEDULE_CHARS - len(prefix))
+    stored_name = prefix + check_key("name", name, max_chars=MAX_SCHEDULE_CHARS - len(prefix))
     if schedules.has(stored_name):
         raise InvalidOption("name", name, "your code declares this schedule: use another name")
     return (

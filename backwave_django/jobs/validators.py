@@ -54,13 +54,13 @@ def check_queue(name: object) -> str:
     return _validate_name("queue", name, max_chars=MAX_QUEUE_CHARS, example="default")
 
 
-def check_key(option: str, key: object, *, cap: int) -> str:
-    """Return ``key`` if it is a storable string of 1 to ``cap`` characters.
+def check_key(option: str, key: object, *, max_chars: int) -> str:
+    """Return ``key`` if it is a storable string of 1 to ``max_chars`` characters.
 
     Raises ``InvalidOption`` otherwise.
     """
-    if not isinstance(key, str) or not 1 <= len(key) <= cap:
-        raise InvalidOption(option, key, f"must be a string of 1 to {cap} characters")
+    if not isinstance(key, str) or not 1 <= len(key) <= max_chars:
+        raise InvalidOption(option, key, f"must be a string of 1 to {max_chars} characters")
     if not is_storable(key):
         raise InvalidOption(option, key, "must not contain NUL or lone surrogates")
     return str(key)
@@ -71,7 +71,7 @@ def check_wait_name(name: object) -> str:
 
     Raises ``InvalidOption`` otherwise.
     """
-    return check_key("name", name, cap=MAX_WAIT_NAME_CHARS)
+    return check_key("name", name, max_chars=MAX_WAIT_NAME_CHARS)
 
 
 def validate_instant(option: str, value: object) -> datetime:

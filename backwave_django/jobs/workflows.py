@@ -114,7 +114,7 @@ class Workflow:
     """
 
     def __init__(self, name: str) -> None:
-        self.name = check_key("name", name, cap=MAX_WORKFLOW_CHARS)
+        self.name = check_key("name", name, max_chars=MAX_WORKFLOW_CHARS)
         self.id = new_id()
         self._jobs: list[NewJob] = []
         self._handles: list[JobHandle] = []
@@ -224,7 +224,10 @@ class Workflow:
         name: str | None = None,
     ) -> JobHandle[R]:
         mode = check_enum_member(EdgeMode, after_mode, "after_mode")
-        if name is not None and check_key("name", name, cap=MAX_STEP_CHARS) in self._named_steps:
+        if (
+            name is not None
+            and check_key("name", name, max_chars=MAX_STEP_CHARS) in self._named_steps
+        ):
             raise InvalidOption("name", name, "another step of this workflow has this name")
         parents = tuple((parent, mode) for parent in parse_parent_job_ids(after))
         job = call.new_step()

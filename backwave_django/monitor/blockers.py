@@ -155,7 +155,7 @@ class BlockerFinder:
 
     def _find_for_key(self, view: LimitView) -> Iterator[Blocker]:
         subject = parse_queue_key(view.key) or view.key
-        number = view.cap.number
+        number = view.number
         if number is not None and view.running >= number:
             describe = partial(self._describe_full_limit, view)
             yield Blocker(BlockerKind.LIMIT, subject, None, describe, is_busy=number > 0)

@@ -89,14 +89,24 @@ class LimitView(NamedTuple):
         A start within a minute counts, so that an autoscaler keeps a worker between two starts.
         """
         is_soon = self.next_start and self.next_start - self.clock <= timedelta(minutes=1)
-        if is_soon and isinstance(self.cap.rate, Rate):
+        if is_soon and isinstance(self.rate, Rate):
             return 1
         return self.allowed_starts
 
     @property
-    def cap(self) -> LimitSpec:
-        """The concurrency limit and the rate limit that apply to the key."""
-        return self.effective.cap
+    def number(self) -> int | None:
+        """The concurrency limit that applies to the key, or ``None``."""
+        return self.effective.limit.number
+
+    @property
+    def rate(self) -> Rate | UnreadableRate | None:
+        """The rate limit that applies to the key, or ``None``."""
+        return self.effective.limit.rate
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether a concurrency limit or a rate limit applies to the key."""
+        return self.effective.limit != UNLIMITED
 
 
 def read_limit_views(
@@ -123,12 +133,12 @@ def read_limit_views(
         capacity.evaluate(clock=clock)
         next_start = capacity.next_start_under_rate()
         hold = holds.get(key)
-        rate = capacity.cap.rate
+        rate = capacity.limit.rate
         starts = None if rate is None else allowed_starts(rate, capacity.bucket, now=clock)
         views[key] = LimitView(
             key=key,
             effective=effective[key],
-            declared=resolve_limit(key, chosen=LimitTable(), declared=declared_for_keys).cap,
+            declared=resolve_limit(key, chosen=LimitTable(), declared=declared_for_keys).limit,
             running=capacity.running,
             next_start=next_start if next_start > clock else None,
             last_hold=Hold(key=key, until=hold[0], job_id=hold[1]) if hold else None,
@@ -185,8 +195,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
     shown = []
     for view in views.values():
         is_of_interest = view.key in keys or view.debt
-        is_limited = view.cap != UNLIMITED or view.hold
-        if is_of_interest and is_limited:
+        if is_of_interest and (view.is_limited or view.hold):
             shown.append(view)
     # The sort is stable, so this moves the held keys to the front and keeps the order otherwise.
     shown.sort(key=lambda view: view.hold is None)
@@ -194,7 +203,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
 
 
 def _list_declared_keys(prefix: str) -> list[str]:
-    declared = declared_limits().limits.caps
+    declared = declared_limits().limits.by_key
     # The key of a queue's limit matches by the name of that queue.
     return [key for key in declared if (parse_queue_key(key) or key).startswith(prefix)]
 
@@ -235,7 +244,7 @@ def normalize_entered_limit_key(text: str, *, undo: bool = False) -> str:
     it also stays if an operator has set a limit for that exact key.
     """
     alias = get_config().database
-    if strip_invisible(text) == text or text in declared_limits().limits.caps:
+    if strip_invisible(text) == text or text in declared_limits().limits.by_key:
         return text
     if undo and Limit.objects.using(alias).filter(pk=text).exists():
         return text
@@ -253,7 +262,7 @@ def find_key_with_strict_rate() -> str | None:
     The rate may be declared, or set by an operator.
     """
     declared = declared_limits()
-    for key, limit in (*declared.limits.caps.items(), *declared.by_job_type.items()):
+    for key, limit in (*declared.limits.by_key.items(), *declared.by_job_type.items()):
         if is_strict(limit.rate):
             return key
     rows = Limit.objects.using(get_config().database).filter(
@@ -267,7 +276,7 @@ def find_queues_with_limits() -> set[str]:
     rows = Limit.objects.using(get_config().database).filter(pk__startswith=queue_key(""))
     operator_keys = rows.values_list("key", flat=True)[:MAX_SHOWN]
     declared = declared_limits()
-    queues = {parse_queue_key(key) for key in (*operator_keys, *declared.limits.caps)}
+    queues = {parse_queue_key(key) for key in (*operator_keys, *declared.limits.by_key)}
     return {queue for queue in (*queues, *declared.windows) if queue is not None}
 
 
@@ -330,13 +339,13 @@ def unknown_key_warnings(view: LimitView) -> list[str]:
     declared = declared_limits()
     key = view.key
     # There is nothing to warn of for a queue, a key without a limit, or a declared key.
-    if parse_queue_key(key) or view.cap == UNLIMITED or view.declared != UNLIMITED:
+    if parse_queue_key(key) or not view.is_limited or view.declared != UNLIMITED:
         return []
     if declared.by_job_type:  # A limit of the deprecated form does not declare its keys.
         return []
     if is_pattern(key):
         prefix = key[:-1]
-        if any(declared_key.startswith(prefix) for declared_key in declared.limits.caps):
+        if any(declared_key.startswith(prefix) for declared_key in declared.limits.by_key):
             return []
     return [_("No job type has the limit key %s. Check its spelling.") % key]
 
@@ -362,7 +371,7 @@ def _describe_origin(key: str, origin: LimitOrigin, declared_value: object) -> s
 def describe_reached_concurrency_limit(view: LimitView) -> str:
     """Return a sentence about a concurrency limit that has been reached."""
     queue = parse_queue_key(view.key)
-    params = {"name": queue or view.key, "running": view.running, "limit": view.cap.number}
+    params = {"name": queue or view.key, "running": view.running, "limit": view.number}
     if queue is None:
         text = _("Limit key %(name)s is at its limit: %(running)d of %(limit)d jobs are running.")
     else:
@@ -373,7 +382,7 @@ def describe_reached_concurrency_limit(view: LimitView) -> str:
 def describe_reached_rate_limit(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say why the rate lets no job start, and until when."""
     queue = parse_queue_key(view.key)
-    rate = view.cap.rate
+    rate = view.rate
     params = {"name": queue or view.key, "rate": rate, "at": format_instant(next_start, now=clock)}
     if isinstance(rate, UnreadableRate):
         return describe_invalid_rate(view.key, rate)

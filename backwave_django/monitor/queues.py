@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES
-from backwave_django.core.limits.keys import OPERATOR_SOURCE, LimitSpec, queue_key
+from backwave_django.core.limits.keys import OPERATOR_SOURCE, queue_key
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Queue
 from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
@@ -103,11 +103,6 @@ class QueueView(NamedTuple):
     def paused(self) -> bool:
         """Whether the queue is paused now, by its name or together with all others."""
         return bool(self._pauses)
-
-    @property
-    def cap(self) -> LimitSpec:
-        """The concurrency limit and the rate limit that apply to the queue."""
-        return self.limit.cap
 
     @property
     def setting_sources(self) -> Mapping[str, str]:

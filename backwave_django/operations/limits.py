@@ -151,7 +151,7 @@ def _explain_inherited_strict_rate(key: str) -> str | None:
     """
     declared = declared_limits().limits
     for name in declared.iter_matching_keys(key):
-        if is_strict(declared.caps[name].rate):
+        if is_strict(declared.by_key[name].rate):
             if parse_queue_key(key) is None:
                 return f"the code declares a strict rate for {name}: remove strict=True there"
             return 'BACKWAVE["LIMITS"] declares a strict rate: remove "STRICT" there'
@@ -160,6 +160,6 @@ def _explain_inherited_strict_rate(key: str) -> str | None:
         {row.key: LimitSpec(row.limit, parse_stored_rate(row.rate)) for row in rows}
     )
     for name in patterns.iter_matching_keys(key):
-        if is_strict(patterns.caps[name].rate):
+        if is_strict(patterns.by_key[name].rate):
             return f"the pattern {name} makes this rate strict: change the rate of the pattern"
     return None

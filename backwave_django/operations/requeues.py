@@ -124,7 +124,7 @@ def repeats_steps(options: Mapping[str, Any]) -> bool:
 def validate_restart_point(options: Mapping[str, Any]) -> None:
     """Raise ``InvalidOption`` if the options for where a job restarts are invalid or conflict."""
     if (from_step := options.get("from_step")) is not None:
-        check_key("from_step", from_step, cap=bounds.MAX_CHECKPOINT_NAME_CHARS)
+        check_key("from_step", from_step, max_chars=bounds.MAX_CHECKPOINT_NAME_CHARS)
         if options.get("from_beginning"):
             raise InvalidOption("from_step", from_step, "cannot be combined with from_beginning")
     if (drop_events := options.get("drop_events")) and not repeats_steps(options):

@@ -107,7 +107,7 @@ def save_schedule(
     spec: ScheduleSpec, *, actor: Actor | str, reason: str = "", now: datetime | None = None
 ) -> ScheduleActionResult:
     """Create or change a schedule that code does not declare."""
-    check_key("name", spec.name, cap=bounds.MAX_SCHEDULE_CHARS)
+    check_key("name", spec.name, max_chars=bounds.MAX_SCHEDULE_CHARS)
     actor = to_actor(actor, reason)
     now = to_time(now)
     return default_store().save_schedule(spec, actor=actor, now=now)

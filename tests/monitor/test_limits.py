@@ -127,7 +127,7 @@ def test_view_of_a_queue_has_what_holds_and_who_set_it(settings):
     LimitFactory.create(key="queue:b", limit=None, rate="9/hour")
     BucketFactory.create(key="queue:a", full_at=T0 + MINUTE)
     views = {name: monitor.read_queue_view(name, clock=T0) for name in ("a", "b", "c")}
-    shown = {name: (view.cap.number, str(view.cap.rate)) for name, view in views.items()}
+    shown = {name: (view.limit.number, str(view.limit.rate)) for name, view in views.items()}
     assert shown == {"a": (0, "2/minute"), "b": (4, "9/hour"), "c": (None, "None")}
     assert {name: view.setting_sources for name, view in views.items()} == {
         "a": {"limit": "operator", "rate": "settings"},
@@ -174,7 +174,7 @@ def test_limits_are_seen_with_their_use():
     BucketFactory.create(key="a", full_at=T0 + MINUTE)
     LeaseFactory.create(limit_key="a")
     views = monitor.read_limit_views(["a", "b1", "c", "queue:default"], clock=T0)
-    shown = {key: (view.cap.number, view.running, view.next_start) for key, view in views.items()}
+    shown = {key: (view.number, view.running, view.next_start) for key, view in views.items()}
     assert shown == {
         "a": (3, 1, T0 + MINUTE),
         "b1": (1, 0, None),
@@ -189,7 +189,7 @@ def test_known_limits_are_queues_patterns_and_keys_from_everywhere(settings):
     LimitFactory.create(key="gateway", limit=5)
     LeaseFactory.create(limit_key="scanned:host")
     LeaseFactory.create(limit_key="unlimited")
-    views = {view.key: view.cap for view in monitor.list_known_limits(clock=T0)}
+    views = {view.key: view.effective.limit for view in monitor.list_known_limits(clock=T0)}
     expected = {
         "queue:bulk": LimitSpec(2),
         "queue:mail": LimitSpec(4),

@@ -93,10 +93,10 @@ def claim_request(*queues: str, **options: Any) -> ClaimRequest:
 
 
 def make_declared_limits(
-    caps: Mapping[str, LimitSpec], windows: Mapping[str, str] | None = None
+    limits: Mapping[str, LimitSpec], windows: Mapping[str, str] | None = None
 ) -> DeclaredLimits:
     """Return the limits and queue windows that a pump's code and settings declare."""
-    return DeclaredLimits(LimitTable(caps), windows or {})
+    return DeclaredLimits(LimitTable(limits), windows or {})
 
 
 def pump_info(pump_id: UUID = PUMP, **options: Any) -> PumpInfo:

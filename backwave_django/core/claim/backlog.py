@@ -248,7 +248,7 @@ class BlockingKeyTimers:
             if len(self._heap) > 2 * len(self._opens_at_by_key):
                 self._heap = [(at, each) for each, at in self._opens_at_by_key.items()]
                 heapify(self._heap)
-        elif capacity.cap.number == 0:
+        elif capacity.limit.number == 0:
             self._zero_limit_keys.add(key)
         else:
             self._keys_to_recheck[key] = None

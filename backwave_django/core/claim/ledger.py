@@ -103,7 +103,7 @@ class CapacityLedger:
         starts_by_key: Counter[str] = Counter()
         for subqueue, keys in starts:
             for key in keys:
-                if key not in self.capacities or self.capacities[key].cap != UNLIMITED:
+                if key not in self.capacities or self.capacities[key].limit != UNLIMITED:
                     starts_by_key[key] += 1
                     self._subqueue_by_key.setdefault(key, subqueue)
         shared_key = next(
@@ -150,7 +150,7 @@ class CapacityLedger:
         for (key, queue), count in counts.items():
             capacity = self.capacities[key]
             capacity.charge(count, queue=queue)
-            if isinstance(rate := capacity.cap.rate, Rate):
+            if isinstance(rate := capacity.limit.rate, Rate):
                 self.charges[key] = Charge(key, rate, capacity.now)
         if reserved_starts:
             self._tables.save_reservations(ended_reservations)

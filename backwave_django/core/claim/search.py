@@ -105,7 +105,7 @@ class ClaimSearch:
     def _mark_if_exclusive(self, job: LeasedJob) -> LeasedJob:
         measured = self._ledger.capacities
         keys = queue_and_limit_keys(job.queue, job.limit_key)
-        limits = [measured[key].cap for key in keys if key in measured]
+        limits = [measured[key].limit for key in keys if key in measured]
         return job._replace(is_exclusive=is_exclusive(runs_alone=job.is_exclusive, limits=limits))
 
     def subqueues_with_freed_slots(self) -> list[Subqueue]:
@@ -208,7 +208,7 @@ class ClaimSearch:
         for level, memory in self._iter_known_levels(survey):
             of_level = list(filter(None, self._iter_possible_start_times(level, memory)))
             capacity = self._ledger.capacities.get(queue_key(level.queue))
-            if capacity and capacity.cap.number == 0:
+            if capacity and capacity.limit.number == 0:
                 has_zero_limit |= any(start_at <= now for start_at in of_level)
                 of_level = [start_at for start_at in of_level if start_at > now]
             has_zero_limit |= memory is not None and memory.backlog.openings.has_zero_limit

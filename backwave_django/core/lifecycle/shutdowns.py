@@ -60,7 +60,7 @@ def may_take_over(job: StrandedJob, *, chosen: LimitTable, declared: DeclaredLim
     job_types = dict.fromkeys(keys, job.wire_name) if job.wire_name in declared.by_job_type else {}
     table = declared.with_job_type_limits(job_types)
     of_queue, *of_keys = (
-        resolve_limit(key, chosen=chosen, declared=table).cap
+        resolve_limit(key, chosen=chosen, declared=table).limit
         for key in (queue_key(job.queue), *keys)
     )
     # A key for which this pump knows no limit may have one in the code of the other pump.

@@ -55,7 +55,7 @@ class Capacity(Struct):
     differs from the stored one. Call ``evaluate`` once the fields are set.
     """
 
-    cap: LimitSpec
+    limit: LimitSpec
     now: datetime
     #: See ``EffectiveLimit``.
     overridden: Rate | None = None
@@ -71,7 +71,7 @@ class Capacity(Struct):
 
     def needs_clock(self) -> bool:
         """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""
-        rate = self.cap.rate
+        rate = self.limit.rate
         # The second result says whether the bucket had to be given a new time.
         return isinstance(rate, Rate) and self._adapt_bucket(rate, now=self.now)[1]
 
@@ -86,7 +86,7 @@ class Capacity(Struct):
         A token bucket counts at most its rate's number. After the next start, a pump that still
         declares the stored rate could use the rest again. Call this before ``evaluate``.
         """
-        rate = self.cap.rate
+        rate = self.limit.rate
         bucket = self.bucket
         if not bucket or not isinstance(rate, Rate) or rate.strict or self.is_rate_by_operator:
             return None
@@ -98,7 +98,7 @@ class Capacity(Struct):
 
     def evaluate(self, *, clock: datetime) -> None:
         """Work out ``free`` from the running jobs, the rate and any hold."""
-        number, rate = self.cap
+        number, rate = self.limit
         if isinstance(rate, Rate):
             self.bucket, self.is_unsaved = self._adapt_bucket(rate, now=clock)
         slots = MAX_CONCURRENCY_LIMIT if number is None else max(0, number - self.running)
@@ -125,7 +125,7 @@ class Capacity(Struct):
 
     def next_start_under_rate(self) -> datetime:
         """Return when the rate allows the next start, at the earliest ``now``."""
-        rate = self.cap.rate
+        rate = self.limit.rate
         now = self.now
         return now if rate is None else buckets.next_allowed_start(rate, self.bucket, now=now)
 
@@ -137,9 +137,9 @@ class Capacity(Struct):
         """Count the starts of ``count`` jobs of ``queue``."""
         self.free -= count
         self.queues.add(queue)
-        if isinstance(self.cap.rate, Rate):
+        if isinstance(self.limit.rate, Rate):
             self.bucket = buckets.consume_tokens(
-                self.cap.rate,
+                self.limit.rate,
                 self.bucket,
                 count,
                 queue=queue,

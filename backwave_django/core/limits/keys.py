@@ -50,7 +50,10 @@ PATTERN_SOURCE: Final = "pattern"
 
 
 class LimitSpec(NamedTuple):
-    """A concurrency limit (``number``) and a rate limit. ``None`` means no limit."""
+    """A limit without its key: how many jobs may run (``number``), and at what rate they start.
+
+    ``None`` means no limit. Pickles and the recordings of halted pumps contain this class's name.
+    """
 
     number: int | None = None
     rate: Rate | UnreadableRate | None = None
@@ -98,7 +101,7 @@ class EffectiveLimit(NamedTuple):
     ``overridden`` is the one with the longest period, of the strict rates that do not apply.
     """
 
-    cap: LimitSpec
+    limit: LimitSpec
     number_from: LimitOrigin | None
     rate_from: LimitOrigin | None
     overridden: Rate | None = None
@@ -112,7 +115,13 @@ class EffectiveLimit(NamedTuple):
 class LimitTable(Struct, frozen=True, dict=True):
     """The limits that either operators or the code give to keys and patterns."""
 
+    #: The recordings of halted pumps contain this name. Other code reads ``by_key``.
     caps: Mapping[str, LimitSpec] = {}
+
+    @property
+    def by_key(self) -> Mapping[str, LimitSpec]:
+        """The limit of each key or pattern."""
+        return self.caps
 
     @cached_property
     def _patterns_longest_first(self) -> list[str]:
@@ -142,7 +151,9 @@ class DeclaredLimits(Struct, frozen=True):
         """Return the declared limits, plus those of ``job_types`` (job names by limit key)."""
         job_type_limits = {key: self.by_job_type[name] for key, name in job_types.items()}
         return (
-            LimitTable({**job_type_limits, **self.limits.caps}) if job_type_limits else self.limits
+            LimitTable({**job_type_limits, **self.limits.by_key})
+            if job_type_limits
+            else self.limits
         )
 
 
@@ -150,19 +161,19 @@ def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> Effe
     """Return the limit that applies to ``key``, from the operators' and the declared limits."""
     number = rate = number_from = rate_from = None
     overridden: list[Rate] = []
-    for limits, by_operator in ((chosen, True), (declared, False)):
-        for name in limits.iter_matching_keys(key):
-            cap = limits.caps[name]
-            if number_from is None and cap.number is not None:
-                number = cap.number
+    for table, by_operator in ((chosen, True), (declared, False)):
+        for name in table.iter_matching_keys(key):
+            limit = table.by_key[name]
+            if number_from is None and limit.number is not None:
+                number = limit.number
                 number_from = LimitOrigin(name, by_operator)
-            if rate_from is None and cap.rate is not None:
-                rate = cap.rate
+            if rate_from is None and limit.rate is not None:
+                rate = limit.rate
                 rate_from = LimitOrigin(name, by_operator)
             # This rate is overridden, but it makes the overriding rate strict.
-            elif is_strict(cap.rate) and isinstance(rate, Rate):
+            elif is_strict(limit.rate) and isinstance(rate, Rate):
                 rate = replace(rate, strict=True)
-                overridden.append(cap.rate)
+                overridden.append(limit.rate)
     longest = max(overridden, key=lambda each: each.period) if overridden else None
     return EffectiveLimit(LimitSpec(number, rate), number_from, rate_from, longest)
 
@@ -240,6 +251,6 @@ def limit_source_for_key(key: str) -> str:
     return PATTERN_SOURCE if is_pattern(key) else OPERATOR_SOURCE
 
 
-def limit_to_audit_values(cap: LimitSpec) -> dict[str, object]:
+def limit_to_audit_values(limit: LimitSpec) -> dict[str, object]:
     """Return a limit as the audit log shows it."""
-    return {"limit": cap.number, "rate": None if cap.rate is None else str(cap.rate)}
+    return {"limit": limit.number, "rate": None if limit.rate is None else str(limit.rate)}

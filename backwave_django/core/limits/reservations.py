@@ -134,7 +134,7 @@ def _keys_to_reserve(
         if key in capacities
     ]
     start_at = max(capacity.opens_at() for capacity in limits)
-    if any(capacity.held_until or capacity.cap.number == 0 for capacity in limits):
+    if any(capacity.held_until or capacity.limit.number == 0 for capacity in limits):
         return set(), start_at
     reservations = {key: capacities[key].reservation for key in keys}
     reserved = {
@@ -145,7 +145,7 @@ def _keys_to_reserve(
     full = {key for key in keys if not capacities[key].free_slots_for(subqueue)}
     if start_at > now + _MAX_SLOT_IDLE_TIME:
         # Only slow rates stay reserved, because the job would otherwise never get two of them.
-        rates = {key: capacities[key].cap.rate for key in reserved | full}
+        rates = {key: capacities[key].limit.rate for key in reserved | full}
         slow_keys = {
             rate_key
             for rate_key, rate in rates.items()
@@ -157,6 +157,6 @@ def _keys_to_reserve(
     # reservation is only made after ``RESERVE_SLOT_AFTER``.
     if full and not full & reserved and (reserved or waiter.since <= now - RESERVE_SLOT_AFTER):
         reserved.add(
-            min(full, key=lambda key: (capacities[key].cap.number or MAX_CONCURRENCY_LIMIT, key))
+            min(full, key=lambda key: (capacities[key].limit.number or MAX_CONCURRENCY_LIMIT, key))
         )
     return reserved, start_at

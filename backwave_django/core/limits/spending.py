@@ -33,29 +33,34 @@ def apply_expense(
     ``chosen`` are the operators' limits. Raises ``InvalidOption``.
     """
     declared = resolve_limit(expense.key, chosen=LimitTable(), declared=expense.declared)
-    limit = resolve_limit(expense.key, chosen=chosen, declared=expense.declared)
+    effective = resolve_limit(expense.key, chosen=chosen, declared=expense.declared)
     # If the operator's rate cannot be read, the tokens are counted under the declared one.
-    if isinstance(limit.cap.rate, UnreadableRate) and declared.cap.rate is not None:
-        limit = declared
-    rate = limit.cap.rate
+    if isinstance(effective.limit.rate, UnreadableRate) and declared.limit.rate is not None:
+        effective = declared
+    rate = effective.limit.rate
     amount = expense.amount
     queue = expense.queue
     if rate is None:
         raise InvalidOption("limit", expense.key, "has no rate to spend from: give it a rate=")
-    if is_strict(declared.cap.rate):
+    if is_strict(declared.limit.rate):
         hint = "has a strict rate, which counts only starts: spend from one that is not strict"
         raise InvalidOption("limit", expense.key, hint)
-    if _is_too_slow(declared.cap.rate, amount) and _is_too_slow(rate, amount):
-        hint = f"would take over {MAX_RATE_PERIOD.days} days to repay at {declared.cap.rate}"
+    if _is_too_slow(declared.limit.rate, amount) and _is_too_slow(rate, amount):
+        hint = f"would take over {MAX_RATE_PERIOD.days} days to repay at {declared.limit.rate}"
         raise InvalidOption("amount", amount, f"{hint}: check its unit")
     if not amount or isinstance(rate, UnreadableRate):
         return None
     bucket, _ = buckets.adapt_bucket_to_rate(
-        rate, bucket, now=now, by_operator=limit.is_rate_by_operator
+        rate, bucket, now=now, by_operator=effective.is_rate_by_operator
     )
     if rate.strict:  # Ignoring the tokens would lift the budget that the operator has tightened.
         return buckets.consume_tokens(
-            rate, bucket, min(amount, MAX_RATE), queue=queue, now=now, overridden=limit.overridden
+            rate,
+            bucket,
+            min(amount, MAX_RATE),
+            queue=queue,
+            now=now,
+            overridden=effective.overridden,
         )
     return buckets.spend_tokens(rate, bucket, amount, queue=queue, now=now)
 

@@ -39,7 +39,7 @@ def format_about_subject(subject: object) -> str:
     elif not isinstance(subject, str):
         hint = "must be a model instance, such as Order(pk=42), or a string"
         raise InvalidOption("about", subject, hint)
-    return check_key("about", unwrap_enum_member(subject), cap=MAX_ABOUT_CHARS)
+    return check_key("about", unwrap_enum_member(subject), max_chars=MAX_ABOUT_CHARS)
 
 
 def unwrap_enum_member(subject: object) -> object:

@@ -68,7 +68,7 @@ class Limit:
         default=_NOT_GIVEN, kw_only=True
     )
     strict: bool = field(default=False, kw_only=True)
-    # The number and the parsed rate.
+    # The number and the parsed rate. Elsewhere this is a ``limit``, but the name here is public.
     cap: LimitSpec = field(init=False, repr=False, compare=False)
     #: Whether the limit has the deprecated form, in which a function returns the whole key. Only
     #: the job type then shows which number and rate apply to a job.
@@ -222,7 +222,7 @@ def match_stored_keys_to_limits(limits: Sequence[Limit], stored: str | None) -> 
 
 
 def _validate_limit_key(key: object) -> str:
-    checked_key = check_key("limit", key, cap=MAX_LIMIT_KEY_CHARS)
+    checked_key = check_key("limit", key, max_chars=MAX_LIMIT_KEY_CHARS)
     if parse_queue_key(checked_key) is not None:
         hint = 'set BACKWAVE["LIMITS"] to limit a queue, or use another key'
         raise InvalidOption("limit", checked_key, hint)

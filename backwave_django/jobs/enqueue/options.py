@@ -222,7 +222,7 @@ def _add_duration(option: str, start: datetime, duration: timedelta) -> datetime
 
 def validate_unique_key(value: object) -> str:
     """Return ``value`` if it is a valid unique key. Raises ``InvalidOption``."""
-    key = check_key("unique", value, cap=MAX_UNIQUE_KEY_CHARS)
+    key = check_key("unique", value, max_chars=MAX_UNIQUE_KEY_CHARS)
     if isinstance(value, Enum) and key != value.value:
         warn_once(_ENUM_KEY_WARNING, key, key)
     return key

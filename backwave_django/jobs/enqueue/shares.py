@@ -24,4 +24,4 @@ def compute_share(
     """
     value = parameters.evaluate_key_source(share, args, kwargs)
     name = key_value_to_string("share", value, hint="must be a string, an integer, a UUID or None")
-    return check_key("share", name, cap=MAX_SHARE_CHARS) if name else ""
+    return check_key("share", name, max_chars=MAX_SHARE_CHARS) if name else ""

@@ -127,7 +127,7 @@ class RememberedCalls:
         The returned call has the result that an earlier attempt saved, if there is one.
         """
         checkpoints = self._checkpoints
-        if check_key("name", name, cap=MAX_CHECKPOINT_NAME_CHARS).startswith(
+        if check_key("name", name, max_chars=MAX_CHECKPOINT_NAME_CHARS).startswith(
             RESERVED_NAME_PREFIXES
         ):
             raise InvalidOption("name", name, "is reserved by Backwave: choose another")

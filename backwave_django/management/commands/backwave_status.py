@@ -128,13 +128,13 @@ def _describe_queue_restrictions(view: monitor.QueueView) -> Iterator[str]:
 
     if view.paused:
         yield "paused"
-    if view.cap.number is not None:
-        yield f"limit {view.cap.number} ({view.setting_sources['limit']})"
-    if view.cap.rate is not None:
+    if view.limit.number is not None:
+        yield f"limit {view.limit.number} ({view.setting_sources['limit']})"
+    if view.limit.rate is not None:
         next_start_note = (
             f", next start in {format_time_until(view.next_start_at)}" if view.next_start_at else ""
         )
-        yield f"rate {view.cap.rate} ({view.setting_sources['rate']}{next_start_note})"
+        yield f"rate {view.limit.rate} ({view.setting_sources['rate']}{next_start_note})"
     if view.window is not None:
         state = f"opens in {format_time_until(view.opens_at)}" if view.opens_at else "open"
         yield f"window {view.window} ({view.setting_sources['window']}, {state})"

@@ -111,7 +111,7 @@ def count_needed_slots_by_group(
 def _count_usable_slots(queue: QueueView, startable_jobs: int) -> int:
     # A suspect that is waiting for its trial already occupies a slot.
     running = queue.counts.running.number + queue.counts.awaiting_trial
-    limit = queue.cap.number
+    limit = queue.limit.number
     if queue.limit.imminent_starts is not None:
         startable_jobs = min(startable_jobs, queue.limit.imminent_starts)
     if limit is None:

@@ -196,8 +196,8 @@ def _queue_to_json(view: QueueView) -> dict[str, object]:
     return {
         "name": view.name,
         "paused": view.paused,
-        "limit": view.cap.number,
-        "rate": view.cap.rate and str(view.cap.rate),
+        "limit": view.limit.number,
+        "rate": view.limit.rate and str(view.limit.rate),
         "next_token": view.next_start_at and view.next_start_at.isoformat(),
         "window": view.window,
         "opens_at": view.opens_at and view.opens_at.isoformat(),

@@ -115,7 +115,7 @@ def find_limits_inheriting_declared_rate() -> list[str]:
         return []
     declared = declared_limits()
     rated_prefixes = [
-        key.removesuffix("*") for key, limit in declared.limits.caps.items() if limit.rate
+        key.removesuffix("*") for key, limit in declared.limits.by_key.items() if limit.rate
     ]
     if any(limit.rate for limit in declared.by_job_type.values()):
         rated_prefixes.append("")  # A limit of the deprecated form may apply to any key.

@@ -26,7 +26,7 @@ from backwave_django.core.durations import clamp_seconds_to_duration
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.trials import TrialStage
-from backwave_django.core.limits.keys import UNLIMITED, is_pattern, job_limit_keys
+from backwave_django.core.limits.keys import is_pattern, job_limit_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, parse_stored_window
 from backwave_django.jobs.declare.registry import registry
@@ -130,7 +130,7 @@ class _DueJobs(NamedTuple):
     @property
     def has_zero_limit(self) -> bool:
         """Whether one of the jobs' keys has a concurrency limit of 0."""
-        return any(limit.cap.number == 0 for limit in self.limits)
+        return any(limit.number == 0 for limit in self.limits)
 
     @property
     def is_stopped(self) -> bool:
@@ -624,7 +624,7 @@ class StallDetector:
 
 
 def _is_concurrency_limit_reached(limit: LimitView | None, running: int) -> bool:
-    return limit is not None and limit.cap.number is not None and running >= limit.cap.number
+    return limit is not None and limit.number is not None and running >= limit.number
 
 
 def _take_up_to_count_limit(job_groups: Iterable[_DueJobs]) -> Iterator[_DueJobs]:
@@ -645,9 +645,9 @@ def _count_jobs_within_limits(job_groups: Iterable[_DueJobs]) -> int:
         if any(each.kind is BlockerKind.HOLD for each in blockers):
             continue
         free_slots = [
-            limit.cap.number - limit.running - taken[limit.key]
+            limit.number - limit.running - taken[limit.key]
             for limit in limits
-            if limit.cap.number is not None
+            if limit.number is not None
         ]
         starts = [
             limit.imminent_starts - taken[limit.key]
@@ -661,7 +661,7 @@ def _count_jobs_within_limits(job_groups: Iterable[_DueJobs]) -> int:
 
 
 def _has_very_low_rate(limit: LimitView) -> bool:
-    return isinstance(limit.cap.rate, Rate) and limit.cap.rate.interval >= DEFAULT_STALL_THRESHOLD
+    return isinstance(limit.rate, Rate) and limit.rate.interval >= DEFAULT_STALL_THRESHOLD
 
 
 def _limits_allow_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
@@ -674,5 +674,5 @@ def _limits_allow_start(*limits: LimitView | None, is_full: bool, is_unused: boo
     return all(
         is_full or (is_unused and not _has_very_low_rate(limit))
         for limit in limits
-        if limit is not None and limit.cap != UNLIMITED
+        if limit is not None and limit.is_limited
     )

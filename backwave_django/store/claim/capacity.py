@@ -142,8 +142,8 @@ class LimitUsage:
     ) -> dict[str, Capacity]:
         """Return each key's limit and use, without its reservation."""
         capacities = {
-            key: Capacity(limit.cap, now, limit.overridden, limit.is_rate_by_operator)
-            for key, limit in limits.items()
+            key: Capacity(effective.limit, now, effective.overridden, effective.is_rate_by_operator)
+            for key, effective in limits.items()
         }
         for row in self._rows:
             _add_usage_to_capacities(capacities, row, now=now)
@@ -171,7 +171,7 @@ def load_capacities(
     )
     capacities = usage.build_capacities(limits, now=now)
     for key, capacity in capacities.items():
-        if isinstance(rate := capacity.cap.rate, UnreadableRate):
+        if isinstance(rate := capacity.limit.rate, UnreadableRate):
             log_invalid_value_once(
                 f"nothing starts under {key}", f"rate {rate.text!r}", rate.problem
             )

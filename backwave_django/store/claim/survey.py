@@ -263,7 +263,7 @@ def _merge_rows_into_levels(rows: Sequence[SurveyRow]) -> list[Level]:
 
 def _has_declared_limit(queue: str, declared: DeclaredLimits) -> bool:
     """Return whether code or settings limit a queue, or give it a window."""
-    return queue_key(queue) in declared.limits.caps or queue in declared.windows
+    return queue_key(queue) in declared.limits.by_key or queue in declared.windows
 
 
 def find_closed_queues(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, datetime]:

@@ -139,7 +139,7 @@ def _find_blocked_keys(session: Session, keys: set[str], *, now: datetime) -> se
         key
         for key, capacity in capacities.items()
         if capacity.held_until
-        or (capacity.cap.number is not None and capacity.running > capacity.cap.number)
+        or (capacity.limit.number is not None and capacity.running > capacity.limit.number)
     }
 
 

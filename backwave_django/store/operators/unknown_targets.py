@@ -54,14 +54,14 @@ def warn_of_unknown_limit_key(session: Session, key: str, actor: Actor) -> None:
     # Either a declared key or pattern covers ``key``, or ``key`` is a pattern that covers a
     # declared key.
     is_declared = any(declared.limits.iter_matching_keys(key)) or (
-        key.endswith("*") and any(name.startswith(key[:-1]) for name in declared.limits.caps)
+        key.endswith("*") and any(name.startswith(key[:-1]) for name in declared.limits.by_key)
     )
     if is_declared:
         return
     if key in _get_declared_queues():
         logger.warning("%r is a queue: to limit it, pass the key %r", key, queue_key(key))
     elif not declared.by_job_type:  # Such job types may compute any key.
-        advice = _suggest(key, declared.limits.caps)
+        advice = _suggest(key, declared.limits.by_key)
         logger.warning("no job type has the limit key %r%s", key, advice)
 
 

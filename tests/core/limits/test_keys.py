@@ -39,8 +39,12 @@ NONE = LimitTable()
 SLOW, FAST = Rate.parse("1/minute"), Rate.parse("9/second")
 
 names = st.sampled_from(["a", "ab", "abc", "b", "queue:a", "queue:ab"])
-caps = st.builds(LimitSpec, st.none() | st.integers(0, 3), st.sampled_from([None, SLOW, FAST]))
-limits = st.dictionaries(names | names.map(lambda name: f"{name[:-1]}*"), caps).map(LimitTable)
+single_limits = st.builds(
+    LimitSpec, st.none() | st.integers(0, 3), st.sampled_from([None, SLOW, FAST])
+)
+limits = st.dictionaries(names | names.map(lambda name: f"{name[:-1]}*"), single_limits).map(
+    LimitTable
+)
 
 
 @pytest.mark.parametrize(
@@ -68,8 +72,8 @@ def test_what_is_declared_holds_where_operators_say_nothing():
 
 def test_no_pattern_matches_a_queue():
     found = resolve_limit("queue:mail", chosen=CHOSEN, declared=DECLARED)
-    assert found.cap == LimitSpec(3)
-    assert resolve_limit("queue:other", chosen=CHOSEN, declared=DECLARED).cap == UNLIMITED
+    assert found.limit == LimitSpec(3)
+    assert resolve_limit("queue:other", chosen=CHOSEN, declared=DECLARED).limit == UNLIMITED
 
 
 def test_number_and_rate_are_looked_up_separately():
@@ -84,17 +88,17 @@ def test_number_and_rate_are_looked_up_separately():
 def test_each_value_is_the_first_that_anybody_gives(key, chosen, declared):
     found = resolve_limit(key, chosen=chosen, declared=declared)
     said = [
-        (side.caps[name], LimitOrigin(name, by_operator=side is chosen))
+        (side.by_key[name], LimitOrigin(name, by_operator=side is chosen))
         for side in (chosen, declared)
-        for name in sorted(side.caps, key=lambda name: (name != key, -len(name)))
+        for name in sorted(side.by_key, key=lambda name: (name != key, -len(name)))
         if name == key
         or (is_pattern(name) and key.startswith(name[:-1]) and parse_queue_key(key) is None)
     ]
-    numbers = [(cap.number, origin) for cap, origin in said if cap.number is not None]
-    rates = [(cap.rate, origin) for cap, origin in said if cap.rate is not None]
+    numbers = [(limit.number, origin) for limit, origin in said if limit.number is not None]
+    rates = [(limit.rate, origin) for limit, origin in said if limit.rate is not None]
     nothing = [(None, None)]
-    assert (found.cap.number, found.number_from) == (numbers + nothing)[0]
-    assert (found.cap.rate, found.rate_from) == (rates + nothing)[0]
+    assert (found.limit.number, found.number_from) == (numbers + nothing)[0]
+    assert (found.limit.rate, found.rate_from) == (rates + nothing)[0]
 
 
 def test_job_counts_under_its_queue_and_its_limit_key():
@@ -120,7 +124,7 @@ def test_key_without_a_pattern_has_the_limit_of_its_job_type():
     declared = DeclaredLimits(DECLARED, by_job_type={"shop.pack": LimitSpec(2)})
     assert declared.with_job_type_limits({}) == DECLARED
     known = declared.with_job_type_limits({"depot-7": "shop.pack", "gateway": "shop.pack"})
-    assert (known.caps["depot-7"], known.caps["gateway"]) == (LimitSpec(2), LimitSpec(4))
+    assert (known.by_key["depot-7"], known.by_key["gateway"]) == (LimitSpec(2), LimitSpec(4))
 
 
 @given(st.lists(st.text("ab|%7C*é", min_size=1), min_size=2, unique=True), st.integers(1, 2))
@@ -148,4 +152,4 @@ def test_rate_that_overrides_a_strict_one_is_strict():
     chosen, code = (
         LimitTable({"a": LimitSpec(rate=Rate.parse(r))}) for r in ("9/day", "5/day strict")
     )
-    assert str(resolve_limit("a", chosen=chosen, declared=code).cap.rate) == "9/day strict"
+    assert str(resolve_limit("a", chosen=chosen, declared=code).limit.rate) == "9/day strict"

@@ -26,7 +26,7 @@ def set_limit(*arguments):
 
 
 def rate_of(key):
-    return str(monitor.read_limit_views([key], clock=timezone.now())[key].cap.rate)
+    return str(monitor.read_limit_views([key], clock=timezone.now())[key].rate)
 
 
 @pytest.mark.parametrize(

@@ -215,7 +215,7 @@ class Tables:
 
     def effective_limit(self, key: str, declared: DeclaredLimits = NO_DECLARED_LIMITS) -> LimitSpec:
         """Return a key's limit. An operator's limit overrides the one that a pump declares."""
-        return resolve_limit(key, chosen=LimitTable(self.limits), declared=declared.limits).cap
+        return resolve_limit(key, chosen=LimitTable(self.limits), declared=declared.limits).limit
 
     def runs_alone(self, job: JobRow) -> bool:
         """Return whether a job has a unique key, or a schedule with ``no_overlap``."""

@@ -304,8 +304,8 @@ class HarmlessScenarios(Scenario):
         self.add_due_jobs()
 
     def key_is_held_back(self):
-        cap = self.rng.choice([{"limit": 0}, {"limit": None, "rate": "1/day"}])
-        f.LimitFactory(key=self.name, **cap)
+        limit = self.rng.choice([{"limit": 0}, {"limit": None, "rate": "1/day"}])
+        f.LimitFactory(key=self.name, **limit)
         f.BucketFactory(key=self.name, full_at=self.now + HOUR)
         self.settings["MAX_WAIT"][self.name] = MINUTE
         self.fill_all_slots(self.rng.choice([MINUTE, self.long_time]))

@@ -98,15 +98,15 @@ def test_job_goes_to_one_claimer(stores: list[PumpStore]) -> None:
     assert {job["run"] for job in observe_database().jobs.values()} == {1}
 
 
-@pytest.mark.parametrize("cap", [1, 3])
+@pytest.mark.parametrize("number", [1, 3])
 @pytest.mark.parametrize("limited", ["queue", "key"])
 def test_limit_applies_to_every_pump_that_claims(
-    stores: list[PumpStore], limited: str, cap: int
+    stores: list[PumpStore], limited: str, number: int
 ) -> None:
     if limited == "queue":
-        stores[0].set_limit("queue:default", number=cap, actor=ACTOR, now=T0)
+        stores[0].set_limit("queue:default", number=number, actor=ACTOR, now=T0)
     else:
-        stores[0].set_limit("gateway", number=cap, actor=ACTOR, now=T0)
+        stores[0].set_limit("gateway", number=number, actor=ACTOR, now=T0)
     key = "gateway" if limited == "key" else None
     stores[0].enqueue([new_job(number, limit_key=key) for number in range(1, 41)])
 
@@ -118,7 +118,7 @@ def test_limit_applies_to_every_pump_that_claims(
             assert set(end(store, jobs)) <= {ReportStatus.APPLIED}
         return maximum
 
-    assert max(at_once(stores, work)) <= cap
+    assert max(at_once(stores, work)) <= number
     while jobs := take(stores[0]):
         end(stores[0], jobs)
     assert set(states(observe_database(), *range(1, 41))) == {JobState.SUCCEEDED}

@@ -171,11 +171,11 @@ def test_raised_rate_applies_at_once_and_counts_the_recent_starts(
     store: Store, by: str, before: str, after: str
 ) -> None:
     def claim(rate: str) -> int:
-        caps = {"a": LimitSpec(rate=Rate.parse(rate))}
+        limits = {"a": LimitSpec(rate=Rate.parse(rate))}
         if by == "operator":
-            store.set_limit("a", rate=caps.pop("a").rate, actor=ACTOR, now=T0)
+            store.set_limit("a", rate=limits.pop("a").rate, actor=ACTOR, now=T0)
         return len(
-            store.claim(claim_request(limit=15, declared=make_declared_limits(caps)), now=T0).jobs
+            store.claim(claim_request(limit=15, declared=make_declared_limits(limits)), now=T0).jobs
         )
 
     store.enqueue(jobs(1, 30, limit_key="a"))

@@ -399,14 +399,14 @@ class JobMachine(DifferentialMachine):
         audit: dict[str, Any] = {"actor": b.ACTOR, "now": self.now}
         self.store_pair.run_on_both(lambda store: store.set_window(queue, window, **audit))
 
-    @rule(pump=pumps, key=limit_targets, cap=concurrency_limits, rate=rates, window=windows)
+    @rule(pump=pumps, key=limit_targets, number=concurrency_limits, rate=rates, window=windows)
     def change_declared_limits(
-        self, pump: UUID, key: str, cap: int | None, rate: Rate | None, window: str | None
+        self, pump: UUID, key: str, number: int | None, rate: Rate | None, window: str | None
     ) -> None:
         """Give one pump other declared limits and windows than the rest."""
         hours = {} if window is None else {"mail": window}
         self.declared[pump] = DeclaredLimits(
-            LimitTable({key: LimitSpec(cap, rate), "other": LimitSpec(2)}), hours
+            LimitTable({key: LimitSpec(number, rate), "other": LimitSpec(2)}), hours
         )
 
     @rule(which=st.integers(0, 3), queue=queues, span=maybe_spans, pump=pumps)

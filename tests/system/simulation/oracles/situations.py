@@ -230,7 +230,7 @@ def _claim_situations(step: "Step") -> Iterator[str]:
             x.queue == queue for x in step.leases
         ):
             yield "limit saturated"
-    if step.request.request.declared.limits.caps:
+    if step.request.request.declared.limits.by_key:
         yield "limit declared"
 
 
