@@ -261,75 +261,302 @@ PRIVATE_NAMES: Final = (
     ),
 )
 
-#: What Backwave replaces for the whole process. Objects that it creates itself are not listed.
-PATCHES: Final = (
-    # In pumps and the test harness
-    *_apis_from_paths(
-        "attempts do not keep all their log lines",
-        "logging:Logger.callHandlers",
-        "logging:Logger.isEnabledFor",
-        "logging:Logger.handle",
+
+class ProcessChange(Struct, frozen=True, kw_only=True):
+    """A change that other code in the process can notice. The strings are Markdown for users."""
+
+    what: str
+    processes: str
+    why: str
+    #: The attributes that the change relies on, and that a library might remove.
+    apis: tuple[PrivateLibraryApi, ...] = ()
+
+
+#: What Backwave changes for the whole process, by subject. Objects that it creates itself are not
+#: listed. ``python -m tests.tools.reference`` writes ``docs/reference/patches.md`` from this.
+PROCESS_CHANGES: Final = {
+    "Python": (
+        ProcessChange(
+            what="`Logger.isEnabledFor`, `Logger.handle` and `Logger.callHandlers` are wrapped.",
+            processes="Workers and job processes",
+            why="To store each attempt's log, including `INFO` lines that no handler wants. "
+            "Lines outside jobs are handled as before.",
+            apis=tuple(
+                _apis_from_paths(
+                    "attempts do not keep all their log lines",
+                    "logging:Logger.callHandlers",
+                    "logging:Logger.isEnabledFor",
+                    "logging:Logger.handle",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="The `backwave` logger gets a handler for standard error, unless its lines "
+            "already reach one. `--verbosity` sets its level.",
+            processes="`runpumps`",
+            why="To show what the worker does without a `LOGGING` setting.",
+        ),
+        ProcessChange(
+            what="`sys.setswitchinterval` is lowered to 0.5 ms, and then restored.",
+            processes="Workers, job processes and the harness, while they search for jobs that can "
+            "start or wait for a strict rate",
+            why="To get the GIL back sooner from a job that computes.",
+            apis=tuple(_apis_from_paths("jobs under limits do not start", "sys.setswitchinterval")),
+        ),
+        ProcessChange(
+            what="SIGTERM and SIGINT get handlers. Under an ASGI server, `with_pumps` wraps the "
+            "server's handlers instead.",
+            processes="`runpumps`, job processes, and commands while they act on many jobs",
+            why="To stop gracefully. A job process leaves that decision to its worker.",
+        ),
+        ProcessChange(
+            what="A fork gets the default action for SIGTERM back.",
+            processes="Forks of workers and job processes",
+            why="So that `multiprocessing` can end the processes that a job has started.",
+        ),
+        ProcessChange(
+            what="`NOTIFY_SOCKET` is removed from the environment.",
+            processes="Workers",
+            why="So that a job's programs can't report to systemd in the worker's name.",
+        ),
+        ProcessChange(
+            what="The garbage collector is paused for a moment.",
+            processes="Workers and job processes on Python 3.11, while they sample a stack",
+            why="A collection at that moment can deadlock Python.",
+        ),
+        ProcessChange(
+            what="`gc.freeze()` is called before forking, and `faulthandler` is used to write "
+            "stacks.",
+            processes="Job processes and Celery's prefork pool",
+            why="To share memory between forks, and to show where a job has crashed or hung.",
+        ),
+        ProcessChange(
+            what="`RLIMIT_DATA` is lowered.",
+            processes="The process of a job with a `memory_limit`",
+            why="To enforce that limit.",
+        ),
     ),
-    *_apis_from_paths(
-        "each attempt opens new connections", "django.db:connections.create_connection"
+    "Django": (
+        ProcessChange(
+            what="`connections.create_connection` is wrapped.",
+            processes="Workers and job processes",
+            why="To hand connections to attempts, and to clean them afterwards. Django has no "
+            "signal for a new connection object.",
+            apis=tuple(
+                _apis_from_paths(
+                    "each attempt opens new connections", "django.db:connections.create_connection"
+                )
+            ),
+        ),
+        ProcessChange(
+            what="The `OPTIONS` of PostgreSQL and MySQL databases get a `connect_timeout`, and "
+            "those of PostgreSQL also get TCP keepalives and `tcp_user_timeout`. Your own "
+            "values are kept.",
+            processes="`runpumps` on the command line, and job processes",
+            why="So that a job doesn't wait forever for a server that the network has cut off.",
+        ),
+        ProcessChange(
+            what="`MigrationGraph.leaf_nodes` is wrapped.",
+            processes="`migrate`, while it has migrations of Backwave to apply",
+            why="To apply those first, because your data migrations may enqueue jobs.",
+            apis=tuple(
+                _apis_from_paths(
+                    "Backwave's migrations are not applied first",
+                    "django.db.migrations.graph:MigrationGraph.leaf_nodes",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="`Migration.apply` is wrapped, for Backwave's own migrations only.",
+            processes="`migrate`",
+            why="So that an interrupted upgrade can resume.",
+            apis=tuple(_apis_from_paths("migrate fails", "django.db.migrations:Migration.apply")),
+        ),
+        ProcessChange(
+            what="The `django.request` logger gets a filter.",
+            processes="Every process that loads the admin",
+            why="To turn the error of a live update during a database outage into a warning. An "
+            "open page would otherwise keep emailing your `ADMINS`.",
+        ),
     ),
-    # While an attempt waits for a permit, this is called rather than replaced
-    *_apis_from_paths("jobs under limits do not start", "sys.setswitchinterval"),
-    # While the test harness is open
-    *_apis_from_paths("the test harness cannot set the time", "django.utils.timezone.datetime"),
-    *_apis_from_paths(
-        "the test harness cannot run jobs",
-        "django.core.mail.backends.locmem:EmailBackend.send_messages",
+    "Tests": (
+        ProcessChange(
+            what="The `datetime` class in `django.utils.timezone` is replaced.",
+            processes="An open harness with `virtual_now=True`",
+            why="So that `timezone.now()` returns the virtual time.",
+            apis=tuple(
+                _apis_from_paths(
+                    "the test harness cannot set the time", "django.utils.timezone.datetime"
+                )
+            ),
+        ),
+        ProcessChange(
+            what="The `send_messages` method of the in-memory email backend is wrapped.",
+            processes="The harness, while it runs a job",
+            why="To notice email that a job would send twice.",
+            apis=tuple(
+                _apis_from_paths(
+                    "the test harness cannot run jobs",
+                    "django.core.mail.backends.locmem:EmailBackend.send_messages",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="The test's connections get a wrapper for `on_commit`, and during a job for "
+            "`ops.for_update_sql`.",
+            processes="An open harness inside a test's transaction",
+            why="To run commit callbacks, and to refuse `select_for_update()` outside "
+            "`atomic()`, as in production.",
+        ),
+        ProcessChange(
+            what="An SQLite database in memory is moved to a temporary file, and back afterwards.",
+            processes="`runpumps` in a test",
+            why="Connections to a database in memory don't wait for each other's locks.",
+        ),
     ),
-    # While ``migrate`` runs
-    *_apis_from_paths(
-        "Backwave's migrations are not applied first",
-        "django.db.migrations.graph:MigrationGraph.leaf_nodes",
+    "django-tenants": (
+        ProcessChange(
+            what="The database backend's `on_commit` and `run_and_clear_commit_hooks` are wrapped.",
+            processes="Every process, if `CARRY` has the tenant",
+            why="So that a commit callback enqueues its jobs for the tenant that registered it.",
+            apis=tuple(
+                _apis_from_paths(
+                    "on_commit callbacks may run in another tenant",
+                    "django.db.backends.base.base:BaseDatabaseWrapper.on_commit",
+                    "django.db.backends.base.base:BaseDatabaseWrapper.run_and_clear_commit_hooks",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="The cache of `ContentType.objects` is replaced by one per schema.",
+            processes="Every process that runs a tenant's job",
+            why="The IDs of content types differ between tenants, whose jobs run at the same time.",
+            apis=tuple(
+                _apis_from_paths(
+                    "jobs may see the content types of another tenant",
+                    "django.contrib.contenttypes.models:ContentTypeManager._cache",
+                )
+            ),
+        ),
     ),
-    *_apis_from_paths("migrate fails", "django.db.migrations:Migration.apply"),
-    # With django-tenants
-    *_apis_from_paths(
-        "on_commit callbacks may run in another tenant",
-        "django.db.backends.base.base:BaseDatabaseWrapper.on_commit",
-        "django.db.backends.base.base:BaseDatabaseWrapper.run_and_clear_commit_hooks",
+    "Sentry": (
+        ProcessChange(
+            what="Global event processors are added.",
+            processes="Every process with Sentry's SDK in which Backwave logs a line or runs a job",
+            why="To keep Backwave's local variables out of events, and to report each failure "
+            "only once.",
+        ),
+        ProcessChange(
+            what="The client's `before_send_span`, `before_send_log` and `before_send_metric` "
+            "options are wrapped. Your own callbacks still run.",
+            processes="Every process that runs jobs and reports them to Sentry",
+            why="To mask the secrets of jobs.",
+        ),
     ),
-    *_apis_from_paths(
-        "jobs may see the content types of another tenant",
-        "django.contrib.contenttypes.models:ContentTypeManager._cache",
+    "Celery": (
+        ProcessChange(
+            what="`celery.app.amqp.saferepr` is replaced.",
+            processes="Every process that uses `backwave://`, or that has imported Celery while "
+            "Django's settings name no broker",
+            why="To tell your own `argsrepr`, which hides a task's arguments, from Celery's "
+            "default.",
+            apis=tuple(
+                _apis_from_paths(
+                    "the arguments of Celery's tasks may appear in logs", "celery.app.amqp.saferepr"
+                )
+            ),
+        ),
+        ProcessChange(
+            what="A database router is put in front of yours, if you have any.",
+            processes="The same processes",
+            why="So that a chord reads the results of django-celery-results from the primary.",
+            apis=tuple(
+                _apis_from_paths(
+                    "a chord may read its results from a replica", "django.db:router.routers"
+                )
+            ),
+        ),
+        ProcessChange(
+            what="Celery's Django fixup for workers is turned off.",
+            processes="Every process in which Backwave loads your tasks",
+            why="It would set Django up again, and close connections around each task.",
+            apis=tuple(
+                _apis_from_paths(
+                    "Celery sets Django up a second time",
+                    "celery.fixups.django:DjangoFixup.worker_fixup",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="A task's `run`, `on_replace`, `signature_from_request` and custom `__call__` "
+            "are wrapped.",
+            processes="Every process that runs the task as a job",
+            why="To apply time limits, and to turn retries and replacements into attempts and "
+            "jobs.",
+            apis=tuple(
+                _apis_from_paths(
+                    "Celery's tasks cannot run",
+                    "celery.app.task:Task.run",
+                    "celery.app.task:Task.__call__",
+                    "celery.app.task:Task.on_replace",
+                    "celery.app.task:Task.signature_from_request",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="The result backend's methods that store, read and wait for results are wrapped.",
+            processes="Every process that sends or runs a task through Backwave, or uses its result "
+            "backend",
+            why="To respect transactions and the harness, and to count each member of a chord "
+            "once.",
+            apis=tuple(
+                _apis_from_paths(
+                    "Celery's results cannot be stored or read",
+                    "celery.backends.base:BaseBackend.get_task_meta",
+                    "celery.backends.base:BaseBackend.iter_native",
+                    "celery.backends.base:BaseBackend.mark_as_done",
+                    "celery.backends.base:BaseBackend.mark_as_failure",
+                    "celery.backends.base:BaseBackend.mark_as_retry",
+                    "celery.backends.base:BaseBackend.on_chord_part_return",
+                    "celery.backends.base:BaseBackend.store_result",
+                    "celery.backends.base:BaseBackend.wait_for_pending",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="`celery.app.trace.traceback_clear` is turned off.",
+            processes="`runpumps --pdb`, and the harness while it runs a job",
+            why="So that a debugger can show the variables of a failed task.",
+            apis=tuple(
+                _apis_from_paths(
+                    "a debugger may see no variables in Celery's tasks",
+                    "celery.app.trace.traceback_clear",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="The callbacks of commands such as `inspect` and `worker` are wrapped.",
+            processes="The `celery` program",
+            why="To set Django up, and to refuse `worker` and `events`. This affects only apps "
+            "that use `backwave://`.",
+            apis=tuple(
+                _apis_from_paths(
+                    "Celery's commands do not set Django up, and celery worker is not refused",
+                    "click:Command.callback",
+                )
+            ),
+        ),
+        ProcessChange(
+            what="SIGUSR1, SIGURG and SIGHUP get handlers, loggers without a handler may get one,"
+            " and `sys.stdout` and `sys.stderr` are redirected.",
+            processes="Celery's prefork pool",
+            why="To interrupt tasks, shut down and log as a Celery worker does.",
+        ),
     ),
-    # With Celery
-    *_apis_from_paths(
-        "a debugger may see no variables in Celery's tasks", "celery.app.trace.traceback_clear"
-    ),
-    *_apis_from_paths(
-        "the arguments of Celery's tasks may appear in logs", "celery.app.amqp.saferepr"
-    ),
-    *_apis_from_paths("a chord may read its results from a replica", "django.db:router.routers"),
-    *_apis_from_paths(
-        "Celery's commands do not set Django up, and celery worker is not refused",
-        "click:Command.callback",
-    ),
-    *_apis_from_paths(
-        "Celery sets Django up a second time", "celery.fixups.django:DjangoFixup.worker_fixup"
-    ),
-    *_apis_from_paths(
-        "Celery's tasks cannot run",
-        "celery.app.task:Task.run",
-        "celery.app.task:Task.__call__",
-        "celery.app.task:Task.on_replace",
-        "celery.app.task:Task.signature_from_request",
-    ),
-    *_apis_from_paths(
-        "Celery's results cannot be stored or read",
-        "celery.backends.base:BaseBackend.get_task_meta",
-        "celery.backends.base:BaseBackend.iter_native",
-        "celery.backends.base:BaseBackend.mark_as_done",
-        "celery.backends.base:BaseBackend.mark_as_failure",
-        "celery.backends.base:BaseBackend.mark_as_retry",
-        "celery.backends.base:BaseBackend.on_chord_part_return",
-        "celery.backends.base:BaseBackend.store_result",
-        "celery.backends.base:BaseBackend.wait_for_pending",
-    ),
+}
+
+PATCHES: Final = tuple(
+    api for changes in PROCESS_CHANGES.values() for change in changes for api in change.apis
 )
 
 

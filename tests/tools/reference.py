@@ -15,11 +15,12 @@ from importlib import import_module
 import django
 from django.apps import apps
 
+from backwave_django.compat.private_apis import PROCESS_CHANGES
 from tests.support.paths import ROOT
 
 PAGES = [
     ROOT / "docs" / "reference" / f"{name}.md"
-    for name in ("api", "settings", "commands", "checks", "permissions")
+    for name in ("api", "settings", "commands", "checks", "permissions", "patches")
 ]
 API = ROOT / "docs" / "reference" / "api"
 DOCUMENTED_TYPES = {
@@ -82,6 +83,7 @@ def regenerate_tables(text: str) -> str:
         "api": table_of_contents(),
         "commands": "\n\n".join(command_sections()),
         "checks": check_list(),
+        "patches": "\n\n".join(patch_sections()),
         "permissions": permission_list(),
         "setting_checks": setting_check_list(),
     }
@@ -214,6 +216,14 @@ def _format_option(action: Action) -> str:
 def _format_help(action: Action) -> str:
     text = " ".join((action.help or "").split()).replace("%%", "%")
     return text[:1].upper() + text[1:] + ("" if text.endswith((".", ")")) else ".")
+
+
+def patch_sections() -> Iterator[str]:
+    """Yield a heading and a table for each subject of the process-wide changes."""
+    for subject, changes in PROCESS_CHANGES.items():
+        rows = (f"| {each.what} | {each.processes} | {each.why} |" for each in changes)
+        yield f"## {subject}"
+        yield "\n".join(("| Change | Where | Why |", "| --- | --- | --- |", *rows))
 
 
 def permission_list() -> str:
