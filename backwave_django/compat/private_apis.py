@@ -417,7 +417,7 @@ PROCESS_CHANGES: Final = {
     "django-tenants": (
         ProcessChange(
             what="The database backend's `on_commit` and `run_and_clear_commit_hooks` are wrapped.",
-            processes="Every process, if `CARRY` has the tenant",
+            processes="Every process, if you set `CARRY`",
             why="So that a commit callback enqueues its jobs for the tenant that registered it.",
             apis=tuple(
                 _apis_from_paths(
@@ -505,8 +505,8 @@ PROCESS_CHANGES: Final = {
         ),
         ProcessChange(
             what="The result backend's methods that store, read and wait for results are wrapped.",
-            processes="Every process that sends or runs a task through Backwave, or uses its result "
-            "backend",
+            processes="Every process that sends or runs a task through Backwave, or uses its "
+            "result backend",
             why="To respect transactions and the harness, and to count each member of a chord "
             "once.",
             apis=tuple(

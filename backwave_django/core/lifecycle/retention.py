@@ -22,9 +22,8 @@ class JobRetention(SettingsSection):
     succeeded: timedelta | None = setting(
         _validate_max_age,
         WEEK,
-        meaning="Jobs that succeeded. A schedule's last successful run stays longer, with its "
-        "output. That doesn't apply if you set `SUCCEEDED` to 0, or to schedules that you create "
-        "with `save_schedule`.",
+        meaning="Jobs that succeeded. "
+        "[A schedule's last success](#the-last-success-of-a-schedule) can stay longer.",
     )
     cancelled: timedelta | None = setting(_validate_max_age, WEEK, meaning="Cancelled jobs.")
     expired: timedelta | None = setting(

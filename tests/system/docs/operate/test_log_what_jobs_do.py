@@ -1,5 +1,6 @@
 import json
 import logging
+import time
 
 import pytest
 import structlog
@@ -49,3 +50,13 @@ def test_threads_store_their_lines_without_addresses(
     with configure_logging(settings.LOGGING):
         call_command("runpumps", "--drain")
     assert Outcome.objects.get().log.endswith("printing the label of order <email>")
+
+
+def test_long_line_of_hex_is_redacted_quickly(project):
+    project.run(GUIDE.block("JobFilter"))
+    settings = project.run(GUIDE.block("def hide_addresses"))
+    record = logging.makeLogRecord({"msg": "0f" * 30_000 + " for ada@example.com"})
+    start = time.thread_time()
+    settings.hide_addresses(record)
+    assert time.thread_time() - start < 1
+    assert record.msg == "0f" * 30_000 + " for <email>"

@@ -30,18 +30,27 @@ def plain(project):
     return backwave.job("docs.plain")(lambda: None)
 
 
-def test_ten_start_immediately_and_ten_more_a_second_later(charge, harness):
+def test_eight_start_immediately_and_eight_more_a_second_later(charge, harness):
     charge.enqueue_many([(pk,) for pk in range(30)])
-    assert harness.run_until_idle() == 10
-    assert harness.advance(seconds=1.09) == 10
+    assert harness.run_until_idle() == 8
+    assert harness.advance(seconds=1.09) == 8
+
+
+def test_gateway_sees_ten_calls_in_a_second_if_all_running_requests_are_delayed(charge, harness):
+    charge.enqueue_many([(pk,) for pk in range(30)])
+    # These jobs have started, but their requests arrive only just before those of the next jobs.
+    delayed = harness.crash_pump()
+    while not (started := harness.advance(seconds=1)):
+        pass
+    assert delayed + started == 10
 
 
 def test_limit_of_the_code_applies_again_after_none(charge, harness):
     charge.enqueue_many([(pk,) for pk in range(6)])
-    manage(GUIDE.command("payment-gateway 2"))
-    assert harness.crash_pump() == 2
+    manage(GUIDE.command("payment-gateway 1"))
+    assert harness.crash_pump() == 1
     manage(GUIDE.command("payment-gateway none"))
-    assert harness.crash_pump() == 5 - 2
+    assert harness.crash_pump() == 2 - 1
 
 
 @pytest.fixture

@@ -1,9 +1,11 @@
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from unittest.mock import Mock, call
 
 import pytest
+from django.db.models.signals import post_delete
 
 from backwave_django.core.cron import normalize_timezone_name
+from backwave_django.models import Schedule
 from backwave_django.testing import Harness
 from tests.system.docs.pages import Guide, assert_shows, manage
 
@@ -39,22 +41,65 @@ def test_payroll_runs_every_other_friday(project, mailoutbox):
     assert [mail.subject for mail in mailoutbox] == ["Payroll"] * 2
 
 
-def test_customer_chooses_the_time_of_the_report(project, rf, admin_user):
+@pytest.fixture
+def jobs(project, monkeypatch):
+    monkeypatch.setattr(post_delete, "receivers", post_delete.receivers.copy())
     project.module("reports", exports=Mock())
     project.run(GUIDE.block("def nightly"))
     project.run(GUIDE.block("def cleanup"))
-    jobs = project.run(GUIDE.block("def send_report"))
-    views = project.run(GUIDE.block("def choose_time"))
+    yield project.run(GUIDE.block("def send_report"))
+    post_delete.sender_receivers_cache.clear()
 
+
+@pytest.fixture
+def views(project, jobs):
+    return project.run(GUIDE.block("def choose_time"))
+
+
+@pytest.fixture
+def choose(views, rf, admin_user):
     def choose(at, zone="Asia/Tokyo"):
         request = rf.post("/", {"at": at, "zone": zone})
         request.user = admin_user
         return views.choose_time(request).status_code
 
-    with Harness(now=datetime(2025, 3, 1, tzinfo=UTC)) as harness:
-        assert {choose("09:30", zone) for zone in ("localtime", "Factory")} == {400}
-        assert list(map(normalize_timezone_name, views.ZONES)) == views.ZONES
-        assert [choose("09:30", "Mars"), choose("09:30")] == [400, 200]
-        assert [harness.advance(minutes=29), harness.advance(minutes=1)] == [0, 1]
-        assert (choose(""), harness.advance(days=2)) == (200, 0)
-    assert jobs.exports.send_to.mock_calls == [call(admin_user.pk)]
+    return choose
+
+
+@pytest.fixture
+def harness(jobs):
+    """It is 07:00 on 1 March in Tokyo. The date in UTC changes two hours later."""
+    with Harness(now=datetime(2025, 2, 28, 22, tzinfo=UTC), strict=True) as harness:
+        yield harness
+
+
+def test_customer_chooses_the_time_of_the_report(jobs, views, choose, harness, admin_user):
+    assert {choose("07:30", zone) for zone in ("localtime", "Factory", "Mars")} == {400}
+    assert list(map(normalize_timezone_name, views.ZONES)) == views.ZONES
+    assert choose("07:30") == 200
+    assert harness.advance(minutes=29) == 0
+    harness.advance(minutes=1)
+    assert (choose(""), harness.advance(days=2)) == (200, 0)
+    assert jobs.exports.send_to.mock_calls == [call(admin_user.pk, date(2025, 3, 1))]
+
+
+@pytest.mark.parametrize(("old", "new", "today"), [("08:00", "10:00", 1), ("10:00", "08:00", 0)])
+def test_moving_the_time_at_nine_sends_no_second_report(jobs, choose, harness, old, new, today):
+    choose(old)
+    harness.advance(hours=2)
+    choose(new)
+    harness.advance(hours=2)
+    assert jobs.exports.send_to.call_count == today
+    harness.advance(days=1)
+    assert jobs.exports.send_to.call_count == today + 1
+
+
+def test_deleted_user_gets_neither_a_retry_nor_further_reports(jobs, choose, harness, admin_user):
+    harness.raises = False
+    jobs.exports.send_to.side_effect = ConnectionError
+    choose("08:00")
+    harness.advance(hours=1)
+    admin_user.delete()
+    harness.advance(days=2)
+    assert jobs.exports.send_to.call_count == 1
+    assert not Schedule.objects.filter(name__startswith="report:").exists()

@@ -109,3 +109,22 @@ def test_batches_are_published_without_their_failed_parts(project, harness, prod
     jobs.BATCH = 1
     assert jobs.resize_all.enqueue().wait(60).state == "succeeded"
     assert photos.publish.mock_calls == [call(list(photos.resize.mock_calls[0].args)), call([])]
+
+
+@pytest.mark.parametrize(
+    ("delay", "prices", "minutes"), [(60, [5, 7], 1), (3600, [5], 10)], ids=["in time", "late"]
+)
+@pytest.mark.usefixtures("jobs")
+def test_job_goes_on_with_the_parts_that_finish_in_ten_minutes(
+    project, harness, delay, prices, minutes
+):
+    harness.strict = True
+    carriers = Mock(**{"quote.side_effect": [5, backwave.Snooze(delay), 7]})
+    project.module("orders", carriers=carriers)
+    job = project.run(GUIDE.block("def collect_quotes")).collect_quotes.enqueue(["post", "bike"])
+    harness.advance(minutes=minutes, seconds=-10)
+    assert not job.refresh().is_finished
+    harness.advance(seconds=20)
+    assert sorted(job.refresh().output) == prices
+    harness.advance(hours=1)
+    assert carriers.quote.call_count == 3
