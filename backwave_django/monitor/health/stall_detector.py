@@ -190,19 +190,42 @@ def job_names_by_frequency(jobs: Iterable[RunningJob]) -> list[str]:
     return [name for name, _count in Counter(job.wire_name for job in jobs).most_common()]
 
 
-class StallDetector:
-    """A detector of hung jobs and stalled queues at the time ``clock``.
+def get_lookback_start(clock: datetime) -> datetime:
+    """Return the earliest time at which a pause, a change or an attempt can bear on a stall."""
+    longest_wait = max([DEFAULT_STALL_THRESHOLD, *get_config().max_wait.values()])
+    return clock - longest_wait - COUNT_PERIOD
 
-    It caches what it reads from the database, so that each fact is read at most once.
-    """
 
-    def __init__(
-        self, queues: Sequence[QueueView], pumps: Sequence[PumpView], *, clock: datetime
-    ) -> None:
-        self._queues = queues
-        self._pumps = {view.pump.pk: view for view in pumps}
+class RunningJobReader:
+    """A reader of the jobs that run on ``pumps`` at the time ``clock``. It reads them only once."""
+
+    def __init__(self, pumps: Mapping[UUID, PumpView], *, clock: datetime) -> None:
+        self._pumps = pumps
         self._clock = clock
         self._alias = get_config().database
+
+    @cached_property
+    def running_jobs(self) -> Sequence[RunningJob]:
+        """The running jobs with an unexpired lease, on pumps that have not ended."""
+        live_pump_ids = [
+            pump_id
+            for pump_id, view in self._pumps.items()
+            if view.liveness not in ENDED_PUMP_STATES
+        ]
+        saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
+        leases = Lease.objects.using(self._alias).filter(
+            pump_id__in=live_pump_ids, expires_at__gt=self._clock
+        )
+        rows = leases.annotate(
+            has_reported=Q(progress_done__isnull=False) | Q(log__isnull=False),
+            wire_name=F("job__wire_name"),
+            schedule=F("job__schedule"),
+            timeout_seconds=F("job__own_timeout_seconds"),
+            saved_at=Subquery(saves.values("saved_at")[:1]),
+        )
+        return [
+            *map(RunningJob._make, rows.values_list(*RunningJob._fields)[:_MAX_RUNNING_JOBS_READ])
+        ]
 
     @cached_property
     def hung_jobs(self) -> frozenset[RunningJob]:
@@ -230,23 +253,41 @@ class StallDetector:
             > _HUNG_RUN_TIME_FACTOR * longest_seconds_by_type.get(job.wire_name, 0)
         )
 
-    def find_stalled_queues(self) -> Iterator[QueueStall]:
-        """Yield a ``QueueStall`` for each queue that has pumps, but whose jobs wait too long."""
-        for view, first_groups in self._read_due_job_groups(
-            [*filter(self._may_be_stalled, self._queues)]
-        ):
-            due_by = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
-            job_groups = list(self._iter_all_groups(view, first_groups, due_by=due_by))
-            stall = self._find_stall_from_hung_jobs(view, job_groups)
-            if stall := stall or self._find_stall_from_other_causes(view, job_groups):
-                yield stall
+    def _has_no_recent_progress(self, job: RunningJob) -> bool:
+        silent_for = self._clock - job.last_progress_at
+        # Pumps of earlier releases store progress and logs without their time.
+        has_undated_progress = job.has_reported and job.active_at is None
+        if silent_for <= DEFAULT_STALL_THRESHOLD or has_undated_progress:
+            return False
+        timeout = self._get_job_timeout(job)
+        return timeout is None or self._clock - job.acquired_at > timeout + COUNT_PERIOD
+
+    def _get_job_timeout(self, job: RunningJob) -> timedelta | None:
+        """Return the timeout of a running job, or ``None`` if it has none."""
+        if job.timeout_seconds is not None:
+            return clamp_seconds_to_duration(job.timeout_seconds)
+        with suppress(Exception):  # Finding one of Django's tasks imports the project's code.
+            job_type = registry.find(job.wire_name)
+            payloads = Job.objects.using(self._alias).filter(pk=job.job_id).values_list("payload")
+            if job_type and (limit := job_type._get_job_timeout(lambda: payloads.get()[0])):  # noqa: SLF001
+                return limit
+        group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
+        return None if group is None else group.timeout
+
+
+class DueJobReader:
+    """A reader of the jobs that are due at the time ``clock``, and of what blocks them."""
+
+    def __init__(self, running: RunningJobReader, *, clock: datetime) -> None:
+        self._running = running
+        self._clock = clock
 
     def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
-        for view, first_groups in self._read_due_job_groups(views, include_resumed=True):
+        for view, first_groups in self.read_first_groups(views, include_resumed=True):
             job_groups = first_groups
             if any(each.is_stopped for each in first_groups):
-                groups = self._iter_all_groups(
+                groups = self.iter_all_groups(
                     view, first_groups, due_by=self._clock, include_resumed=True
                 )
                 job_groups = list(_take_up_to_count_limit(groups))
@@ -256,7 +297,7 @@ class StallDetector:
             )
             yield view.name, unread_count + _count_jobs_within_limits(job_groups)
 
-    def _read_due_job_groups(
+    def read_first_groups(
         self, views: Sequence[QueueView], *, include_resumed: bool = False
     ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
         """Yield each queue with its first due jobs, grouped by limit key.
@@ -266,9 +307,9 @@ class StallDetector:
         # SQLite limits the number of parts in a statement.
         for start in range(0, len(views), MAX_QUEUES):
             batch = views[start : start + MAX_QUEUES]
-            yield from self._read_batch_of_due_job_groups(batch, include_resumed=include_resumed)
+            yield from self._read_first_groups_of_batch(batch, include_resumed=include_resumed)
 
-    def _read_batch_of_due_job_groups(
+    def _read_first_groups_of_batch(
         self, views: Sequence[QueueView], *, include_resumed: bool
     ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
         parameters = self._build_parameters(views, include_resumed=include_resumed)
@@ -277,7 +318,7 @@ class StallDetector:
         for view in views:
             yield view, [each for each in all_due_jobs if each.group.queue == view.name]
 
-    def _iter_all_groups(
+    def iter_all_groups(
         self,
         view: QueueView,
         first_groups: Sequence[_DueJobs],
@@ -327,7 +368,7 @@ class StallDetector:
         if job_type_by_key:
             # The leases of dead pumps fill a limit too, but are no excuse for a stall.
             running = Counter(
-                key for job in self.running_jobs for key in job_limit_keys(job.limit_key)
+                key for job in self._running.running_jobs for key in job_limit_keys(job.limit_key)
             )
             stored = read_limit_views(
                 list(job_type_by_key), clock=self._clock, job_types=job_type_by_key
@@ -341,6 +382,56 @@ class StallDetector:
             blockers = list(finder.find(wire_name=group.wire_name, keys=keys))
             due_jobs.append(_DueJobs(group, [limits[key] for key in keys], blockers))
         return due_jobs
+
+    def _find_types_paused_after(self, since: datetime) -> list[str]:
+        pauses = self._job_type_pauses.items()
+        return [name for name, pause in pauses if is_pause_active(pause.paused_until, now=since)]
+
+    @cached_property
+    def _job_type_pauses(self) -> Mapping[str, JobTypePause]:
+        return paused_types(clock=get_lookback_start(self._clock))
+
+
+class StallDetector:
+    """A detector of hung jobs and stalled queues at the time ``clock``.
+
+    It caches what it reads from the database, so that each fact is read at most once.
+    """
+
+    def __init__(
+        self, queues: Sequence[QueueView], pumps: Sequence[PumpView], *, clock: datetime
+    ) -> None:
+        self._queues = queues
+        self._pumps = {view.pump.pk: view for view in pumps}
+        self._clock = clock
+        self._alias = get_config().database
+        self._running = RunningJobReader(self._pumps, clock=clock)
+        self._due = DueJobReader(self._running, clock=clock)
+
+    @property
+    def running_jobs(self) -> Sequence[RunningJob]:
+        """The running jobs with an unexpired lease, on pumps that have not ended."""
+        return self._running.running_jobs
+
+    @property
+    def hung_jobs(self) -> frozenset[RunningJob]:
+        """The running jobs that have shown no progress for too long."""
+        return self._running.hung_jobs
+
+    def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
+        """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
+        return self._due.count_startable_jobs(views)
+
+    def find_stalled_queues(self) -> Iterator[QueueStall]:
+        """Yield a ``QueueStall`` for each queue that has pumps, but whose jobs wait too long."""
+        for view, first_groups in self._due.read_first_groups(
+            [*filter(self._may_be_stalled, self._queues)]
+        ):
+            due_by = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
+            job_groups = list(self._due.iter_all_groups(view, first_groups, due_by=due_by))
+            stall = self._find_stall_from_hung_jobs(view, job_groups)
+            if stall := stall or self._find_stall_from_other_causes(view, job_groups):
+                yield stall
 
     def _may_be_stalled(self, view: QueueView) -> bool:
         oldest = view.counts.oldest_due
@@ -529,32 +620,11 @@ class StallDetector:
         last_period = self._last_active_period_by_queue.get(view.name)
         return last_period is not None and last_period + COUNT_PERIOD > since
 
-    def _has_no_recent_progress(self, job: RunningJob) -> bool:
-        silent_for = self._clock - job.last_progress_at
-        # Pumps of earlier releases store progress and logs without their time.
-        has_undated_progress = job.has_reported and job.active_at is None
-        if silent_for <= DEFAULT_STALL_THRESHOLD or has_undated_progress:
-            return False
-        timeout = self._get_job_timeout(job)
-        return timeout is None or self._clock - job.acquired_at > timeout + COUNT_PERIOD
-
-    def _get_job_timeout(self, job: RunningJob) -> timedelta | None:
-        """Return the timeout of a running job, or ``None`` if it has none."""
-        if job.timeout_seconds is not None:
-            return clamp_seconds_to_duration(job.timeout_seconds)
-        with suppress(Exception):  # Finding one of Django's tasks imports the project's code.
-            job_type = registry.find(job.wire_name)
-            payloads = Job.objects.using(self._alias).filter(pk=job.job_id).values_list("payload")
-            if job_type and (limit := job_type._get_job_timeout(lambda: payloads.get()[0])):  # noqa: SLF001
-                return limit
-        group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
-        return None if group is None else group.timeout
-
     @cached_property
     def _limit_keys_of_active_queues(self) -> frozenset[str]:
         """The limit keys of the due jobs in queues that have run a job recently."""
         served_queues = (view for view in self._queues if view.counts.due and view.pumps)
-        active_queues = self._read_due_job_groups(
+        active_queues = self._due.read_first_groups(
             [
                 view
                 for view in served_queues
@@ -564,60 +634,22 @@ class StallDetector:
         return frozenset(
             limit.key
             for view, first_groups in active_queues
-            for due_jobs in self._iter_all_groups(view, first_groups, due_by=self._clock)
+            for due_jobs in self._due.iter_all_groups(view, first_groups, due_by=self._clock)
             for limit in due_jobs.limits
         )
 
     @cached_property
-    def running_jobs(self) -> Sequence[RunningJob]:
-        """The running jobs with an unexpired lease, on pumps that have not ended."""
-        live_pump_ids = [
-            pump_id
-            for pump_id, view in self._pumps.items()
-            if view.liveness not in ENDED_PUMP_STATES
-        ]
-        saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
-        leases = Lease.objects.using(self._alias).filter(
-            pump_id__in=live_pump_ids, expires_at__gt=self._clock
-        )
-        rows = leases.annotate(
-            has_reported=Q(progress_done__isnull=False) | Q(log__isnull=False),
-            wire_name=F("job__wire_name"),
-            schedule=F("job__schedule"),
-            timeout_seconds=F("job__own_timeout_seconds"),
-            saved_at=Subquery(saves.values("saved_at")[:1]),
-        )
-        return [
-            *map(RunningJob._make, rows.values_list(*RunningJob._fields)[:_MAX_RUNNING_JOBS_READ])
-        ]
-
-    @cached_property
-    def _lookback_start(self) -> datetime:
-        return (
-            self._clock
-            - max([DEFAULT_STALL_THRESHOLD, *get_config().max_wait.values()])
-            - COUNT_PERIOD
-        )
-
-    def _find_types_paused_after(self, since: datetime) -> list[str]:
-        pauses = self._job_type_pauses.items()
-        return [name for name, pause in pauses if is_pause_active(pause.paused_until, now=since)]
-
-    @cached_property
-    def _job_type_pauses(self) -> Mapping[str, JobTypePause]:
-        return paused_types(clock=self._lookback_start)
-
-    @cached_property
     def _last_active_period_by_queue(self) -> Mapping[str, datetime]:
         """By queue, the start of the last statistics period in which an attempt ended."""
-        rows = AttemptCount.objects.using(self._alias).filter(period__gte=self._lookback_start)
+        since = get_lookback_start(self._clock)
+        rows = AttemptCount.objects.using(self._alias).filter(period__gte=since)
         return dict(rows.values_list("queue").annotate(last=Max("period")))
 
     @cached_property
     def _last_operator_change_times(self) -> Mapping[tuple[str, str], datetime]:
         """When operators last changed each queue and each limit key, by kind and name."""
         rows = OperatorAction.objects.using(self._alias).filter(
-            at__gte=self._lookback_start, target_kind__in=("queue", "limit_key")
+            at__gte=get_lookback_start(self._clock), target_kind__in=("queue", "limit_key")
         )
         changes = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by()
         return {(kind, target): changed_at for kind, target, changed_at in changes}
