@@ -33,7 +33,7 @@ from backwave_django.monitor.health.alert_rules import (
     get_alert_failure,
     shorten_alerts,
 )
-from backwave_django.monitor.health.stall_detector import get_queue_max_wait
+from backwave_django.monitor.health.stall_thresholds import get_queue_max_wait
 from backwave_django.monitor.health.workers import may_group_be_absent
 from backwave_django.monitor.remedies import find_group_for_queue
 from backwave_django.store.sql.time_limits import StatementTimeout

@@ -20,9 +20,10 @@ from backwave_django import monitor, views
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Pump
 from backwave_django.monitor import pumps
-from backwave_django.monitor.health import alerts, doctor, stall_detector
+from backwave_django.monitor.health import alerts, doctor, running_jobs, stall_detector
 from backwave_django.monitor.health.metrics import render_metrics
-from backwave_django.monitor.health.stall_detector import RunningJob, StallDetector
+from backwave_django.monitor.health.running_jobs import RunningJob
+from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.queues import QueueView
 from tests.support import factories as f
 from tests.support.monitor.incidents import FAULTS, build_system_state
@@ -120,7 +121,7 @@ def test_people_who_may_see_neither_jobs_nor_schedules_read_no_job_types(
 BUGS = {
     "nothing hangs": (StallDetector, "hung_jobs", frozenset()),
     "progress is ignored": (RunningJob, "last_progress_at", property(lambda job: job.acquired_at)),
-    "the past of a type is ignored": (stall_detector, "_HUNG_RUN_TIME_FACTOR", 0),
+    "the past of a type is ignored": (running_jobs, "_HUNG_RUN_TIME_FACTOR", 0),
     "a closed queue needs a pump": (
         QueueView,
         "is_blocked_from_starting",

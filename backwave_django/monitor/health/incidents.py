@@ -12,7 +12,8 @@ from backwave_django.core.incidents import Fact, Problem
 from backwave_django.jobs.records import Alert
 from backwave_django.monitor.health.alert_rules import ALERT_RULES, get_alert_failure
 from backwave_django.monitor.health.alerts import AlertInputs, compute_alerts, read_alert_inputs
-from backwave_django.monitor.health.stall_detector import StallDetector, job_names_by_frequency
+from backwave_django.monitor.health.running_jobs import job_names_by_frequency
+from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.health.stalls import find_unroutable_types
 from backwave_django.monitor.health.workers import find_last_group_of_queue
 

@@ -1,87 +1,39 @@
-"""The detection of hung jobs and stalled queues, and of the cause of each stall.
+"""The detection of stalled queues, and of the cause of each stall.
 
 A queue is stalled if its jobs have waited too long. Jobs that a pause, a window, a limit or a hold
 blocks do not count. Each queue is reported at most once. Most data is read only after some job has
 waited or run for a long time.
 
-A running job is *hung* if it has shown no progress for too long. Due jobs are read in *groups*,
-each of which has the jobs of one queue and limit key. These are not worker groups.
+``running_jobs`` finds the hung jobs, and ``due_jobs`` reads the waiting ones, in *groups* by queue
+and limit key.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum, auto
-from functools import cache, cached_property
-from typing import Final, NamedTuple
-from uuid import UUID
+from functools import cached_property
+from typing import NamedTuple
 
-from django.db.models import F, Max, OuterRef, Q, Subquery
+from django.db.models import Max
 
 from backwave_django.conf import get_config
-from backwave_django.conf.queues import ANY_QUEUE
-from backwave_django.core.bounds import ALL_QUEUES, MAX_BATCH
-from backwave_django.core.durations import clamp_seconds_to_duration
-from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
-from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.lifecycle.trials import TrialStage
+from backwave_django.core.bounds import ALL_QUEUES
+from backwave_django.core.lifecycle.attempt_counts import COUNT_PERIOD
 from backwave_django.core.limits.keys import is_pattern, job_limit_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, parse_stored_window
-from backwave_django.jobs.declare.registry import registry
-from backwave_django.models import AttemptCount, Checkpoint, Job, Lease, OperatorAction
-from backwave_django.models.queue import JobTypePause
-from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
-from backwave_django.monitor.limits import LimitView, read_limit_views
-from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpView
-from backwave_django.monitor.queues import MAX_QUEUES, QueueView
-from backwave_django.monitor.stats.counts import COUNT_LIMIT, WAITING_SINCE
-from backwave_django.monitor.type_pauses import paused_types
-from backwave_django.store import default_store
-from backwave_django.store.sql.blocking import is_pause_active
-from backwave_django.store.sql.statements import Statement
-
-#: How long jobs may stall, unless a timeout, earlier run times or ``MAX_WAIT`` allow more.
-#: A hung job looks like a slow one, and a false alarm teaches people to ignore the health check.
-DEFAULT_STALL_THRESHOLD: Final = timedelta(hours=1)
-#: A job may take this many times as long as the longest successes of its type.
-_HUNG_RUN_TIME_FACTOR: Final = 2
-#: How many limit keys of each queue the first statement reads, the longest waiting first.
-_MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
-#: The maximum number of running jobs that are read.
-_MAX_RUNNING_JOBS_READ: Final = 20_000
-
-
-class RunningJob(NamedTuple):
-    """A running job, with the times of its last signs of progress.
-
-    ``active_at`` is when it last reported progress or logged a line. ``saved_at`` is when it last
-    saved a checkpoint.
-    """
-
-    job_id: UUID
-    pump_id: UUID
-    queue: str
-    limit_key: str | None
-    acquired_at: datetime
-    active_at: datetime | None
-    has_reported: bool
-    wire_name: str
-    schedule: str | None
-    timeout_seconds: float | None
-    saved_at: datetime | None
-    trial: str | None
-
-    @property
-    def has_begun(self) -> bool:
-        """Whether the job does more than occupy its slot, as a suspect does until its trial."""
-        return self.trial != TrialStage.WAITING
-
-    @property
-    def last_progress_at(self) -> datetime:
-        """When the job last showed progress, or when it began if it has shown none."""
-        return max(filter(None, (self.acquired_at, self.active_at, self.saved_at)))
+from backwave_django.models import AttemptCount, OperatorAction
+from backwave_django.monitor.health.due_jobs import DueJobGroup, DueJobReader, DueJobs
+from backwave_django.monitor.health.running_jobs import RunningJob, RunningJobReader
+from backwave_django.monitor.health.stall_thresholds import (
+    DEFAULT_STALL_THRESHOLD,
+    get_lookback_start,
+    get_queue_max_wait,
+)
+from backwave_django.monitor.limits import LimitView
+from backwave_django.monitor.pumps import PumpView
+from backwave_django.monitor.queues import QueueView
 
 
 class StallCause(Enum):
@@ -107,289 +59,6 @@ class QueueStall(NamedTuple):
     cause: StallCause
     waited: timedelta
     holders: Sequence[RunningJob]
-
-
-class _DueJobGroup(NamedTuple):
-    """A summary of the due jobs of one queue that have the same limit key, or no key."""
-
-    queue: str
-    limit_key: str | None
-    wire_name: str
-    due_at: datetime
-    created_at: datetime
-    jobs: int
-
-
-class _DueJobs(NamedTuple):
-    """A group of due jobs, with the limits of its keys, and its blockers other than its queue's."""
-
-    group: _DueJobGroup
-    limits: Sequence[LimitView]
-    blockers: Sequence[Blocker]
-
-    @property
-    def has_zero_limit(self) -> bool:
-        """Whether one of the jobs' keys has a concurrency limit of 0."""
-        return any(limit.number == 0 for limit in self.limits)
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether a limit of 0 or a hold keeps these jobs from starting at all."""
-        return self.has_zero_limit or any(
-            blocker.kind is BlockerKind.HOLD for blocker in self.blockers
-        )
-
-
-def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> str:
-    """Return SQL that groups up to ``COUNT_LIMIT`` due jobs of queue ``number`` by limit key."""
-    # Each order is that of an index, which keeps the planner from scanning the table.
-    index, null, order = (
-        ("backwave_job_claim_keyed", "NOT NULL", "limit_key, ")
-        if is_keyed
-        else ("backwave_job_claim", "NULL", "")
-    )
-    return (
-        "SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
-        f" min(CASE WHEN run = 0 THEN due_at ELSE {WAITING_SINCE} END) AS due_at,"
-        " min(created_at) AS created_at, count(*) AS jobs FROM"
-        " (SELECT id, run, queue, limit_key, wire_name, due_at, created_at"
-        f" FROM {{job}}{{index:{index}}}"
-        f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
-        f" AND due_at <= %(now)s AND (wire_name {{any:paused{number}}}) IS NOT TRUE {condition}"
-        f" ORDER BY {order}priority, due_at LIMIT {COUNT_LIMIT}) AS due GROUP BY queue, limit_key"
-    )
-
-
-@cache
-def _build_due_job_groups_query(queue_count: int) -> Statement[_DueJobGroup]:
-    """Build the statement that reads the longest waiting groups of ``queue_count`` queues."""
-    parts = (
-        f"SELECT * FROM ({_due_job_groups_sql(number, is_keyed=is_keyed)}"  # noqa: S608 - constants
-        f" ORDER BY min(due_at) LIMIT {_MAX_LIMIT_KEYS_PER_QUEUE}) AS lanes"
-        for number in range(queue_count)
-        for is_keyed in (False, True)
-    )
-    return Statement(" UNION ALL ".join(parts), _DueJobGroup)
-
-
-_SELECT_GROUPS_AFTER_KEY: Final = Statement(
-    _due_job_groups_sql(0, is_keyed=True, condition="AND limit_key > %(after)s")
-    + " ORDER BY limit_key",
-    _DueJobGroup,
-)
-
-
-def get_queue_max_wait(queue: str) -> timedelta | None:
-    """Return the ``MAX_WAIT`` setting of a queue, or ``None`` if it has none."""
-    limits = get_config().max_wait
-    return limits.get(queue, limits.get(ANY_QUEUE))
-
-
-def job_names_by_frequency(jobs: Iterable[RunningJob]) -> list[str]:
-    """Return the job names of ``jobs``, the most frequent first."""
-    return [name for name, _count in Counter(job.wire_name for job in jobs).most_common()]
-
-
-def get_lookback_start(clock: datetime) -> datetime:
-    """Return the earliest time at which a pause, a change or an attempt can bear on a stall."""
-    longest_wait = max([DEFAULT_STALL_THRESHOLD, *get_config().max_wait.values()])
-    return clock - longest_wait - COUNT_PERIOD
-
-
-class RunningJobReader:
-    """A reader of the jobs that run on ``pumps`` at the time ``clock``. It reads them only once."""
-
-    def __init__(self, pumps: Mapping[UUID, PumpView], *, clock: datetime) -> None:
-        self._pumps = pumps
-        self._clock = clock
-        self._alias = get_config().database
-
-    @cached_property
-    def running_jobs(self) -> Sequence[RunningJob]:
-        """The running jobs with an unexpired lease, on pumps that have not ended."""
-        live_pump_ids = [
-            pump_id
-            for pump_id, view in self._pumps.items()
-            if view.liveness not in ENDED_PUMP_STATES
-        ]
-        saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
-        leases = Lease.objects.using(self._alias).filter(
-            pump_id__in=live_pump_ids, expires_at__gt=self._clock
-        )
-        rows = leases.annotate(
-            has_reported=Q(progress_done__isnull=False) | Q(log__isnull=False),
-            wire_name=F("job__wire_name"),
-            schedule=F("job__schedule"),
-            timeout_seconds=F("job__own_timeout_seconds"),
-            saved_at=Subquery(saves.values("saved_at")[:1]),
-        )
-        return [
-            *map(RunningJob._make, rows.values_list(*RunningJob._fields)[:_MAX_RUNNING_JOBS_READ])
-        ]
-
-    @cached_property
-    def hung_jobs(self) -> frozenset[RunningJob]:
-        """The running jobs that have shown no progress for too long.
-
-        Jobs that a timeout will still end are left out.
-        """
-        silent_jobs = [
-            job for job in self.running_jobs if job.has_begun and self._has_no_recent_progress(job)
-        ]
-        rows = AttemptCount.objects.using(self._alias).filter(
-            period=ALL_TIME,
-            wire_name__in={job.wire_name for job in silent_jobs},
-            kind=OutcomeKind.SUCCEEDED.value,
-            number__gt=0,
-        )
-        # Each row sums up attempts of similar length, so the highest average is near the longest.
-        longest_seconds_by_type = dict(
-            rows.values_list("wire_name").annotate(s=Max(F("run_seconds") / F("number")))
-        )
-        return frozenset(
-            job
-            for job in silent_jobs
-            if (self._clock - job.last_progress_at).total_seconds()
-            > _HUNG_RUN_TIME_FACTOR * longest_seconds_by_type.get(job.wire_name, 0)
-        )
-
-    def _has_no_recent_progress(self, job: RunningJob) -> bool:
-        silent_for = self._clock - job.last_progress_at
-        # Pumps of earlier releases store progress and logs without their time.
-        has_undated_progress = job.has_reported and job.active_at is None
-        if silent_for <= DEFAULT_STALL_THRESHOLD or has_undated_progress:
-            return False
-        timeout = self._get_job_timeout(job)
-        return timeout is None or self._clock - job.acquired_at > timeout + COUNT_PERIOD
-
-    def _get_job_timeout(self, job: RunningJob) -> timedelta | None:
-        """Return the timeout of a running job, or ``None`` if it has none."""
-        if job.timeout_seconds is not None:
-            return clamp_seconds_to_duration(job.timeout_seconds)
-        with suppress(Exception):  # Finding one of Django's tasks imports the project's code.
-            job_type = registry.find(job.wire_name)
-            payloads = Job.objects.using(self._alias).filter(pk=job.job_id).values_list("payload")
-            if job_type and (limit := job_type._get_job_timeout(lambda: payloads.get()[0])):  # noqa: SLF001
-                return limit
-        group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
-        return None if group is None else group.timeout
-
-
-class DueJobReader:
-    """A reader of the jobs that are due at the time ``clock``, and of what blocks them."""
-
-    def __init__(self, running: RunningJobReader, *, clock: datetime) -> None:
-        self._running = running
-        self._clock = clock
-
-    def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
-        """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
-        for view, first_groups in self.read_first_groups(views, include_resumed=True):
-            job_groups = first_groups
-            if any(each.is_stopped for each in first_groups):
-                groups = self.iter_all_groups(
-                    view, first_groups, due_by=self._clock, include_resumed=True
-                )
-                job_groups = list(_take_up_to_count_limit(groups))
-            # Due jobs that are in none of the groups that were read count as startable.
-            unread_count = max(
-                view.counts.due.number - sum(each.group.jobs for each in job_groups), 0
-            )
-            yield view.name, unread_count + _count_jobs_within_limits(job_groups)
-
-    def read_first_groups(
-        self, views: Sequence[QueueView], *, include_resumed: bool = False
-    ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
-        """Yield each queue with its first due jobs, grouped by limit key.
-
-        The jobs of paused types are left out, and by default those of recently resumed ones.
-        """
-        # SQLite limits the number of parts in a statement.
-        for start in range(0, len(views), MAX_QUEUES):
-            batch = views[start : start + MAX_QUEUES]
-            yield from self._read_first_groups_of_batch(batch, include_resumed=include_resumed)
-
-    def _read_first_groups_of_batch(
-        self, views: Sequence[QueueView], *, include_resumed: bool
-    ) -> Iterator[tuple[QueueView, Sequence[_DueJobs]]]:
-        parameters = self._build_parameters(views, include_resumed=include_resumed)
-        groups = default_store().executor.fetch(_build_due_job_groups_query(len(views)), parameters)
-        all_due_jobs = self._add_limits_and_blockers(groups)
-        for view in views:
-            yield view, [each for each in all_due_jobs if each.group.queue == view.name]
-
-    def iter_all_groups(
-        self,
-        view: QueueView,
-        first_groups: Sequence[_DueJobs],
-        *,
-        due_by: datetime,
-        include_resumed: bool = False,
-    ) -> Iterator[_DueJobs]:
-        """Yield a queue's groups, without missing any key that has a job due by ``due_by``.
-
-        If ``first_groups`` may lack some, this reads up to ``COUNT_LIMIT`` such jobs of each key.
-        So the health check takes longer the more keys have overdue jobs.
-        """
-        if not view.counts.due.more and len(first_groups) < _MAX_LIMIT_KEYS_PER_QUEUE:
-            yield from first_groups
-            return
-        yield from (each for each in first_groups if each.group.limit_key is None)
-        parameters = self._build_parameters([view], include_resumed=include_resumed)
-        parameters |= {"now": due_by, "after": ""}
-        has_more = True
-        while has_more and (
-            page := default_store().executor.fetch(_SELECT_GROUPS_AFTER_KEY, parameters)
-        ):
-            has_more = sum(group.jobs for group in page) >= COUNT_LIMIT
-            if has_more and len(page) > 1:
-                page.pop()  # The page may have ended before this key's oldest job.
-            parameters["after"] = page[-1].limit_key
-            page.sort(key=lambda group: group.due_at)
-            for start in range(0, len(page), MAX_BATCH):
-                yield from self._add_limits_and_blockers(page[start : start + MAX_BATCH])
-
-    def _build_parameters(
-        self, views: Sequence[QueueView], *, include_resumed: bool
-    ) -> dict[str, object]:
-        parameters: dict[str, object] = {"now": self._clock}
-        for number, view in enumerate(views):
-            parameters[f"queue{number}"] = view.name
-            max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
-            since = self._clock if include_resumed else self._clock - max_wait
-            parameters[f"paused{number}"] = self._find_types_paused_after(since)
-        return parameters
-
-    def _add_limits_and_blockers(self, job_groups: Sequence[_DueJobGroup]) -> list[_DueJobs]:
-        job_type_by_key = {
-            key: group.wire_name for group in job_groups for key in job_limit_keys(group.limit_key)
-        }
-        limits: Mapping[str, LimitView] = {}
-        if job_type_by_key:
-            # The leases of dead pumps fill a limit too, but are no excuse for a stall.
-            running = Counter(
-                key for job in self._running.running_jobs for key in job_limit_keys(job.limit_key)
-            )
-            stored = read_limit_views(
-                list(job_type_by_key), clock=self._clock, job_types=job_type_by_key
-            )
-            limits = {key: view._replace(running=running[key]) for key, view in stored.items()}
-        # The query has left out the jobs of paused types.
-        finder = BlockerFinder(clock=self._clock, limits=limits, paused={})
-        due_jobs = []
-        for group in job_groups:
-            keys = job_limit_keys(group.limit_key)
-            blockers = list(finder.find(wire_name=group.wire_name, keys=keys))
-            due_jobs.append(_DueJobs(group, [limits[key] for key in keys], blockers))
-        return due_jobs
-
-    def _find_types_paused_after(self, since: datetime) -> list[str]:
-        pauses = self._job_type_pauses.items()
-        return [name for name, pause in pauses if is_pause_active(pause.paused_until, now=since)]
-
-    @cached_property
-    def _job_type_pauses(self) -> Mapping[str, JobTypePause]:
-        return paused_types(clock=get_lookback_start(self._clock))
 
 
 class StallDetector:
@@ -444,7 +113,7 @@ class StallDetector:
         return self._clock - oldest > threshold or view.counts.due.more
 
     def _find_stall_from_hung_jobs(
-        self, view: QueueView, job_groups: Sequence[_DueJobs]
+        self, view: QueueView, job_groups: Sequence[DueJobs]
     ) -> QueueStall | None:
         """Return the queue's stall if hung jobs cause it, or ``None``.
 
@@ -486,7 +155,7 @@ class StallDetector:
         return None
 
     def _find_stall_from_other_causes(
-        self, view: QueueView, job_groups: Sequence[_DueJobs]
+        self, view: QueueView, job_groups: Sequence[DueJobs]
     ) -> QueueStall | None:
         """Return the queue's stall if its due jobs have waited too long, or ``None``.
 
@@ -561,7 +230,7 @@ class StallDetector:
             for other in self._queues
         )
 
-    def _wait_duration(self, group: _DueJobGroup) -> timedelta:
+    def _wait_duration(self, group: DueJobGroup) -> timedelta:
         # A job may have been enqueued with a time in the past.
         return self._clock - max(group.due_at, group.created_at)
 
@@ -657,39 +326,6 @@ class StallDetector:
 
 def _is_concurrency_limit_reached(limit: LimitView | None, running: int) -> bool:
     return limit is not None and limit.number is not None and running >= limit.number
-
-
-def _take_up_to_count_limit(job_groups: Iterable[_DueJobs]) -> Iterator[_DueJobs]:
-    """Yield groups until they have ``COUNT_LIMIT`` jobs, besides those under a limit of 0."""
-    jobs_left = COUNT_LIMIT
-    for due_jobs in job_groups:
-        yield due_jobs
-        jobs_left -= 0 if due_jobs.has_zero_limit else due_jobs.group.jobs
-        if jobs_left <= 0:
-            return
-
-
-def _count_jobs_within_limits(job_groups: Iterable[_DueJobs]) -> int:
-    """Return how many of the due jobs could start together under the holds and limits."""
-    taken: Counter[str] = Counter()
-    total = 0
-    for group, limits, blockers in job_groups:
-        if any(each.kind is BlockerKind.HOLD for each in blockers):
-            continue
-        free_slots = [
-            limit.number - limit.running - taken[limit.key]
-            for limit in limits
-            if limit.number is not None
-        ]
-        starts = [
-            limit.imminent_starts - taken[limit.key]
-            for limit in limits
-            if limit.imminent_starts is not None
-        ]
-        count = max(0, min([group.jobs, *free_slots, *starts]))
-        taken.update({limit.key: count for limit in limits})
-        total += count
-    return total
 
 
 def _has_very_low_rate(limit: LimitView) -> bool:

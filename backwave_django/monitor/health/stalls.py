@@ -26,14 +26,11 @@ from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
 from backwave_django.monitor.health.alert_rules import new_alert
-from backwave_django.monitor.health.stall_detector import (
+from backwave_django.monitor.health.running_jobs import RunningJob, job_names_by_frequency
+from backwave_django.monitor.health.stall_detector import QueueStall, StallCause, StallDetector
+from backwave_django.monitor.health.stall_thresholds import (
     DEFAULT_STALL_THRESHOLD,
-    QueueStall,
-    RunningJob,
-    StallCause,
-    StallDetector,
     get_queue_max_wait,
-    job_names_by_frequency,
 )
 from backwave_django.monitor.pumps import PumpView, find_crash_looping_pumps
 from backwave_django.monitor.schedules import (

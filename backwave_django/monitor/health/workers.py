@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from backwave_django.conf import get_config
-from backwave_django.monitor.health.stall_detector import (
+from backwave_django.monitor.health.stall_thresholds import (
     DEFAULT_STALL_THRESHOLD,
     get_queue_max_wait,
 )

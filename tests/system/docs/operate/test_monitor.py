@@ -7,7 +7,7 @@ from django.core import mail
 
 import backwave_django as backwave
 from backwave_django.models import Notice
-from backwave_django.monitor.health.stall_detector import get_queue_max_wait
+from backwave_django.monitor.health.stall_thresholds import get_queue_max_wait
 from tests.support.paths import ROOT
 from tests.system.docs.pages import Guide, assert_shows, manage
 

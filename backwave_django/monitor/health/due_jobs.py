@@ -1,0 +1,252 @@
+"""The due jobs of each queue, and how many of them their limits would let start.
+
+Due jobs are read in *groups*, each of which has the jobs of one queue and limit key. These are not
+worker groups.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from functools import cache, cached_property
+from typing import Final, NamedTuple
+
+from backwave_django.core.bounds import MAX_BATCH
+from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.models.queue import JobTypePause
+from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
+from backwave_django.monitor.health.running_jobs import RunningJobReader
+from backwave_django.monitor.health.stall_thresholds import (
+    DEFAULT_STALL_THRESHOLD,
+    get_lookback_start,
+    get_queue_max_wait,
+)
+from backwave_django.monitor.limits import LimitView, read_limit_views
+from backwave_django.monitor.queues import MAX_QUEUES, QueueView
+from backwave_django.monitor.stats.counts import COUNT_LIMIT, WAITING_SINCE
+from backwave_django.monitor.type_pauses import paused_types
+from backwave_django.store import default_store
+from backwave_django.store.sql.blocking import is_pause_active
+from backwave_django.store.sql.statements import Statement
+
+#: How many limit keys of each queue the first statement reads, the longest waiting first.
+_MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
+
+
+class DueJobGroup(NamedTuple):
+    """A summary of the due jobs of one queue that have the same limit key, or no key."""
+
+    queue: str
+    limit_key: str | None
+    wire_name: str
+    due_at: datetime
+    created_at: datetime
+    jobs: int
+
+
+class DueJobs(NamedTuple):
+    """A group of due jobs, with the limits of its keys, and its blockers other than its queue's."""
+
+    group: DueJobGroup
+    limits: Sequence[LimitView]
+    blockers: Sequence[Blocker]
+
+    @property
+    def has_zero_limit(self) -> bool:
+        """Whether one of the jobs' keys has a concurrency limit of 0."""
+        return any(limit.number == 0 for limit in self.limits)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a limit of 0 or a hold keeps these jobs from starting at all."""
+        return self.has_zero_limit or any(
+            blocker.kind is BlockerKind.HOLD for blocker in self.blockers
+        )
+
+
+def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> str:
+    """Return SQL that groups up to ``COUNT_LIMIT`` due jobs of queue ``number`` by limit key."""
+    # Each order is that of an index, which keeps the planner from scanning the table.
+    index, null, order = (
+        ("backwave_job_claim_keyed", "NOT NULL", "limit_key, ")
+        if is_keyed
+        else ("backwave_job_claim", "NULL", "")
+    )
+    return (
+        "SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
+        f" min(CASE WHEN run = 0 THEN due_at ELSE {WAITING_SINCE} END) AS due_at,"
+        " min(created_at) AS created_at, count(*) AS jobs FROM"
+        " (SELECT id, run, queue, limit_key, wire_name, due_at, created_at"
+        f" FROM {{job}}{{index:{index}}}"
+        f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
+        f" AND due_at <= %(now)s AND (wire_name {{any:paused{number}}}) IS NOT TRUE {condition}"
+        f" ORDER BY {order}priority, due_at LIMIT {COUNT_LIMIT}) AS due GROUP BY queue, limit_key"
+    )
+
+
+@cache
+def _build_due_job_groups_query(queue_count: int) -> Statement[DueJobGroup]:
+    """Build the statement that reads the longest waiting groups of ``queue_count`` queues."""
+    parts = (
+        f"SELECT * FROM ({_due_job_groups_sql(number, is_keyed=is_keyed)}"  # noqa: S608 - constants
+        f" ORDER BY min(due_at) LIMIT {_MAX_LIMIT_KEYS_PER_QUEUE}) AS lanes"
+        for number in range(queue_count)
+        for is_keyed in (False, True)
+    )
+    return Statement(" UNION ALL ".join(parts), DueJobGroup)
+
+
+_SELECT_GROUPS_AFTER_KEY: Final = Statement(
+    _due_job_groups_sql(0, is_keyed=True, condition="AND limit_key > %(after)s")
+    + " ORDER BY limit_key",
+    DueJobGroup,
+)
+
+
+class DueJobReader:
+    """A reader of the jobs that are due at the time ``clock``, and of what blocks them."""
+
+    def __init__(self, running: RunningJobReader, *, clock: datetime) -> None:
+        self._running = running
+        self._clock = clock
+
+    def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
+        """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
+        for view, first_groups in self.read_first_groups(views, include_resumed=True):
+            job_groups = first_groups
+            if any(each.is_stopped for each in first_groups):
+                groups = self.iter_all_groups(
+                    view, first_groups, due_by=self._clock, include_resumed=True
+                )
+                job_groups = list(_take_up_to_count_limit(groups))
+            # Due jobs that are in none of the groups that were read count as startable.
+            unread_count = max(
+                view.counts.due.number - sum(each.group.jobs for each in job_groups), 0
+            )
+            yield view.name, unread_count + _count_jobs_within_limits(job_groups)
+
+    def read_first_groups(
+        self, views: Sequence[QueueView], *, include_resumed: bool = False
+    ) -> Iterator[tuple[QueueView, Sequence[DueJobs]]]:
+        """Yield each queue with its first due jobs, grouped by limit key.
+
+        The jobs of paused types are left out, and by default those of recently resumed ones.
+        """
+        # SQLite limits the number of parts in a statement.
+        for start in range(0, len(views), MAX_QUEUES):
+            batch = views[start : start + MAX_QUEUES]
+            yield from self._read_first_groups_of_batch(batch, include_resumed=include_resumed)
+
+    def _read_first_groups_of_batch(
+        self, views: Sequence[QueueView], *, include_resumed: bool
+    ) -> Iterator[tuple[QueueView, Sequence[DueJobs]]]:
+        parameters = self._build_parameters(views, include_resumed=include_resumed)
+        groups = default_store().executor.fetch(_build_due_job_groups_query(len(views)), parameters)
+        all_due_jobs = self._add_limits_and_blockers(groups)
+        for view in views:
+            yield view, [each for each in all_due_jobs if each.group.queue == view.name]
+
+    def iter_all_groups(
+        self,
+        view: QueueView,
+        first_groups: Sequence[DueJobs],
+        *,
+        due_by: datetime,
+        include_resumed: bool = False,
+    ) -> Iterator[DueJobs]:
+        """Yield a queue's groups, without missing any key that has a job due by ``due_by``.
+
+        If ``first_groups`` may lack some, this reads up to ``COUNT_LIMIT`` such jobs of each key.
+        So the health check takes longer the more keys have overdue jobs.
+        """
+        if not view.counts.due.more and len(first_groups) < _MAX_LIMIT_KEYS_PER_QUEUE:
+            yield from first_groups
+            return
+        yield from (each for each in first_groups if each.group.limit_key is None)
+        parameters = self._build_parameters([view], include_resumed=include_resumed)
+        parameters |= {"now": due_by, "after": ""}
+        has_more = True
+        while has_more and (
+            page := default_store().executor.fetch(_SELECT_GROUPS_AFTER_KEY, parameters)
+        ):
+            has_more = sum(group.jobs for group in page) >= COUNT_LIMIT
+            if has_more and len(page) > 1:
+                page.pop()  # The page may have ended before this key's oldest job.
+            parameters["after"] = page[-1].limit_key
+            page.sort(key=lambda group: group.due_at)
+            for start in range(0, len(page), MAX_BATCH):
+                yield from self._add_limits_and_blockers(page[start : start + MAX_BATCH])
+
+    def _build_parameters(
+        self, views: Sequence[QueueView], *, include_resumed: bool
+    ) -> dict[str, object]:
+        parameters: dict[str, object] = {"now": self._clock}
+        for number, view in enumerate(views):
+            parameters[f"queue{number}"] = view.name
+            max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+            since = self._clock if include_resumed else self._clock - max_wait
+            parameters[f"paused{number}"] = self._find_types_paused_after(since)
+        return parameters
+
+    def _add_limits_and_blockers(self, job_groups: Sequence[DueJobGroup]) -> list[DueJobs]:
+        job_type_by_key = {
+            key: group.wire_name for group in job_groups for key in job_limit_keys(group.limit_key)
+        }
+        limits: Mapping[str, LimitView] = {}
+        if job_type_by_key:
+            # The leases of dead pumps fill a limit too, but are no excuse for a stall.
+            running = Counter(
+                key for job in self._running.running_jobs for key in job_limit_keys(job.limit_key)
+            )
+            stored = read_limit_views(
+                list(job_type_by_key), clock=self._clock, job_types=job_type_by_key
+            )
+            limits = {key: view._replace(running=running[key]) for key, view in stored.items()}
+        # The query has left out the jobs of paused types.
+        finder = BlockerFinder(clock=self._clock, limits=limits, paused={})
+        due_jobs = []
+        for group in job_groups:
+            keys = job_limit_keys(group.limit_key)
+            blockers = list(finder.find(wire_name=group.wire_name, keys=keys))
+            due_jobs.append(DueJobs(group, [limits[key] for key in keys], blockers))
+        return due_jobs
+
+    def _find_types_paused_after(self, since: datetime) -> list[str]:
+        pauses = self._job_type_pauses.items()
+        return [name for name, pause in pauses if is_pause_active(pause.paused_until, now=since)]
+
+    @cached_property
+    def _job_type_pauses(self) -> Mapping[str, JobTypePause]:
+        return paused_types(clock=get_lookback_start(self._clock))
+
+
+def _take_up_to_count_limit(job_groups: Iterable[DueJobs]) -> Iterator[DueJobs]:
+    """Yield groups until they have ``COUNT_LIMIT`` jobs, besides those under a limit of 0."""
+    jobs_left = COUNT_LIMIT
+    for due_jobs in job_groups:
+        yield due_jobs
+        jobs_left -= 0 if due_jobs.has_zero_limit else due_jobs.group.jobs
+        if jobs_left <= 0:
+            return
+
+
+def _count_jobs_within_limits(job_groups: Iterable[DueJobs]) -> int:
+    """Return how many of the due jobs could start together under the holds and limits."""
+    taken: Counter[str] = Counter()
+    total = 0
+    for group, limits, blockers in job_groups:
+        if any(each.kind is BlockerKind.HOLD for each in blockers):
+            continue
+        free_slots = [
+            limit.number - limit.running - taken[limit.key]
+            for limit in limits
+            if limit.number is not None
+        ]
+        starts = [
+            limit.imminent_starts - taken[limit.key]
+            for limit in limits
+            if limit.imminent_starts is not None
+        ]
+        count = max(0, min([group.jobs, *free_slots, *starts]))
+        taken.update({limit.key: count for limit in limits})
+        total += count
+    return total
