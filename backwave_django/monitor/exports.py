@@ -14,16 +14,13 @@ from backwave_django.monitor.blockers import BlockerFinder, BlockerKind, describ
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.failures import (
     MAX_MESSAGES,
-    TRIAL_REQUEUE_SIZE,
     FailureGroupSummary,
     FailureMessageGroup,
     FailureSample,
-    TrialRequeueResult,
     read_error_classes,
     read_failure_groups,
     read_failure_messages,
     read_failure_samples,
-    read_trial_requeues,
 )
 from backwave_django.monitor.formats import (
     format_duration,
@@ -154,6 +151,11 @@ from backwave_django.monitor.stats.counts import (
     count_jobs_by_state,
 )
 from backwave_django.monitor.stats.shares import read_waiting_shares
+from backwave_django.monitor.trial_requeues import (
+    TRIAL_REQUEUE_SIZE,
+    TrialRequeueResult,
+    read_trial_requeues,
+)
 from backwave_django.monitor.type_pauses import pause_ignored_by_old_pump_warnings, paused_types
 from backwave_django.monitor.workflows import (
     MAX_NODES,
