@@ -47,6 +47,7 @@ from backwave_django.monitor.jobs.checkpoints import (
     read_steps_skipped_on_cancel,
     read_wait_labels,
 )
+from backwave_django.monitor.jobs.conditions import JobConditions
 from backwave_django.monitor.jobs.details import (
     AttemptDetail,
     JobDetail,
@@ -79,7 +80,6 @@ from backwave_django.monitor.jobs.records import (
 )
 from backwave_django.monitor.jobs.search import describe_skipped_masked_arguments
 from backwave_django.monitor.jobs.selection import (
-    JobConditions,
     JobCountKey,
     MatchingJobs,
     filter_jobs_ended_by,

@@ -16,8 +16,8 @@ from django.db.models import Case, F, Q, QuerySet, Value, When
 
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
+from backwave_django.monitor.jobs.conditions import JobConditions
 from backwave_django.monitor.jobs.filters import STATE, TIMING
-from backwave_django.monitor.jobs.selection import JobConditions
 from backwave_django.monitor.stats.counts import CappedCount
 from backwave_django.store.opening import connection
 from backwave_django.store.reads.job_order import pagination_segments_for_state

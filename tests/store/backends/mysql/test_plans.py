@@ -12,7 +12,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
-from backwave_django.monitor.jobs.selection import JobConditions
+from backwave_django.monitor.jobs.conditions import JobConditions
 from backwave_django.monitor.queues import queues_in_use
 from backwave_django.monitor.schedules import read_recent_runs
 from backwave_django.monitor.stats.shares import read_waiting_shares
