@@ -29,10 +29,8 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
-from backwave_django.admin.jobs.actions import (
-    describe_parts_and_events,
-    warn_of_at_most_once_members,
-)
+from backwave_django.admin.jobs.action_results import describe_parts_and_events
+from backwave_django.admin.jobs.action_warnings import warn_of_at_most_once_members
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import (

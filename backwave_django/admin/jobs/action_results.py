@@ -1,0 +1,117 @@
+"""The messages that tell a user what an action has done to the selected jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django import operations
+from backwave_django.admin.base.actions import (
+    ActionMessage,
+    PluralText,
+    nothing_changed_message,
+)
+from backwave_django.admin.jobs.selection import (
+    MAX_LISTED,
+)
+from backwave_django.core.actions import OLD_PARTS, ActionAnswer, ActionResult, WorkflowAnswer
+from backwave_django.monitor.formats import format_number
+
+_DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
+    ActionResult.DONE: lambda number: ngettext(
+        "%(count)s dependent job is waiting again.",
+        "%(count)s dependent jobs are waiting again.",
+        number,
+    ),
+    ActionResult.CONFLICT: lambda number: ngettext(
+        "%(count)s dependent job stays cancelled, because another job has its unique key.",
+        "%(count)s dependent jobs stay cancelled, because other jobs have their unique keys.",
+        number,
+    ),
+}
+_RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
+    ActionResult.REQUESTED: lambda number: ngettext(
+        "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", number
+    ),
+    ActionResult.REFUSED: lambda number: ngettext(
+        "%(count)s job could not be changed.", "%(count)s jobs could not be changed.", number
+    ),
+    ActionResult.CONFLICT: lambda number: ngettext(
+        "Skipped %(count)s job, because another job has its unique key.",
+        "Skipped %(count)s jobs, because other jobs have their unique keys.",
+        number,
+    ),
+    ActionResult.GONE: lambda number: ngettext(
+        "%(count)s job no longer exists.", "%(count)s jobs no longer exist.", number
+    ),
+}
+
+
+def format_count(text: str, number: int) -> str:
+    return text % {"count": format_number(number)}
+
+
+def describe_results(
+    success_text: PluralText, results: Sequence[ActionAnswer], *, has_more: bool, waiting: int = 0
+) -> ActionMessage:
+    """Return the message that counts an action's results.
+
+    A trial requeue takes only the first few jobs. ``waiting`` is the number of jobs that follow if
+    those succeed.
+    """
+    has_changed = any(each.result.changed for result in results for each in (result, *result.parts))
+    if len(results) == 1 and results[0].detail and not has_changed:
+        return nothing_changed_message(results[0].detail)
+    if not results:
+        return nothing_changed_message(_("no matching job needs this change"))
+    counts = operations.tally(results)
+    changed = counts.pop(ActionResult.DONE, 0)
+    dependents = operations.tally(operations.dependents_of(results))
+    parts = [(success_text, changed)] if changed else []
+    parts += [(_RESULT_MESSAGES[result], number) for result, number in counts.items()]
+    parts += [(_DEPENDENT_RESULT_MESSAGES[result], number) for result, number in dependents.items()]
+    texts = [format_count(plural(number), number) for plural, number in parts]
+    if duplicate_count := len(operations.left_out(results)):
+        texts.append(
+            format_count(_("Unique keys that have succeeded since: %(count)s."), duplicate_count)
+        )
+    if waiting:
+        text = ngettext(
+            "If they succeed, %(count)s more job follows.",
+            "If they succeed, %(count)s more jobs follow.",
+            waiting,
+        )
+        texts.append(format_count(text, waiting))
+    texts += describe_parts_and_events(results)
+    # A rerun leaves the old jobs unchanged, so repeating it would select the same jobs again.
+    if has_more and has_changed and not any(result.rerun_as for result in results):
+        texts.append(_("More jobs match: repeat the action to continue."))
+    elif has_more:
+        texts.append(_("More jobs match: narrow the filters to reach them."))
+    new_job = results[0].rerun_as if len(results) == 1 else None
+    return ActionMessage(" ".join(texts), changed=has_changed, key=str(new_job or ""))
+
+
+def describe_parts_and_events(results: Sequence[ActionAnswer | WorkflowAnswer]) -> Iterator[str]:
+    """Yield sentences about the parts that an action included or left, and the events it kept."""
+    from backwave_django.operations.parts import PartsSummary  # noqa: PLC0415
+
+    parts = PartsSummary()
+    for result in results:
+        parts.add(result)
+    if changed := sum(number for result, number in parts.counts.items() if result.changed):
+        text = ngettext(
+            "The action included %(count)s part.", "The action included %(count)s parts.", changed
+        )
+        yield format_count(text, changed)
+    # These are the parts that the action did not include, and those that it could not change.
+    if left := len(parts.left) + parts.counts.total() - changed:
+        text = ngettext("%(count)s part was left out.", "%(count)s parts were left out.", left)
+        yield format_count(text, left)
+    if any(OLD_PARTS in result.detail for result in results):
+        yield _("New parts will be gathered, while the earlier parts are unfinished.")
+    if events := sorted({name for result in results for name in result.kept_events}):
+        yield _("Events that were kept: %(names)s.") % {"names": ", ".join(events[:MAX_LISTED])}

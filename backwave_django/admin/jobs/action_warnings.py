@@ -1,0 +1,194 @@
+"""The warnings that a user sees before confirming an action on jobs.
+
+Most take a ``JobSelection``, called ``target``. ``target.selection`` is ``None`` if the user picked
+the jobs one by one. ``target.kinds`` counts the jobs by their properties, such as having a unique
+key or saved steps, which lets a warning skip its query if no job can be affected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from uuid import UUID
+
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django import monitor, operations
+from backwave_django.admin.jobs.action_results import format_count
+from backwave_django.admin.jobs.selection import (
+    MAX_LISTED,
+    JobSelection,
+)
+from backwave_django.conf import get_config
+from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.models import Job
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.operations.arguments import find_started_at_most_once
+from backwave_django.store.sql.time_limits import StatementTimeout
+
+
+def warn_jobs_cannot_start(target: JobSelection) -> Iterator[str]:
+    """Yield warnings about what would keep the selected jobs from starting.
+
+    There is one for each paused job type, each paused queue, and each queue that no pump serves.
+    """
+    clock = monitor.database_clock() if target.selection is None else target.selection.now
+    finder = monitor.BlockerFinder(
+        queues=target.queues(), clock=clock, pause_details=target.sees_queues
+    )
+    for name in sorted({kind.wire_name for kind in target.kinds}):
+        yield from (blocker.describe() for blocker in finder.find(wire_name=name))
+    pumps = monitor.read_pump_views(clock=clock, gone=False)
+    for queue in target.queues():
+        blockers = finder.find(queue=queue)
+        if pauses := [each for each in blockers if each.kind is monitor.BlockerKind.PAUSED]:
+            yield pauses[-1].describe()  # its own pause, or else that of all queues
+        elif not any(pump.serves(queue) for pump in pumps):
+            yield _("No running pump serves queue %(queue)s.") % {"queue": queue}
+
+
+def warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
+    # For jobs that were picked one by one, ``kinds`` does not record ``has_at_most_once`` or
+    # ``has_saved``, so the database must be asked.
+    is_listed = target.selection is None
+    may_have_any = is_listed or any(kind.has_at_most_once for kind in target.kinds)
+    if may_have_any and (started := find_started_at_most_once(target.ids())):
+        yield monitor.describe_started_at_most_once(len(started))
+    if is_listed or any(kind.has_saved for kind in target.kinds):
+        yield from _warn_of_at_most_once_parts(target.find_parts("requeue"))
+
+
+def warn_of_at_most_once_members(workflow: monitor.WorkflowDetail) -> Iterator[str]:
+    """Yield warnings about the jobs that a retry or a restart may start a second time."""
+    if started := monitor.find_started_at_most_once_members(workflow.record.id):
+        yield monitor.describe_started_at_most_once(len(started))
+    members = Job.objects.using(get_config().database).filter(workflow=workflow.record.id)
+    parts = operations.find_parts(members.values_list("pk", flat=True), action="requeue")
+    yield from _warn_of_at_most_once_parts(parts)
+
+
+def _warn_of_at_most_once_parts(part_ids: Iterable[UUID]) -> Iterator[str]:
+    if parts := find_started_at_most_once(part_ids):
+        text = _("Parts with at_most_once whose work may already be done: %(count)s.")
+        yield format_count(text, len(parts))
+
+
+def warn_mixed_error_messages(target: JobSelection) -> Iterator[str]:
+    if (number := len({kind.message for kind in target.kinds})) > 1:
+        text = _("These jobs have %(count)s different error messages. See the Failures page.")
+        yield format_count(text, number)
+
+
+def warn_cancelled_jobs_excluded(target: JobSelection) -> Iterator[str]:
+    """Yield a note that requeueing all matches skips cancelled jobs, if that applies."""
+    # Cancelled jobs do not belong to any failure, so a fingerprint needs no such note.
+    if target.selection is not None and not {"state", "fingerprint"} & {*target.filter_values}:
+        yield _("Cancelled jobs are not included. To requeue them, choose their tab first.")
+
+
+def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
+    if target.selection is not None and not any(kind.is_parent for kind in target.kinds):
+        return
+    try:
+        with statement_timeout():
+            number = operations.count_dependents(target.ids())
+    except (StatementTimeout, StoreUnavailable):  # The store calls a timeout unavailable.
+        yield _("Dependent jobs that were cancelled as a result are requeued too.")
+        return
+    if number:
+        text = ngettext(
+            "%(count)s dependent job was cancelled as a result. It is requeued too.",
+            "%(count)s dependent jobs were cancelled as a result. They are requeued too.",
+            number,
+        )
+        yield format_count(text, number)
+
+
+def warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the jobs whose unique key has succeeded in another job since."""
+    number = target.succeeded_duplicate_count
+    if number and target.selection is None and target.total == 1:
+        yield _(
+            "Another job with this unique key has succeeded since. Requeuing this job repeats "
+            "that work."
+        )
+    elif number:
+        text = _("Jobs left out because their unique keys have succeeded since: %(count)s.")
+        yield format_count(text, number) + " " + _("To include them, select “Repeat succeeded”.")
+
+
+def warn_superseded_debounced_jobs(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the debounced jobs after which a newer one has failed too."""
+    has_keys = any(kind.has_key for kind in target.kinds)
+    number = len(operations.find_outdated(target.ids())) if has_keys else 0
+    if number and target.selection is None and target.total == 1:
+        yield _("Another failed job with this unique key has newer arguments.")
+    elif number:
+        text = _(
+            "Jobs left out because a failed job with the same unique key has newer arguments: "
+            "%(count)s."
+        )
+        yield format_count(text, number)
+
+
+def warn_schedule_overlap(target: JobSelection) -> Iterator[str]:
+    has_schedules = any(kind.has_schedule for kind in target.kinds)
+    if has_schedules and operations.find_overlaps(target.ids()):
+        yield _(
+            "Jobs of the same schedule may run at the same time, although the schedule does not "
+            "allow overlap. To avoid this, requeue them one at a time while the schedule is idle."
+        )
+
+
+def warn_unfinished_jobs_excluded(target: JobSelection) -> Iterator[str]:
+    if target.selection is not None and "state" not in target.filter_values:
+        yield _("Unfinished jobs are not included. To delete them, cancel them first.")
+
+
+def warn_matching_schedules(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the schedules that would bring a customer's deleted data back."""
+    names = (
+        [] if target.selection is None else monitor.find_matching_schedules(target.selection.wanted)
+    )
+    if not names:
+        return
+    text = ngettext(
+        "%(count)s schedule also matches, and will enqueue more jobs. Delete it separately.",
+        "%(count)s schedules also match, and will enqueue more jobs. Delete them separately.",
+        len(names),
+    )
+    yield format_count(text, len(names))
+    if target.sees_schedules:
+        yield _("Matching schedules: %(names)s") % {"names": ", ".join(names[:MAX_LISTED])}
+
+
+def warn_running_jobs(target: JobSelection) -> Iterator[str]:
+    running = target.count_in_states(frozenset({JobState.LEASED}))
+    if running:
+        text = ngettext("%(count)d job is running.", "%(count)d jobs are running.", running)
+        yield text % {"count": running}
+
+
+def warn_steps_skipped_by_cancel(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the steps that the chosen jobs will skip if they are cancelled."""
+    ids = [job.pk for job in target.jobs]
+    if names := sorted(
+        {
+            name
+            for step_names in monitor.read_steps_skipped_on_cancel(ids).values()
+            for name in step_names
+        }
+    ):
+        yield monitor.describe_skipped_steps(names[:MAX_LISTED])
+    elif target.count_in_states(frozenset({JobState.LEASED})) and monitor.has_any_saved_progress(
+        ids
+    ):
+        yield _("A cancelled job runs no further steps, not even those in a finally block.")
+
+
+def warn_of_repeated_work(target: JobSelection) -> Iterator[str]:
+    yield from target.rerun_plan.warnings
+    if names := target.step_names:
+        text = _("These steps are repeated, unless you start from a later one: %(names)s")
+        yield text % {"names": ", ".join(names[:MAX_LISTED]) + ("…" if names[MAX_LISTED:] else "")}
