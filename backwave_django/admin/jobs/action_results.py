@@ -51,6 +51,7 @@ _RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
 
 
 def format_count(text: str, number: int) -> str:
+    """Fill in the ``%(count)s`` of a message, in the number format of the user's locale."""
     return text % {"count": format_number(number)}
 
 

@@ -49,6 +49,7 @@ def warn_jobs_cannot_start(target: JobSelection) -> Iterator[str]:
 
 
 def warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
+    """Yield warnings about the ``at_most_once`` jobs and parts whose work may already be done."""
     # For jobs that were picked one by one, ``kinds`` does not record ``has_at_most_once`` or
     # ``has_saved``, so the database must be asked.
     is_listed = target.selection is None
@@ -75,6 +76,7 @@ def _warn_of_at_most_once_parts(part_ids: Iterable[UUID]) -> Iterator[str]:
 
 
 def warn_mixed_error_messages(target: JobSelection) -> Iterator[str]:
+    """Yield a warning if the jobs have failed with different messages."""
     if (number := len({kind.message for kind in target.kinds})) > 1:
         text = _("These jobs have %(count)s different error messages. See the Failures page.")
         yield format_count(text, number)
@@ -88,6 +90,7 @@ def warn_cancelled_jobs_excluded(target: JobSelection) -> Iterator[str]:
 
 
 def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
+    """Yield a note about the cancelled dependents that a requeue brings back."""
     if target.selection is not None and not any(kind.is_parent for kind in target.kinds):
         return
     try:
@@ -133,6 +136,7 @@ def warn_superseded_debounced_jobs(target: JobSelection) -> Iterator[str]:
 
 
 def warn_schedule_overlap(target: JobSelection) -> Iterator[str]:
+    """Yield a warning if requeued jobs of a schedule with ``no_overlap`` may run together."""
     has_schedules = any(kind.has_schedule for kind in target.kinds)
     if has_schedules and operations.find_overlaps(target.ids()):
         yield _(
@@ -142,6 +146,7 @@ def warn_schedule_overlap(target: JobSelection) -> Iterator[str]:
 
 
 def warn_unfinished_jobs_excluded(target: JobSelection) -> Iterator[str]:
+    """Yield a note that deleting all matches skips unfinished jobs, if that applies."""
     if target.selection is not None and "state" not in target.filter_values:
         yield _("Unfinished jobs are not included. To delete them, cancel them first.")
 
@@ -164,6 +169,7 @@ def warn_matching_schedules(target: JobSelection) -> Iterator[str]:
 
 
 def warn_running_jobs(target: JobSelection) -> Iterator[str]:
+    """Yield a warning that counts the selected jobs that are running, if there are any."""
     running = target.count_in_states(frozenset({JobState.LEASED}))
     if running:
         text = ngettext("%(count)d job is running.", "%(count)d jobs are running.", running)
@@ -188,6 +194,7 @@ def warn_steps_skipped_by_cancel(target: JobSelection) -> Iterator[str]:
 
 
 def warn_of_repeated_work(target: JobSelection) -> Iterator[str]:
+    """Yield the warnings of a rerun, including which steps it repeats."""
     yield from target.rerun_plan.warnings
     if names := target.step_names:
         text = _("These steps are repeated, unless you start from a later one: %(names)s")
