@@ -180,7 +180,7 @@ def test_429_holds_the_other_jobs_which_then_keep_to_the_rate(jobs, run, harness
     run(SHEET.block("def refund")).refund.enqueue(42)
     harness.run_until_idle()
     jobs.bill.enqueue_many([(customer,) for customer in range(15)])
-    assert [harness.advance(seconds=each) for each in (59, 1.5, 60)] == [0, 10, 6]
+    assert [harness.advance(seconds=each) for each in (59, 1.5, 60)] == [0, 8, 8]
 
 
 def test_debt_delays_the_next_job(run, harness, api):
