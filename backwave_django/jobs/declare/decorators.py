@@ -50,7 +50,7 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     * ``timeout`` is how long an attempt may run. After that, the attempt fails and the function is
       asked to stop. ``timeout_mode="raise"`` also raises ``JobTimedOut`` in it. An async function
       is always cancelled. ``timeout_mode="kill"`` is a hard limit: the job gets its own process,
-      which is killed within a second of the timeout, with any programs that it has started.
+      which is killed at the timeout, with any programs that it has started.
     * ``limit`` sets a concurrency limit, a rate limit or both. Pass a ``Limit``, or a list of them.
     * ``share`` provides fairness: jobs of different tenants, customers or hosts take turns. Pass
       the name of a parameter, or a function that returns the share for the arguments of a job.

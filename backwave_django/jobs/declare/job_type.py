@@ -102,7 +102,7 @@ class TimeoutMode(StrEnum):
     """What a timeout does to the job function, besides failing its attempt.
 
     With ``signal``, the function gets a stop request. With ``raise``, ``JobTimedOut`` is also
-    raised inside it. With ``kill``, the job gets its own process, which is killed within a second.
+    raised inside it. With ``kill``, the job gets its own process, which is killed at the timeout.
     """
 
     SIGNAL = "signal"

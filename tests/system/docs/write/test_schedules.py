@@ -84,7 +84,7 @@ def test_customer_chooses_the_time_of_the_report(jobs, views, choose, harness, a
 
 
 @pytest.mark.parametrize(("old", "new", "today"), [("08:00", "10:00", 1), ("10:00", "08:00", 0)])
-def test_moving_the_time_at_nine_sends_no_second_report(jobs, choose, harness, old, new, today):
+def test_moving_the_time_at_nine_sends_no_second_report(jobs, choose, harness, *, old, new, today):
     choose(old)
     harness.advance(hours=2)
     choose(new)
