@@ -547,6 +547,11 @@ PROCESS_CHANGES: Final = {
             ),
         ),
         ProcessChange(
+            what="SIGUSR1 gets a handler, unless it has one.",
+            processes="Workers that run Celery's tasks",
+            why="To print the stacks of all threads, as a Celery worker does.",
+        ),
+        ProcessChange(
             what="SIGUSR1, SIGURG and SIGHUP get handlers, loggers without a handler may get one,"
             " and `sys.stdout` and `sys.stderr` are redirected.",
             processes="Celery's prefork pool",
