@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -11,6 +12,15 @@ from typing import Final
 
 #: One entry for each node or attempt of this process that runs jobs.
 _active_job_runners: Final[list[None]] = []
+
+
+class _ForkingThread(threading.local):
+    """What a thread has changed for the duration of its fork."""
+
+    has_blocked_sigterm = False
+
+
+_forking_thread: Final = _ForkingThread()
 
 
 @contextmanager
@@ -30,12 +40,28 @@ def default_sigterm_in_forks() -> Iterator[None]:
 @cache
 def _register_at_fork() -> None:
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=_reset_sigterm)
+        os.register_at_fork(
+            before=_block_sigterm, after_in_parent=_unblock_sigterm, after_in_child=_reset_sigterm
+        )
+
+
+def _block_sigterm() -> None:
+    """Keep SIGTERM pending until the fork has reset its handler, which would swallow the signal."""
+    if _active_job_runners:
+        already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        _forking_thread.has_blocked_sigterm = signal.SIGTERM not in already_blocked
+
+
+def _unblock_sigterm() -> None:
+    if _forking_thread.has_blocked_sigterm:
+        _forking_thread.has_blocked_sigterm = False
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
 
 def _reset_sigterm() -> None:
     if _active_job_runners:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _unblock_sigterm()
 
 
 def exit_if_forked(original_pid: int) -> None:
