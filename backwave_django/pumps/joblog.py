@@ -18,8 +18,8 @@ not do what its author means.
 from __future__ import annotations
 
 import logging
+import os
 import sys
-import threading
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
@@ -27,7 +27,7 @@ from copy import copy
 from datetime import UTC, datetime
 from functools import lru_cache
 from io import TextIOBase
-from itertools import accumulate, count
+from itertools import accumulate
 from typing import TYPE_CHECKING, ClassVar, Final
 from uuid import UUID
 from weakref import ref
@@ -41,7 +41,7 @@ from backwave_django.jobs.masking.quotes import JobSecrets, get_attempt_secrets
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.logs import current_job_log
 from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_fields
-from backwave_django.pumps.reporting.journal import MAX_LINES, LogJournal
+from backwave_django.pumps.reporting.journal import MAX_LINES, JournalWriter
 from backwave_django.pumps.reporting.output import LineStream
 from backwave_django.pumps.reporting.tracebacks import describe_exception, truncate_middle
 
@@ -61,33 +61,21 @@ _STORED_LOGS: Final = logging.getLogger("backwave.stored_logs")
 #: in this module. ``celery_broker.interrupts`` adds that of Celery's soft time limit, because it is
 #: an ordinary ``Exception``, which we would otherwise swallow.
 interruption_errors: Final[set[type[Exception]]] = set()
-_stream_creation_lock: Final = threading.Lock()
+#: The logger and the level of the line that is being made only for the attempt's log.
+_line_for_attempt: Final[ContextVar[tuple[logging.Logger, int] | None]] = ContextVar(
+    "backwave_line_for_attempt", default=None
+)
 
 
 class JobLog:
     """The lines that one attempt has logged so far.
 
     In the attempt's own process, the lines also go to ``journal``, from which the pump reads them.
+    A process that the job forks leaves the log alone.
     """
 
     #: In a job's own process, the log of its only attempt.
     of_whole_process: ClassVar[JobLog | None] = None
-
-    __slots__ = (
-        "_dropped_count",
-        "_job",
-        "_journal",
-        "_last_record",
-        "_line_numbers",
-        "_lines",
-        "_mistakes",
-        "_progress_buffer",
-        "_pump",
-        "_secrets",
-        "_stream",
-        "_unfinished_lines",
-        "has_ended",
-    )
 
     def __init__(
         self,
@@ -95,12 +83,12 @@ class JobLog:
         *,
         pump: PumpInfo | None,
         progress_buffer: ProgressBuffer,
-        journal: LogJournal | None = None,
+        journal: JournalWriter | None = None,
     ) -> None:
         self._job = job
         self._pump = pump
         self._lines: list[str] = []
-        self._line_numbers = count(1)
+        self._pid = os.getpid()
         #: This is weak, so that it doesn't keep the record's exception and its frames alive.
         self._last_record: ref[logging.LogRecord] | None = None
         #: The output of ``ctx.stdout`` that has been flushed, but has no final line break yet.
@@ -111,7 +99,8 @@ class JobLog:
         self._secrets: JobSecrets | None = None
         #: The message template and the subject of each mistake that this log already has.
         self._mistakes: tuple[tuple[str, str], ...] = ()
-        self._stream: LineStream | None = None
+        #: Only the first stream is used. Threads that race to create it may append more.
+        self._streams: list[LineStream] = []
         #: Whether the attempt is over. Lines can still arrive after that, as when the garbage
         #: collector flushes the stream. They are kept out of heartbeats, which carry the lines of
         #: only so many attempts.
@@ -134,26 +123,22 @@ class JobLog:
     @property
     def stream(self) -> TextIOBase:
         """The stream behind ``ctx.stdout``."""
-        with _stream_creation_lock:
-            self._stream = self._stream or LineStream(
-                add_line=self._add_output,
+        if not self._streams:
+            stream = LineStream(
+                add_line=lambda line: self.add(_make_output_record(line)),
                 show_lines=self._show_unfinished_output,
-                # With ``max_chars=0``, any text is masked as thoroughly as one that will be cut.
-                mask=lambda text: self.secrets.mask_for_storage(text, max_chars=0),
+                secrets=self.secrets.masked_when_cut,
+                pid=self._pid,
             )
-        return self._stream
-
-    def _add_output(self, line: str) -> None:
-        if self._unfinished_lines:
-            self._show_unfinished_output([])  # They are whole lines now.
-        self.add(_make_output_record(line))
+            self._streams.append(stream)
+        return self._streams[0]
 
     def _show_unfinished_output(self, lines: list[str]) -> None:
-        self._unfinished_lines = self._format_output(lines[-LIVE_TAIL_LINES:])
-        if self._journal is not None:
-            self._journal.write_unfinished(self._unfinished_lines)
-        else:
+        self._unfinished_lines = self._format_output(lines[-LIVE_TAIL_LINES:], is_masked=True)
+        if self._journal is None:
             self._show_last_lines()
+        elif not self.has_ended:
+            self._journal.write_unfinished(self._unfinished_lines)
 
     def _show_last_lines(self) -> None:
         if not self.has_ended:
@@ -177,14 +162,12 @@ class JobLog:
         # ``warn_of_mistake`` calls ``add_mistake``, and may then log the same template, which
         # arrives here as a second record.
         is_known_mistake = any(record.msg is text for text, _subject in self._mistakes)
-        if is_known_mistake or get_config().history != "detail":
+        if is_known_mistake or os.getpid() != self._pid:
             return
         if self._last_record is not None and self._last_record() is record:
             return  # A handler has forwarded the record to another logger.
         self._last_record = ref(record)
-        if self._unfinished_lines and self._stream is not None:
-            self._stream.pass_on_whole_lines()  # They were written before this record.
-        line = self._filter_and_format(record)
+        line = self._format(record)
         if line is None:
             return
         self._lines.append(line)
@@ -195,31 +178,30 @@ class JobLog:
             self._show_last_lines()
         elif not self.has_ended:
             # Later lines, such as ``AttemptLogger``'s about the outcome, are not the job's.
-            self._journal.write_line(line, number=next(self._line_numbers))
+            self._journal.write_line(line)
 
-    def _format_output(self, lines: list[str]) -> list[str]:
-        if get_config().history != "detail":
-            return []
-        formatted = (self._filter_and_format(_make_output_record(line)) for line in lines)
+    def _format_output(self, lines: list[str], *, is_masked: bool = False) -> list[str]:
+        formatted = (self._format(_make_output_record(line), is_masked=is_masked) for line in lines)
         return [line for line in formatted if line is not None]
 
-    def _filter_and_format(self, record: logging.LogRecord) -> str | None:
-        if not _STORED_LOGS.filters:
-            return self._format(record)
-        # Filters may change a record, and the project's handlers are still to get this one.
-        filtered = _apply_filters(_STORED_LOGS, copy(record))
-        return None if filtered is None else self._format(filtered)
-
-    def _format(self, record: logging.LogRecord) -> str:
+    def _format(self, record: logging.LogRecord, *, is_masked: bool = False) -> str | None:
+        """Return the line to store, or ``None`` if ``HISTORY`` or a filter rules it out."""
+        if get_config().history != "detail":
+            return None
+        if _STORED_LOGS.filters:
+            # Filters may change a record, and the project's handlers are still to get this one.
+            if (filtered := _apply_filters(_STORED_LOGS, copy(record))) is None:
+                return None
+            record = filtered
         timestamp = datetime.fromtimestamp(record.created, UTC).time().isoformat("milliseconds")
         prefix = f"{timestamp} {record.levelname} {record.name}: "
         try:
             message = record.getMessage()
             if exception := _describe_logged_exception(record):
                 message += f"\n{exception}"
-            message = self.secrets.mask_for_storage(
-                message, max_chars=_MAX_LINE_CHARS - len(prefix)
-            )
+            if not is_masked:
+                room = _MAX_LINE_CHARS - len(prefix)
+                message = self.secrets.mask_for_storage(message, max_chars=room)
         except Exception as error:  # the handlers report it
             if type(error) in interruption_errors:
                 raise
@@ -249,8 +231,8 @@ class JobLog:
     def text(self) -> str | None:
         """Return the log so far, or ``None`` if it is empty. Safe from any thread."""
         lines = self._lines.copy()
-        if self._stream is not None:
-            lines += self._format_output(self._stream.list_unfinished_lines())
+        if self._streams:
+            lines += self._format_output(self._streams[0].list_unfinished_lines())
         return join_start_and_end(lines, dropped=self._dropped_count) if lines else None
 
 
@@ -343,7 +325,7 @@ class JobFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""
-        log = current_log.get() or JobLog.of_whole_process
+        log = _find_log()
         for name, value in (self._no_job_fields if log is None else log.fields()).items():
             if not hasattr(record, name):
                 setattr(record, name, value)
@@ -363,18 +345,18 @@ def install_job_log_capture() -> None:
     def is_enabled_or_captured(self: logging.Logger, level: int) -> bool:
         if is_enabled(self, level):
             return True
-        return level >= logging.INFO and _find_log_that_alone_wants(self, level) is not None
+        return logging.INFO <= level < logging.WARNING and _request_line_for_attempt(self, level)
 
     def handle_or_only_store(self: logging.Logger, record: logging.LogRecord) -> None:
-        log = _find_log_that_alone_wants(self, record.levelno or logging.NOTSET)
-        if log is None:
+        is_requested = _line_for_attempt.get() == (self, record.levelno)
+        if is_requested and not is_enabled(self, record.levelno):
+            _store_line_for_attempt(self, record)
+        else:  # The record would exist without us, as when a project passes on those of a queue.
             handle(self, record)
-        elif filtered := _apply_filters(self, record):
-            log.add(filtered)
 
     def store_and_call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
         # ``handle`` calls this once the record has passed the logger's filters.
-        if log := current_log.get() or JobLog.of_whole_process:
+        if log := _find_log():
             log.add(record)
         call_handlers(self, record)
 
@@ -383,9 +365,20 @@ def install_job_log_capture() -> None:
     logging.Logger.callHandlers = store_and_call_handlers  # type: ignore[method-assign]
 
 
-def _find_log_that_alone_wants(logger: logging.Logger, level: int) -> JobLog | None:
-    """Return the attempt's log if a line of this level is made for it, and for no handler."""
-    if not logging.INFO <= level < logging.WARNING:
-        return None
-    log = current_log.get() or JobLog.of_whole_process
-    return log if log is not None and log.should_capture_info_from(logger) else None
+def _request_line_for_attempt(logger: logging.Logger, level: int) -> bool:
+    """Return whether the attempt wants a line that ``logger`` would drop, and if so, note that."""
+    log = _find_log()
+    is_wanted = log is not None and log.should_capture_info_from(logger)
+    if is_wanted:
+        _line_for_attempt.set((logger, level))
+    return is_wanted
+
+
+def _store_line_for_attempt(logger: logging.Logger, record: logging.LogRecord) -> None:
+    _line_for_attempt.set(None)
+    if (log := _find_log()) and (filtered := _apply_filters(logger, record)):
+        log.add(filtered)
+
+
+def _find_log() -> JobLog | None:
+    return current_log.get() or JobLog.of_whole_process

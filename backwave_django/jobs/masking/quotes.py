@@ -126,7 +126,7 @@ class JobSecrets:
         forms = list_forms(
             [*filterfalse(_is_ordinary, _iter_strings(secrets)), *_iter_strings(passwords)]
         )
-        for known in (self._masked_when_shown, self._masked_when_stored, self._masked_when_cut):
+        for known in (self._masked_when_shown, self._masked_when_stored, self.masked_when_cut):
             known.update(forms)
 
     def mask_quotes(self, text: str) -> str:
@@ -139,7 +139,7 @@ class JobSecrets:
         A text that must be cut also loses the long values that are masked by name, because a part
         of one could not be recognized later.
         """
-        known = self._masked_when_cut if len(text) > max_chars else self._masked_when_stored
+        known = self.masked_when_cut if len(text) > max_chars else self._masked_when_stored
         return known.mask(text)
 
     def mask_encrypted(self, text: str) -> str:
@@ -164,7 +164,8 @@ class JobSecrets:
         return KnownSecrets(self._declared_forms)
 
     @cached_property
-    def _masked_when_cut(self) -> KnownSecrets:
+    def masked_when_cut(self) -> KnownSecrets:
+        """The secrets to mask in a text of which only a part will be stored."""
         long_forms = [form for form in self._guessed_forms if len(form) >= MIN_PART_CHARS]
         return KnownSecrets(self._declared_forms + long_forms)
 

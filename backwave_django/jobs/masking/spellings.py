@@ -70,6 +70,7 @@ _DECODERS: Final[dict[str, Callable[[str], str]]] = {
     _build_utf8_regex(r"\\x") + f"|{_BACKSLASH_ESCAPE}": _decode_backslash_escape,
     r"&(?:amp|lt|gt|quot|apos|#\d{1,6}|#x[0-9a-fA-F]{1,5});": html.unescape,
 }
+_UNFINISHED_ESCAPE_PATTERN: Final = re.compile(r"(?:%\w?|\\(?:x\w?|u\w{0,3})?|&#?\w{0,6})\Z")
 
 
 class KnownSecrets:
@@ -110,6 +111,36 @@ class KnownSecrets:
         )
         return replace_findings(text, findings)
 
+    def mask_unfinished(self, text: str) -> str:
+        """Mask the secrets in ``text``, including one in the middle of which it breaks off."""
+        end = self.find_safe_end(text)
+        # Ordinary words often end with the first letter or two of a secret.
+        return self.mask(text) if len(text) - end < _MIN_CHARS else self.mask(text[:end]) + MASK
+
+    def find_safe_end(self, text: str) -> int:
+        """Return how much of ``text`` can be masked now, whatever text follows it.
+
+        The rest may be the beginning of a secret, either plain or escaped once.
+        """
+        if not self:
+            return len(text)
+        end = self._find_beginning(text)
+        if not text.endswith("\n") and _may_have_escapes(text):
+            whole_escapes = _UNFINISHED_ESCAPE_PATTERN.sub("", text)
+            for regex, decoder in _DECODERS.items():
+                decoded, locate = _decode_escapes(whole_escapes, regex, decoder)
+                if (start := self._find_beginning(decoded)) < len(decoded):
+                    end = min(end, locate(start))
+        if 0 < end < len(text):  # That beginning may be the end of a whole secret.
+            for start, stop in sorted(self._find(text, depth=0, seen={text}), reverse=True):
+                if start < end < stop:
+                    end = start
+        return end
+
+    def _find_beginning(self, text: str) -> int:
+        searched = text.replace("+", " ")
+        return min(self._strings.find_beginning(searched), self._words.find_beginning(searched))
+
     def _find(self, text: str, *, depth: int, seen: set[str]) -> Iterator[tuple[int, int]]:
         """Yield the start and the end of each secret, also in the decoded versions of ``text``.
 
@@ -127,7 +158,7 @@ class KnownSecrets:
         for start, end in self._words.find(searched):
             if not (text[start - 1 : start].isalnum() or text[end : end + 1].isalnum()):
                 yield start, end
-        if depth == _MAX_ESCAPE_DEPTH or not ("%" in text or "\\" in text or "&" in text):
+        if depth == _MAX_ESCAPE_DEPTH or not _may_have_escapes(text):
             return
         for regex, decoder in _DECODERS.items():
             decoded, locate = _decode_escapes(text, regex, decoder)
@@ -171,6 +202,10 @@ def _iter_forms(secret: str) -> Iterator[str]:
     yield from (part for part in parts if MIN_PART_CHARS <= len(part) < len(secret))
     if not secret.isascii():
         yield secret.strip().encode(errors="replace").decode("latin-1")  # as Base64 is decoded
+
+
+def _may_have_escapes(text: str) -> bool:
+    return "%" in text or "\\" in text or "&" in text
 
 
 def _decode_escapes(

@@ -5,7 +5,10 @@ build than most searches take. So the text is looked up, position by position, i
 """
 
 import sys
+from bisect import bisect_right
 from collections.abc import Collection, Iterator
+from itertools import groupby
+from operator import itemgetter
 from typing import Final
 
 #: Up to this many strings, it is faster to search for each of them.
@@ -23,6 +26,9 @@ class StringSet:
         # be looked up whole.
         self._prefixes: set[str] = set()
         self._lengths: set[int] = set()
+        #: The sorted strings, by their first character. Only ``find_beginning`` fills this in.
+        self._by_initial: dict[str, list[str]] = {}
+        self._indexed_count = 0
         #: The length of the shortest string.
         self.shortest = sys.maxsize
 
@@ -48,6 +54,22 @@ class StringSet:
         if len(self._strings) > _MAX_SEPARATE_SEARCHES:
             return self._find_by_prefix(text)
         return self._find_separately(text)
+
+    def find_beginning(self, text: str) -> int:
+        """Return where ``text`` begins a string that it does not finish, or else its length."""
+        if not self._lengths:
+            return len(text)
+        if self._indexed_count != len(self._strings):
+            ordered = sorted(self._strings)
+            self._by_initial = {key: list(each) for key, each in groupby(ordered, itemgetter(0))}
+            self._indexed_count = len(ordered)
+        for start in range(max(len(text) - max(self._lengths), 0), len(text)):
+            if candidates := self._by_initial.get(text[start]):
+                beginning = text[start:]
+                index = bisect_right(candidates, beginning)
+                if index < len(candidates) and candidates[index].startswith(beginning):
+                    return start
+        return len(text)
 
     def _find_separately(self, text: str) -> Iterator[tuple[int, int]]:
         # Iterate over a copy, because another thread may add strings.

@@ -21,8 +21,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from threading import Thread
 from typing import TYPE_CHECKING, Final
@@ -44,12 +44,14 @@ from backwave_django.pumps.sessions.connections import BorrowedConnection, conne
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
     from backwave_django.core.lifecycle.stacks import StackSample
     from backwave_django.pumps.attempts.permits import CallPermit
     from backwave_django.pumps.event_loop.task_groups import AttemptTasks
     from backwave_django.pumps.joblog import JobLog
     from backwave_django.pumps.reporting.error_tracker import AttemptReporter
-    from backwave_django.pumps.reporting.journal import LogJournal
+    from backwave_django.pumps.reporting.journal import JournalWriter
 
 
 #: The value of ``Assignment.waited_until`` while an atomic job waits for its transaction.
@@ -85,7 +87,10 @@ class Assignment(Struct, eq=False):
     #: that is the encoded context of the attempt's span.
     handed_over: str | None = None
     #: In a job's own process, where its log goes.
-    journal: LogJournal | None = None
+    journal: JournalWriter | None = None
+    #: In a job's own process, sends the pump a message about the stage that an atomic job has
+    #: reached. The attempt must do that itself, because the job may never release the GIL again.
+    report_stage: Callable[..., object] = lambda **_message: None
 
     # --- The lease. The pump writes it, and the attempt reads it. A stale value cannot make an
     # outcome count twice, because the database checks the lease again with each write. A node that
@@ -112,12 +117,14 @@ class Assignment(Struct, eq=False):
     #: When an atomic job's wait for its transaction ended, or ``STILL_WAITING``. Its timeout starts
     #: only then.
     waited_until: datetime | None = None
-    #: While an atomic job's function runs, the database of its transaction.
-    atomic_alias: str | None = None
+    #: The connections that are inside a ``fenced_transaction``. An async job can have several, so
+    #: this set is changed in place.
+    fenced_connections: set[BaseDatabaseWrapper] = field(default_factory=set)
     #: When the job function returned. Its cleanup gets a timeout of its own.
     returned_at: datetime | None = None
     #: Whether an atomic job is committing its success. The commit deletes the lease, so a missing
-    #: lease does not then mean that the job has lost it.
+    #: lease does not then mean that the job has lost it. A job's own process reports this only
+    #: once the commit has succeeded.
     committing: bool = False
     #: Set before ``thread`` takes its next job. Whoever reads that thread's stack or connections
     #: checks this afterwards, and drops what it has read if the attempt has ended.
@@ -165,18 +172,38 @@ class Assignment(Struct, eq=False):
         expires_at = self.renewed_until or self.job.expires_at
         return min(expires_at, self.takeover_at or expires_at)
 
+    def set_waited_until(self, at: datetime) -> None:
+        """Note that an atomic job is ``STILL_WAITING`` for its transaction, or when it got it."""
+        self.waited_until = at
+        self.report_stage(waited_until=at)
+
+    @contextmanager
+    def fenced_transaction(self, wrapper: BaseDatabaseWrapper) -> Iterator[None]:
+        """Mark the body of a transaction that can commit only while the job holds its lease.
+
+        Those are the transactions of atomic jobs, steps and checkpoints.
+        """
+        self.fenced_connections.add(wrapper)
+        try:
+            yield
+        finally:
+            self.fenced_connections.discard(wrapper)
+
     def time_out(self) -> None:
         """Tell the job function that it has timed out, and cancel its SQL. Does not block.
 
-        An atomic job can no longer commit, so its transaction is ended after ``LEASE_DURATION``. A
+        After ``LEASE_DURATION``, a ``fenced_transaction`` can no longer commit, so it is ended. A
         job's own transaction is not, because its locks may be all that keeps a retry from repeating
         a payment.
         """
         grace_seconds = self.config.lease_duration.total_seconds() if self.config else math.inf
         abort_at = time.perf_counter() + grace_seconds
 
-        def must_abort(alias: str) -> bool:
-            return alias == self.atomic_alias and time.perf_counter() >= abort_at
+        def must_abort(guard: StatementGuard) -> bool:
+            return time.perf_counter() >= abort_at and any(
+                borrowed.guard is guard and borrowed.wrapper in self.fenced_connections
+                for borrowed in tuple(self._list_connections())
+            )
 
         canceller = StatementCanceller(
             list_guards=self._list_guards,
@@ -205,7 +232,7 @@ class Assignment(Struct, eq=False):
         for borrowed in tuple(self._list_connections()):
             wrapper = borrowed.wrapper
             is_open = wrapper.connection is not None and not wrapper.autocommit
-            if is_open and wrapper.alias != self.atomic_alias:
+            if is_open and wrapper not in self.fenced_connections:
                 return wrapper.alias
         return None
 

@@ -108,20 +108,24 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         using = store.executor.using
         wire_name = assignment.job.wire_name
         committed: list[bool] = []
+
+        def note_commit() -> None:
+            committed.append(True)
+            assignment.report_stage(committed=True)
+
         try:
             with ExitStack() as stack:
                 self._begin_or_release(stack, store, assignment)
                 # This hook comes first, because the job function's hooks may raise after the
                 # commit.
-                transaction.on_commit(lambda: committed.append(True), using=using)
-                with warn_on_other_database_writes(
-                    "an atomic job", wire_name=wire_name, using=using
+                transaction.on_commit(note_commit, using=using)
+                with (
+                    assignment.fenced_transaction(connections[using]),
+                    warn_on_other_database_writes(
+                        "an atomic job", wire_name=wire_name, using=using
+                    ),
                 ):
-                    assignment.atomic_alias = using
-                    try:
-                        ended = body()
-                    finally:
-                        assignment.atomic_alias = None
+                    ended = body()
                 self._record_success_or_roll_back(store, assignment, ended)
         except _RollBack as rollback:
             return rollback.ended
@@ -147,14 +151,15 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         job = assignment.job
         signals = assignment.signals
         failure = None
-        assignment.waited_until = STILL_WAITING
+        assignment.set_waited_until(STILL_WAITING)
         try:
             with suppress(Cancelled):  # It ends the wait for a connection.
                 _enter_transaction(stack, store, signals)
         except Exception as error:
             failure = failure_from_exception(error, job)
             logger.warning("job %s: could not begin its transaction: %s", job.job_id, error)
-        now = assignment.waited_until = self.clock.now()
+        now = self.clock.now()
+        assignment.set_waited_until(now)
         if failure or signals.stopping or signals.cancel_reason:
             started_at = assignment.began_at or now
             raise _RollBack(

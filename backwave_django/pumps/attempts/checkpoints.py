@@ -58,6 +58,7 @@ class LeasedCheckpoints:
         try:
             with (
                 open_job_transaction(executor, durable=True),
+                self._assignment.fenced_transaction(connections[executor.using]),
                 warn_on_other_database_writes(
                     "a checkpoint", wire_name=wire_name, using=executor.using
                 ),
@@ -94,9 +95,9 @@ class LeasedCheckpoints:
             if committed:
                 message = "job %s: committed step %r, but an on_commit callback failed"
                 log_error_without_secrets(message, job.job_id, name, error=error, job=job)
-            elif committing_on is not None and wrapper.connection is not committing_on:
-                # Django drops a connection that has broken. On any other, the server has answered,
-                # so the error is a plain failure of the step.
+            elif committing_on is not None and _has_broken(wrapper, raw=committing_on):
+                # On a connection that still works, the server has refused the commit, which is a
+                # plain failure of the step.
                 self._confirm_commit(name, error)
             else:
                 raise
@@ -213,6 +214,14 @@ class LeasedCheckpoints:
         return self._store.save_checkpoints_after_lease(
             job.job_id, checkpoints, run=job.run, now=self._clock.now()
         )
+
+
+def _has_broken(wrapper: BaseDatabaseWrapper, *, raw: object) -> bool:
+    """Return whether the driver's connection ``raw`` has broken.
+
+    Django drops a connection that breaks during a commit, but keeps one that breaks just after it.
+    """
+    return wrapper.connection is not raw or not wrapper.is_usable()
 
 
 def is_worth_retrying(error: Exception, *, tries: int) -> bool:

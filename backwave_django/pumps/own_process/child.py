@@ -50,7 +50,7 @@ from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.client import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job, encode_end_event
-from backwave_django.pumps.reporting.journal import LogJournal
+from backwave_django.pumps.reporting.journal import JournalWriter
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
 from backwave_django.pumps.sessions.pool import SessionPools
@@ -141,10 +141,11 @@ def _run_requested_attempt(
         pump_id=UUID(request["pump_id"]),
         send_to_pump=lambda saved: channel.send(setbacks=saved.failure_counts),
         handed_over=request.get("handed_over"),
+        report_stage=channel.send,
     )
     # After an upgrade in place, the pump may be older than this process, and read no journal.
     if offset := request.get("journal_offset"):
-        assignment.journal = LogJournal(trace, offset=offset)
+        assignment.journal = JournalWriter(trace, offset=offset)
     attempts = build_attempt_runner(
         config.group(request["group"]),
         config=config,
@@ -243,13 +244,9 @@ class _PumpMessageRelay:
                     answer.set_result(window and CallWindow(*map(datetime.fromisoformat, window)))
 
     def _relay_until_stopped(self) -> None:
-        waited_until = None
         while not self._stopped.wait(_RELAY_INTERVAL_SECONDS):
             with self._receiving:
                 self.apply(*self._channel.receive())
-            previous, waited_until = waited_until, self._assignment.waited_until
-            if waited_until != previous:
-                self._channel.send(waited_until=waited_until)
             for progress in self._progress.take():
                 _send_progress(self._channel, progress)
             for _lease_id, log in self._progress.take_logs():  # for a pump that reads no journal

@@ -25,7 +25,7 @@ from contextlib import ExitStack, closing, suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
 from django.conf import settings
 from django.core import mail
@@ -301,14 +301,14 @@ class _AttemptProcess:
         self._assignment = assignment
         self._job_channel = Channel(job_socket)
         self._control = Channel(control)
-        self._timeout = timeout
         job_type = registry.declared(assignment.job.wire_name)
         self._kills_at_timeout = job_type is not None and job_type.timeout_mode is TimeoutMode.KILL
         self._stopper = ProcessStopper(
             assignment,
             job_channel=self._job_channel,
             control=control,
-            hard_limit=timeout if self._kills_at_timeout else None,
+            timeout=timeout,
+            is_hard_limit=self._kills_at_timeout,
         )
         self._progress = progress
         #: The reasons to cancel that need not be sent again. ``None`` is no reason, so it is never
@@ -318,7 +318,6 @@ class _AttemptProcess:
         self._sent_lease: tuple[object, bool] = (assignment.job.expires_at, False)
         self._event: e.AttemptEnded | None = None
         self._pid = 0
-        self._began_at = 0.0
         self._exit_code: int | None = None
 
     def wait_until_ready(self) -> bool:
@@ -351,7 +350,6 @@ class _AttemptProcess:
             )
             return False
         self._pid = ready["ready"]
-        self._began_at = time.perf_counter()
         return True
 
     def relay_until_exit(self) -> None:
@@ -359,7 +357,7 @@ class _AttemptProcess:
 
         Meanwhile, this relays its messages and the pump's stop requests.
         """
-        self._stopper.restart_hard_limit()
+        self._stopper.restart_timeout()
         self._relay_messages()
         self._stopper.kill_programs()
         if self._event is None and self._stopper.has_reached_hard_limit:
@@ -399,6 +397,16 @@ class _AttemptProcess:
         job = self._assignment.job
         if self._event is not None:
             return self._event
+        if self._assignment.committing:
+            logger.warning(
+                "committed job %s (%s), but then its process was killed or crashed, so its "
+                "on_commit callbacks may not have finished",
+                job.job_id,
+                job.wire_name,
+                extra=job_log_fields(job, pump=None),
+            )
+            return e.AttemptCommitted(lease_id=job.lease_id)
+        self._evidence.read_log(is_final=True)
         traceback_text = self._evidence.read_dump()
         now = clock.now()
         started_at = min(self._assignment.began_at or now, now)
@@ -446,10 +454,7 @@ class _AttemptProcess:
             return False
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True
-        if self._timeout is None:
-            return False
-        elapsed = time.perf_counter() - self._began_at
-        return elapsed + _TIMEOUT_MARGIN_SECONDS >= self._timeout.total_seconds()
+        return self._stopper.seconds_until_timeout() <= _TIMEOUT_MARGIN_SECONDS
 
     def _is_alive(self) -> bool:
         """Return whether the job's process still runs.
@@ -467,30 +472,34 @@ class _AttemptProcess:
         for message in self._job_channel.receive():
             self._evidence.receive(message)
             self._stopper.receive(message)
-            if "event" in message:
-                self._event = decode_end_event(message["event"])
-            elif "progress" in message:
-                self._progress.set_progress(
-                    self._assignment.job.lease_id, *message["progress"], data=message.get("data")
-                )
-            elif "setbacks" in message:  # the protocol's name for the job's failure counts
-                self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
-            elif "waited_until" in message:
-                self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))
-            elif "wants_permit" in message and self._assignment.permit:
-                self._job_channel.send(permit=self._assignment.permit.fetch())
-                self._began_at = time.perf_counter()  # The timeout has started again.
-                self._stopper.restart_hard_limit()
-            elif "settle" in message:
-                hub.publish(Hint(None, jobs=0, settle=message["settle"]))
+            self._handle_message(message)
+
+    def _handle_message(self, message: dict[str, Any]) -> None:
+        if "event" in message:
+            self._event = decode_end_event(message["event"])
+        elif "progress" in message:
+            self._progress.set_progress(
+                self._assignment.job.lease_id, *message["progress"], data=message.get("data")
+            )
+        elif "setbacks" in message:  # the protocol's name for the job's failure counts
+            self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
+        elif "waited_until" in message:
+            self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))
+        elif "committed" in message:
+            self._assignment.committing = True
+        elif "wants_permit" in message and self._assignment.permit:
+            self._job_channel.send(permit=self._assignment.permit.fetch())
+            self._stopper.restart_timeout()
+        elif "settle" in message:
+            hub.publish(Hint(None, jobs=0, settle=message["settle"]))
 
     def _on_wait_for_transaction(self, waited_until: datetime) -> None:
         """Note that an atomic job waits for its transaction, or has got it."""
         self._assignment.waited_until = waited_until
         if waited_until == STILL_WAITING:
-            self._stopper.suspend_hard_limit()
+            self._stopper.suspend_timeout()
         else:
-            self._stopper.restart_hard_limit()
+            self._stopper.restart_timeout()
 
     def _forward_lease_and_stop_requests(self) -> None:
         lease = (self._assignment.leased_until, self._assignment.has_lost_lease)

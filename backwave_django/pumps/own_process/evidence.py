@@ -14,7 +14,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.sampling import read_dump
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.joblog import LIVE_TAIL_LINES, join_start_and_end
-from backwave_django.pumps.reporting.journal import JournalContents, LogJournal
+from backwave_django.pumps.reporting.journal import JournalReader
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 #: No dump reaches this far. The gap before the journal takes no room on the disk.
@@ -34,8 +34,7 @@ class RelayedEvidence:
         self._clock = clock
         self._progress = progress
         self._trace = trace
-        self._journal = LogJournal(trace, offset=JOURNAL_OFFSET)
-        self._known_log = JournalContents([], dropped=0)
+        self._journal = JournalReader(trace, offset=JOURNAL_OFFSET)
         self._timeout_stack_sent = assignment.timeout_stack_sent = Future[None]()
 
     def receive(self, message: Mapping[str, Any]) -> None:
@@ -52,12 +51,11 @@ class RelayedEvidence:
             self.read_log()
             assignment.relayed_log = log
 
-    def read_log(self) -> None:
+    def read_log(self, *, is_final: bool = False) -> None:
         """Keep what the process has logged, and give any new lines to the next heartbeat."""
-        log = self._journal.read()
-        if log == self._known_log or not log.lines:
+        log = self._journal.read_if_changed(is_final=is_final)
+        if log is None:
             return
-        self._known_log = log
         self._assignment.relayed_log = join_start_and_end(log.lines, dropped=log.dropped)
         self._progress.set_log_lines(self._assignment.job.lease_id, log.lines[-LIVE_TAIL_LINES:])
 

@@ -7,7 +7,8 @@ The pump escalates in three steps:
 3. It has the process killed.
 
 After a stop request, the first step follows a grace period. Under a hard time limit
-(``timeout_mode="kill"``) it follows at once, and all steps together take less than a second.
+(``timeout_mode="kill"``) it follows at once. All steps together then take less than a second,
+unless the database is slow to cancel a running statement.
 """
 
 import math
@@ -40,8 +41,9 @@ _GRACE_SECONDS_BY_REASON: Final = {
 }
 #: How long a child may take to cancel its SQL before it is killed. It usually answers at once.
 _HALT_SECONDS: Final = 0.4
-#: An exclusive job keeps its lease meanwhile, so it can wait for a distant database.
-_EXCLUSIVE_HALT_SECONDS: Final = 3.0
+#: How long it may wait for a distant database instead, provided that it keeps its lease meanwhile.
+#: An exclusive job does, and so does one at its hard limit, which has had no grace period.
+_LONG_HALT_SECONDS: Final = 3.0
 #: How long an aborted child may take to write its traceback.
 _TRACEBACK_WAIT_SECONDS: Final = 0.5
 _HARD_LIMIT_TRACEBACK_WAIT_SECONDS: Final = 0.2
@@ -51,7 +53,7 @@ _LATE_PUMP_SECONDS: Final = 0.1
 
 
 class ProcessStopper:
-    """Takes the steps for one process. ``hard_limit`` is its timeout, if that must kill it."""
+    """Takes the steps for one process. With ``is_hard_limit``, ``timeout`` kills it at once."""
 
     def __init__(
         self,
@@ -59,15 +61,16 @@ class ProcessStopper:
         *,
         job_channel: Channel,
         control: socket.socket,
-        hard_limit: timedelta | None,
+        timeout: timedelta | None,
+        is_hard_limit: bool,
     ) -> None:
         self._assignment = assignment
         self._job_channel = job_channel
         self._control = control
-        self._limit_seconds = math.inf if hard_limit is None else hard_limit.total_seconds()
-        self._has_hard_limit = hard_limit is not None
+        self._timeout_seconds = math.inf if timeout is None else timeout.total_seconds()
+        self._has_hard_limit = is_hard_limit and timeout is not None
         # These are readings of ``perf_counter``, or infinite while no such step is planned.
-        self._hard_limit_at = math.inf
+        self._timeout_at = math.inf
         self._halt_at = math.inf
         self._abort_at = math.inf
         self._kill_at = math.inf
@@ -79,13 +82,22 @@ class ProcessStopper:
         #: Whether the process was aborted or killed.
         self.has_used_force = False
 
-    def restart_hard_limit(self) -> None:
-        """Count the hard time limit from now, because the job's timeout has started again."""
-        self._hard_limit_at = time.perf_counter() + self._limit_seconds + _LATE_PUMP_SECONDS
+    def restart_timeout(self) -> None:
+        """Count the job's timeout from now."""
+        self._timeout_at = time.perf_counter() + self._timeout_seconds
 
-    def suspend_hard_limit(self) -> None:
-        """Stop counting the hard time limit while the job waits for its transaction."""
-        self._hard_limit_at = math.inf
+    def suspend_timeout(self) -> None:
+        """Stop counting the timeout while the job waits for its transaction."""
+        self._timeout_at = math.inf
+
+    def seconds_until_timeout(self) -> float:
+        """Return how much time the job has left, which may be negative or infinite."""
+        return self._timeout_at - time.perf_counter()
+
+    @property
+    def _hard_limit_at(self) -> float:
+        is_pending = self._has_hard_limit and not self.has_reached_hard_limit
+        return self._timeout_at + _LATE_PUMP_SECONDS if is_pending else math.inf
 
     def receive(self, message: Mapping[str, Any]) -> None:
         """Move the abort if a message says how far the process has got with halting."""
@@ -93,9 +105,8 @@ class ProcessStopper:
             return
         if "halted" in message:
             self._abort_at = time.perf_counter()
-        elif "cancelling_sql" in message and self._assignment.job.is_exclusive:
-            # Under a hard limit, only a running statement earns an exclusive job more time.
-            self._abort_at = time.perf_counter() + _EXCLUSIVE_HALT_SECONDS
+        elif "cancelling_sql" in message:  # A process sends this only at its hard limit.
+            self._abort_at = time.perf_counter() + _LONG_HALT_SECONDS
 
     def seconds_until_next_step(self) -> float:
         """Return when to call ``take_due_steps`` at the latest, which may be infinity."""
@@ -109,24 +120,28 @@ class ProcessStopper:
         if self._has_hard_limit and (signals.timed_out or now >= self._hard_limit_at):
             self._enforce_hard_limit(now)
         if signals.cancel_reason is not None and not self._has_asked_to_halt:
-            grace_seconds = _GRACE_SECONDS_BY_REASON[signals.cancel_reason]
-            self._halt_at = min(self._halt_at, now + grace_seconds)
+            self._plan_halt(signals.cancel_reason, now)
         if now >= self._halt_at:
             is_exclusive = self._assignment.job.is_exclusive
-            self._ask_to_halt(
-                until=now + (_EXCLUSIVE_HALT_SECONDS if is_exclusive else _HALT_SECONDS)
-            )
+            self._ask_to_halt(until=now + (_LONG_HALT_SECONDS if is_exclusive else _HALT_SECONDS))
         if now >= self._abort_at:
             self._abort(pid, now)
         if now >= self._kill_at:
             self._kill_at = math.inf
             self._send_to_fork_server(KILL_REQUEST)
 
+    def _plan_halt(self, reason: CancelReason, now: float) -> None:
+        if reason is CancelReason.LEASE_LOST and self._assignment.committing:
+            # The job's own commit has ended the lease, so its ``on_commit`` callbacks may go on.
+            # But the pump announces no timeout for a job without a lease.
+            self._halt_at = self._timeout_at + _GRACE_SECONDS_BY_REASON[CancelReason.TIMEOUT]
+        else:
+            self._halt_at = min(self._halt_at, now + _GRACE_SECONDS_BY_REASON[reason])
+
     def _enforce_hard_limit(self, now: float) -> None:
         if self.has_reached_hard_limit:
             return
         self.has_reached_hard_limit = True
-        self._hard_limit_at = math.inf
         if not self.has_used_force:
             self._ask_to_halt(until=now + _HALT_SECONDS)
 

@@ -12,11 +12,13 @@ import os
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import count
 from typing import Final, NamedTuple
 
 #: A log keeps this many lines: half of them from its start, and half from its end.
 MAX_LINES: Final = 500
 _FIRST_LINES: Final = MAX_LINES // 2
+_LAST_LINES: Final = MAX_LINES - _FIRST_LINES
 #: A slot begins with the line's number, which counts from 1, and its length in bytes.
 _HEADER: Final = struct.Struct("<QH")
 #: This fits the longest line that a log keeps, at four bytes per character.
@@ -31,46 +33,73 @@ class JournalContents(NamedTuple):
     dropped: int
 
 
-class LogJournal:
-    """A journal that begins at ``offset`` in an open file. No method raises."""
+class JournalWriter:
+    """Writes a journal that begins at ``offset`` in an open file. No method raises."""
 
     def __init__(self, descriptor: int, *, offset: int) -> None:
         self._descriptor = descriptor
         self._offset = offset
-        self._pid = os.getpid()
+        self._line_numbers = count(1)
 
-    def write_line(self, line: str, *, number: int) -> None:
-        """Store a line of the log. The first line has the number 1."""
-        slot = number
-        if number > MAX_LINES:
-            # The journal is full, so overwrite the oldest line in the second half of the slots.
-            slot = _FIRST_LINES + 1 + (number - MAX_LINES - 1) % (MAX_LINES - _FIRST_LINES)
-        self._write_slot(slot, line, number=number)
+    def write_line(self, line: str) -> None:
+        """Store the next line of the log."""
+        self._write(next(self._line_numbers), line)
 
     def write_unfinished(self, lines: Sequence[str]) -> None:
         """Replace the output that follows the last line of the log."""
-        self._write_slot(0, "\n".join(lines), number=0)
+        self._write(0, "\n".join(lines))
 
-    def _write_slot(self, slot: int, text: str, *, number: int) -> None:
-        if os.getpid() != self._pid:
-            return  # A fork numbers its lines in the same way, and would overwrite its parent's.
+    def _write(self, number: int, text: str) -> None:
         encoded = text.encode()[-_MAX_TEXT_BYTES:]
         record = _HEADER.pack(number, len(encoded)) + encoded
         with suppress(OSError):  # A full disk must not fail the job.
-            os.pwrite(self._descriptor, record, self._offset + slot * _SLOT_BYTES)
+            os.pwrite(self._descriptor, record, self._offset + _slot_of(number) * _SLOT_BYTES)
 
-    def read(self) -> JournalContents:
-        """Return what has been written so far, by any process."""
+
+class JournalReader:
+    """Follows a journal that another process is writing. No method raises."""
+
+    def __init__(self, descriptor: int, *, offset: int) -> None:
+        self._descriptor = descriptor
+        self._offset = offset
+        #: The number and the text of the line in each slot.
+        self._slots = {0: (0, "")}
+        self._next_number = 1
+
+    def read_if_changed(self, *, is_final: bool) -> JournalContents | None:
+        """Return the whole log, or ``None`` if nothing is new.
+
+        Reading stops at the first line that is missing. The final read looks at all slots instead,
+        because the writer may have been interrupted at that line.
+        """
+        known = self._slots.copy()
+        for slot in range(MAX_LINES + 1 if is_final else 1):
+            self._read_slot(slot)
+        for _ in range(MAX_LINES):  # The job may log faster than we can read.
+            number = self._read_slot(_slot_of(self._next_number))
+            if number < self._next_number:
+                break
+            # If the slot has a later line already, skip the lines that have been overwritten.
+            self._next_number = max(self._next_number, number - _LAST_LINES) + 1
+        if self._slots == known:
+            return None
+        numbers, (unfinished, *lines) = zip(*sorted(self._slots.values()), strict=True)
+        return JournalContents(lines + unfinished.splitlines(), dropped=numbers[-1] - len(lines))
+
+    def _read_slot(self, slot: int) -> int:
+        """Keep the line in a slot, and return its number, or 0 if there is none."""
         try:
-            data = os.pread(self._descriptor, (MAX_LINES + 1) * _SLOT_BYTES, self._offset)
-        except OSError:
-            data = b""
-        texts: dict[int, str] = {}
-        for start in range(0, len(data) - _HEADER.size, _SLOT_BYTES):
-            number, length = _HEADER.unpack_from(data, start)
-            text_start = start + _HEADER.size
-            if length:
-                texts[number] = data[text_start : text_start + length].decode(errors="replace")
-        unfinished = texts.pop(0, "").splitlines()
-        lines = [texts[number] for number in sorted(texts)]
-        return JournalContents(lines + unfinished, dropped=max(texts, default=0) - len(lines))
+            data = os.pread(self._descriptor, _SLOT_BYTES, self._offset + slot * _SLOT_BYTES)
+            number, length = _HEADER.unpack_from(data)
+        except (OSError, struct.error):
+            return 0
+        if _slot_of(number) == slot:  # A slot that was never written reads as zeros.
+            self._slots[slot] = (number, data[_HEADER.size :][:length].decode(errors="replace"))
+        return int(number)
+
+
+def _slot_of(number: int) -> int:
+    if number <= MAX_LINES:
+        return number
+    # The journal is full, so the line replaces the oldest one in the second half of the slots.
+    return _FIRST_LINES + 1 + (number - MAX_LINES - 1) % _LAST_LINES

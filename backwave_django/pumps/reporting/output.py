@@ -1,20 +1,22 @@
 """The stream behind ``ctx.stdout``, which keeps what a terminal would show in the end."""
 
+import os
 import re
 import threading
 from collections.abc import Callable
 from io import TextIOBase
 from typing import Final
 
+from backwave_django.jobs.masking.spellings import KnownSecrets
+
 #: Output that does not end with a line break is held back only up to this length.
 _MAX_PENDING_CHARS: Final = 100_000
-#: Only so much of it is shown early, because a job may flush after every character.
-_MAX_SHOWN_CHARS: Final = 2_000
+#: Only its end is shown early, which fits into a line of the log without being cut.
+_MAX_SHOWN_CHARS: Final = 950
 #: Django's commands colour their output if the worker has a terminal, whatever stream they get.
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 #: A *redraw* is a carriage return that is not part of a line break. With it, a progress bar (a
 #: *bar*) replaces its previous text, or *state*. A line that begins with one counts as a bar.
-_REDRAW_PATTERN: Final = re.compile(r"\r(?!\n)")
 _REDRAW_IN_FIRST_LINE_PATTERN: Final = re.compile(r".*\r(?!\n)")
 _CURSOR_UP: Final = "\x1b[A"
 
@@ -22,9 +24,11 @@ _CURSOR_UP: Final = "\x1b[A"
 class LineStream(TextIOBase):
     """A text stream that passes on only whole lines, so that no secret is cut in two.
 
-    Whole lines go to ``add_line``. Output that is held back goes to ``show_lines`` when it is
-    flushed. A progress bar starts its line again with carriage returns, so each of its states is
-    shown, and only the last one is added.
+    Whole lines go to ``add_line``, and the unfinished line is masked and goes to ``show_lines``
+    when it is flushed. A progress bar starts its line again with carriage returns, so each of its
+    states is shown, and only the last one is added.
+
+    Only the process ``pid`` can write. A fork may have inherited the lock while it was held.
     """
 
     encoding = "utf-8"
@@ -34,12 +38,16 @@ class LineStream(TextIOBase):
         *,
         add_line: Callable[[str], None],
         show_lines: Callable[[list[str]], None],
-        mask: Callable[[str], str],
+        secrets: KnownSecrets,
+        pid: int,
     ) -> None:
         self._add_line = add_line
         self._show_lines = show_lines
-        self._mask = mask
-        self._pending = ""
+        self._secrets = secrets
+        self._pid = pid
+        #: The output that has not been passed on: the flushed part of the current line, which is
+        #: already masked, and what follows it. Other threads read both without the lock.
+        self._pending = ("", "")
         self._lock = threading.RLock()
 
     def writable(self) -> bool:
@@ -48,73 +56,56 @@ class LineStream(TextIOBase):
 
     def write(self, text: str) -> int:
         """Write ``text``, and return its length."""
-        if not text:
-            return 0
+        if not text or os.getpid() != self._pid:
+            return len(text)
         with self._lock:
-            # A nested bar draws itself on a lower line, and then moves the cursor up again.
-            if self._pending.startswith("\r") and self._pending.endswith(_CURSOR_UP):
-                self._pending = ""  # A nested bar gives way to whatever comes next.
-            self._mark_redrawn_line(text)
-            # Flushing masks all that is held back. That would be too slow for each of the many
-            # small writes of something like ``json.dump``.
-            begins_with_whole_line = not self._pending and "\n" in text
-            self._pending += text
-            if self._pending.endswith("\n") or len(self._pending) > _MAX_PENDING_CHARS:
-                self._pass_on(len(self._pending))
-            elif begins_with_whole_line or _REDRAW_PATTERN.search(text):
+            line, unflushed = self._pending
+            if line.startswith("\r") and (line + unflushed).endswith(_CURSOR_UP):
+                # This is a nested bar, drawn on a lower line. It gives way to whatever comes next.
+                line = unflushed = ""
+            elif "\r" in line and _REDRAW_IN_FIRST_LINE_PATTERN.match(text):
+                # The carriage returns of one write may be data, but a second such write is a bar.
+                line = f"\r{line}"
+            self._pending = (line, unflushed + text)
+            if "\n" in text or "\r" in text or len(unflushed) > _MAX_PENDING_CHARS:
                 self.flush()
         return len(text)
 
     def flush(self) -> None:
-        """Show the output that is held back."""
+        """Pass on the whole lines, and show the rest, up to where a secret may have begun."""
+        if os.getpid() != self._pid:
+            return
         with self._lock:
-            if not self._pending:
-                return
-            self._pending = self._mask(self._pending)
-            if _REDRAW_PATTERN.search(self._pending):
-                self._keep_only_current_line()
-            self._show_lines(self._split(self._pending[-_MAX_SHOWN_CHARS:]))
-
-    def pass_on_whole_lines(self) -> None:
-        """Pass on the whole lines that are held back, and show the rest."""
-        with self._lock:
-            if "\n" in self._pending:
-                self._pass_on(self._pending.rfind("\n") + 1)
-                self.flush()
-
-    def _keep_only_current_line(self) -> None:
-        """Pass on the whole lines, and drop the earlier states of a bar."""
-        self._pass_on(self._pending.rfind("\n") + 1)
-        if self._pending.startswith("\r"):
-            last_state_at = self._pending.rstrip().rfind("\r")
-            self._pending = self._pending[max(last_state_at, 0) :]
+            shown, unflushed = self._pending
+            end = self._secrets.find_safe_end(unflushed)
+            text = shown + self._mask_unless_whole_line(unflushed[:end])
+            whole_lines, _, line = text.rpartition("\n")
+            if len(line) > _MAX_PENDING_CHARS:
+                whole_lines, line = text, ""
+            elif line.startswith("\r"):  # Drop the earlier states of the bar.
+                line = line[max(line.rstrip().rfind("\r"), 0) :]
+            self._pending = (line, unflushed[end:])
+            for whole_line in _split(whole_lines):
+                self._add_line(whole_line)
+            if line != shown:
+                self._show_lines(_split(line[-_MAX_SHOWN_CHARS:]))
 
     def list_unfinished_lines(self) -> list[str]:
         """Return the lines that have not been passed on. This never waits for a writer."""
-        return self._split(self._pending)
+        line, unflushed = self._pending
+        return _split(line + self._secrets.mask_unfinished(unflushed))
 
-    def _mark_redrawn_line(self, text: str) -> None:
-        """Put a carriage return before the current line if ``text`` redraws it a second time.
+    def _mask_unless_whole_line(self, text: str) -> str:
+        """Mask ``text`` before it is split or cut. The log masks a whole line by its own rules."""
+        is_whole_line = text.endswith("\n") and len(text.splitlines()) == 1
+        return text if is_whole_line else self._secrets.mask(text)
 
-        That marks the line as a bar. The carriage returns of a single write may be part of data.
-        """
-        earlier, line_break, line = self._pending.rpartition("\n")
-        if "\r" in line and _REDRAW_IN_FIRST_LINE_PATTERN.match(text):
-            self._pending = f"{earlier}{line_break}\r{line}"
 
-    def _pass_on(self, length: int) -> None:
-        text = self._pending[:length]
-        self._pending = self._pending[length:]
-        for line in self._split(text):
-            self._add_line(line)
-
-    def _split(self, text: str) -> list[str]:
-        text = _ESCAPE_SEQUENCE_PATTERN.sub("", text)
-        if len(text.splitlines()) > 1:  # Splitting cuts a secret that has several lines.
-            text = self._mask(text)
-        lines = text.replace("\r\n", "\n").split("\n")
-        states = (_last_state(line) for line in lines)
-        return [line for state in states for line in state.splitlines() if line]
+def _split(text: str) -> list[str]:
+    if not text:
+        return []
+    states = map(_last_state, _ESCAPE_SEQUENCE_PATTERN.sub("", text).split("\n"))
+    return [line for state in states for line in state.splitlines() if line]
 
 
 def _last_state(line: str) -> str:

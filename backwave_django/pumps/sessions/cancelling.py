@@ -132,8 +132,8 @@ class StatementCanceller(Struct, frozen=True, kw_only=True):
 
     list_guards: Callable[[], Sequence[StatementGuard]]
     still_runs: Callable[[], bool]
-    #: Returns whether it is time to end the attempt's transaction on an alias.
-    must_abort: Callable[[str], bool]
+    #: Returns whether it is time to end the attempt's transaction on a guard's connection.
+    must_abort: Callable[[StatementGuard], bool]
 
     @contextmanager
     def starting(self) -> Iterator[None]:
@@ -164,7 +164,7 @@ class StatementCanceller(Struct, frozen=True, kw_only=True):
     def _keep_cancelling(self, guard: StatementGuard) -> None:
         while self.still_runs() and guard in self.list_guards():
             guard.cancel_lingering_statement()
-            if guard.abort_transaction(only_if=lambda: self.must_abort(guard.alias)):
+            if guard.abort_transaction(only_if=lambda: self.must_abort(guard)):
                 return
             threading.Event().wait(_CHECK_INTERVAL_SECONDS)
 

@@ -3,16 +3,19 @@
 import json
 import logging
 import re
+from urllib.parse import quote
 
 import pytest
 
 import backwave_django as backwave
 from backwave_django.celery_broker import interrupts
+from backwave_django.jobs.masking.spellings import KnownSecrets
 from backwave_django.pumps.joblog import MAX_LOG_CHARS, install_job_log_capture
-from backwave_django.pumps.reporting.output import LineStream
 from tests.support.pumps.attempts import AttemptHarness, call_on_new_thread, temporary_job_type
 
 logger = logging.getLogger(__name__)
+
+API_KEY = "sk_live_4eC39HqLyjWDarjt"
 
 
 def log_of(function, *args, **options):
@@ -207,16 +210,84 @@ def test_soft_time_limit_that_lands_in_our_code_reaches_the_task():
     assert messages(log_of(job)) == ["cleaning up"]
 
 
-def test_indented_json_is_not_masked_again_for_each_of_its_lines():
-    lines, masked = [], []
-    stream = LineStream(
-        add_line=lines.append, show_lines=len, mask=lambda text: masked.append(text) or text
-    )
-    data = list(range(1_000))
-    json.dump(data, stream, indent=2)
-    stream.write("\n")
-    assert json.loads("".join(lines)) == data
-    assert sum(map(len, masked)) < 2 * len(json.dumps(data, indent=2))
+@pytest.fixture
+def searched(monkeypatch):
+    """The lengths of the texts that are searched for secrets."""
+    lengths = []
+    mask = KnownSecrets.mask
+
+    def count_and_mask(secrets, text):
+        lengths.append(len(text) if secrets else 0)
+        return mask(secrets, text)
+
+    monkeypatch.setattr(KnownSecrets, "mask", count_and_mask)
+    return lengths
+
+
+def test_indented_json_is_not_masked_again_for_each_of_its_lines(searched):
+    data = list(range(300))
+
+    def job(api_key):
+        json.dump(data, backwave.current().stdout, indent=2)
+
+    assert json.loads("".join(messages(log_of(job, API_KEY)))) == data
+    assert 0 < sum(searched) < 2 * len(json.dumps(data, indent=2))
+
+
+@pytest.mark.parametrize("options", [{}, {"secret": ["api_key"]}], ids=["guessed", "declared"])
+def test_line_is_not_masked_again_at_each_flush(searched, options):
+    def job(api_key):
+        for token in [*["token "] * 1_000, api_key]:
+            print(token, end="", file=backwave.current().stdout, flush=True)
+
+    assert log_of(job, API_KEY, **options).endswith("token ********")
+    assert 0 < sum(searched) < 4 * 6_000
+
+
+@pytest.mark.parametrize("width", [1, 3, 7])
+@pytest.mark.parametrize("start", ["got ", "\rgot ", "." * 3_000 + "got "], ids=len)
+@pytest.mark.parametrize(
+    "secret",
+    ["ABCDEFGHIJKLM", "ABCD", "AB CD+EF", "ABC\nDEFGHIJKLMNOPQ\nRS", "A-BCDEFA", "ABCDEFGH" * 150],
+    ids=len,
+)
+@pytest.mark.parametrize("spell", [str, quote])
+def test_flush_inside_a_secret_shows_no_part_of_it(secret, spell, start, width):
+    shown = []
+
+    def run():
+        harness = AttemptHarness()
+
+        def job(phrase):
+            rest = f"{spell(phrase)}- and more"
+            for text in [start, *(rest[at : at + width] for at in range(0, len(rest), width))]:
+                print(text, end="", file=backwave.current().stdout, flush=True)
+                shown.extend(log for _lease, log in harness.progress.take_logs())
+
+        with temporary_job_type(job, secret=["phrase"]) as job_type:
+            return harness.run(job_type, secret).log
+
+    stored = call_on_new_thread(run)
+    assert not re.search("[A-Z]", "".join([*shown, stored]).replace("INFO", ""))
+    assert shown[-1].endswith("got ********- and more")
+    assert stored.endswith("got ********- and more")
+
+
+@pytest.mark.parametrize(("text", "stored"), [("3 rows", "3 rows"), ("is sk_li", "is ********")])
+def test_output_that_ends_like_the_start_of_a_secret(text, stored):
+    def job(key):
+        print(text, end="", file=backwave.current().stdout, flush=True)
+
+    assert messages(log_of(job, API_KEY, secret=["key"])) == [stored]
+
+
+def test_record_that_is_handed_to_a_logger_reaches_its_handlers(caplog):
+    def job():
+        logger.info("only stored")
+        logger.handle(logger.makeRecord(__name__, logging.INFO, "", 0, "handed over", (), None))
+
+    assert messages(log_of(job)) == ["only stored", "handed over"]
+    assert [each.msg for each in caplog.records if each.name == __name__] == ["handed over"]
 
 
 def test_record_that_a_handler_forwards_to_another_logger_is_stored_once(monkeypatch):

@@ -30,6 +30,10 @@ class DatabaseProxy:
         self._flowing.set()
         self.response_dropped = threading.Event()
         self.delay_seconds = 0.0
+        #: How long each new connection takes before anything passes.
+        self.connect_seconds = 0.0
+        #: Whether the chosen response still arrives, just before its connection closes.
+        self.delivers_last_response = False
         #: Whether new connections are left without a response, while the others go on working.
         self.ignores_new_clients = False
         self.has_ignored_client = threading.Event()
@@ -94,6 +98,7 @@ class DatabaseProxy:
         marked: threading.Event,
         commits: threading.Event,
     ) -> None:
+        threading.Event().wait(self.connect_seconds)
         with suppress(OSError):
             while data := source.recv(_CHUNK):
                 self._flowing.wait()
@@ -109,6 +114,8 @@ class DatabaseProxy:
                     and marked.is_set()
                     and (commits.is_set() or data.endswith(POSTGRES_IDLE_MESSAGE))
                 ):
+                    if self.delivers_last_response:
+                        target.sendall(data)
                     self.response_dropped.set()
                     break
                 target.sendall(data)

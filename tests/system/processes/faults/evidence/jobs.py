@@ -3,6 +3,8 @@
 import asyncio
 import ctypes
 import logging
+import logging.handlers
+import multiprocessing
 import os
 import re
 import signal
@@ -13,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from asgiref.sync import async_to_sync, sync_to_async
 from django.contrib.auth.models import Group
+from django.db import transaction
 
 import backwave_django as backwave
 from tests.system.processes.app.jobs import ONCE
@@ -178,3 +181,77 @@ async def hard_async(way):
 def hard_atomic():
     Group.objects.create(name="booked")
     spin_in_c()
+
+
+@backwave.job("evidence.hard_atomic_regex", retry=ONCE, timeout_mode="kill", atomic=True)
+def hard_atomic_regex():
+    ENDS["C"]()
+
+
+@backwave.job("evidence.slow_callback", retry=ONCE, own_process=True, atomic=True)
+def slow_callback(seconds):
+    transaction.on_commit(lambda: threading.Event().wait(seconds))
+    transaction.on_commit(lambda: Group.objects.create(name="called back"))
+
+
+@backwave.job("evidence.terminate_forks", retry=ONCE)
+def terminate_forks():
+    for _ in range(20):
+        fork = multiprocessing.get_context("fork").Process(target=signal.pause)
+        fork.start()
+        fork.terminate()
+        fork.join(20)
+        assert fork.exitcode == -signal.SIGTERM
+    assert signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, ())
+
+
+def log_to_queue(queue):
+    logging.root.handlers = [logging.handlers.QueueHandler(queue)]
+    logging.root.setLevel(logging.INFO)
+    logger.info("from a fork")
+
+
+@backwave.job("evidence.collect_records", retry=ONCE, own_process=True)
+def collect_records():
+    context = multiprocessing.get_context("fork")
+    queue = context.Queue()
+    context.Process(target=log_to_queue, args=[queue]).start()
+    logger.addHandler(handler := logging.handlers.BufferingHandler(10))
+    with ThreadPoolExecutor() as pool:
+        pool.submit(lambda: logger.handle(queue.get()))
+    return [record.getMessage() for record in handler.buffer]
+
+
+@backwave.job("evidence.fork_while_drawing", retry=ONCE, own_process=True)
+def fork_while_drawing():
+    ctx = backwave.current()
+    is_drawing, has_forked = threading.Event(), threading.Event()
+
+    def hold_up_the_bar(record):
+        if record.msg == "2%":
+            is_drawing.set()
+            has_forked.wait()
+        return True
+
+    def log_and_print():
+        logger.warning("from a fork")
+        print("from a fork", file=ctx.stdout, flush=True)
+
+    logging.getLogger("backwave.stored_logs").addFilter(hold_up_the_bar)
+    ctx.stdout.write("\r1%")
+    with ThreadPoolExecutor() as pool:
+        pool.submit(ctx.stdout.write, "\r2%")
+        is_drawing.wait()
+        fork = multiprocessing.get_context("fork").Process(target=log_and_print)
+        fork.start()
+        has_forked.set()
+    fork.join(20)
+    return fork.exitcode
+
+
+@backwave.job("evidence.log_slowly", retry=ONCE, own_process=True)
+def log_slowly():
+    for number in range(1_000):
+        logger.info("row %d", number)
+        if number >= 600:
+            backwave.current().wait(0.3)

@@ -72,3 +72,11 @@ def test_process_ends_while_its_pump_waits_for_the_database(runner, proxy):
     runner.until(Outcome.objects.exists)
     assert Outcome.objects.get().kind == "timed_out"
     assert_has_evidence(Outcome.objects.get())
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_limit_fires_after_a_wait_for_a_connection(runner, proxy):
+    proxy.connect_seconds = 0.5
+    handle = jobs.hard_atomic_regex.options(timeout=1).enqueue()
+    runner.runpumps(environ={"DATABASE_URL": proxy.url})
+    runner.until(lambda: handle.refresh().cause == "timed_out")

@@ -1,5 +1,8 @@
 """The log of a job's own process is complete, however that process ends."""
 
+import psutil
+import pytest
+
 from backwave_django.models import Lease, Outcome
 from tests.system.processes.faults.evidence import jobs
 
@@ -42,3 +45,14 @@ def test_timeout_keeps_output_that_was_never_flushed(runner):
     runner.runpumps()
     runner.until(lambda: Outcome.objects.count() == 2)
     assert [messages(outcome.log or "") for outcome in Outcome.objects.all()] == [["page 1..."]] * 2
+
+
+@pytest.mark.platform("linux")
+def test_pump_reads_only_the_new_lines_of_a_long_log(runner):
+    jobs.log_slowly.enqueue()
+    worker = psutil.Process(runner.start_pump(LEASE_DURATION=60).pid)
+    live = Lease.objects.filter(log__contains="row 6").exclude(log__contains="row 590")
+    log = runner.until(lambda: live.values_list("log", flat=True).first())
+    before = worker.io_counters().read_chars
+    runner.until(live.exclude(log=log).exists)
+    assert worker.io_counters().read_chars - before < 1_000_000

@@ -7,7 +7,7 @@ from pathlib import Path
 from unittest import mock
 
 from asgiref.sync import sync_to_async
-from django.contrib.auth.models import Group
+from django.contrib.auth.models import Group, User
 from django.db import connection, connections, transaction
 
 import backwave_django as backwave
@@ -134,12 +134,16 @@ def _lock_and_hang(path):
     Group.objects.create(name="late")
 
 
-@backwave.job("overlaps.atomic_hang", retry=ONCE, atomic=True)
-def atomic_hang(path):
+def _hang_and_clean_up(path):
     try:
         _lock_and_hang(path)
     finally:
         ledger.write(backwave.current(), "cleanup")
+
+
+@backwave.job("overlaps.atomic_hang", retry=ONCE, atomic=True)
+def atomic_hang(path):
+    _hang_and_clean_up(path)
 
 
 @backwave.job("overlaps.transaction_hang", retry=ONCE, unique="transaction")
@@ -161,3 +165,27 @@ def lock_until_signal(*, has_old_libpq):
 @backwave.job("overlaps.killed_sql", retry=ONCE, timeout_mode="kill")
 def killed_sql(name):
     sql(name)
+
+
+@backwave.job("overlaps.step_hang", retry=ONCE)
+def step_hang(path):
+    backwave.current().remember_atomic("lock", _hang_and_clean_up, path)
+
+
+@backwave.job("overlaps.checkpoint_hang", retry=ONCE)
+def checkpoint_hang(path):
+    with backwave.current().checkpoint(1):
+        _hang_and_clean_up(path)
+
+
+@backwave.job("overlaps.async_step_hang", retry=ONCE)
+async def async_step_hang(path):
+    def write_in_own_transaction():
+        with transaction.atomic():
+            User.objects.create(username="own transaction")
+            _run_until(path)
+
+    await asyncio.gather(
+        asyncio.to_thread(write_in_own_transaction),
+        backwave.current().aremember_atomic("lock", _hang_and_clean_up, path),
+    )

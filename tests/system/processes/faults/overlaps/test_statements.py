@@ -213,3 +213,14 @@ def test_pooler_survives_a_server_that_stalls_around_a_timeout(runner, database_
         runner.until(lambda: not find_inserts())
         with psycopg.connect(url) as site:
             assert site.execute("SELECT 1").fetchone() == (1,)
+
+
+@pytest.mark.database("mysql")
+def test_hard_limit_waits_for_the_connection_that_cancels_its_statement(runner, proxy):
+    handle = jobs.killed_sql.options(timeout=2).enqueue("killed")
+    runner.runpumps(environ={"DATABASE_URL": proxy.url})
+    runner.until(find_inserts)
+    proxy.connect_seconds = 0.7
+    runner.until(lambda: handle.refresh().cause == "timed_out")
+    assert not find_inserts()
+    assert not Group.objects.exists()

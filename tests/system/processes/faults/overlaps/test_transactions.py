@@ -1,7 +1,7 @@
 """A job hangs past its timeout while its transaction holds a lock."""
 
 import pytest
-from django.contrib.auth.models import Group
+from django.contrib.auth.models import Group, User
 from django.db import connection, transaction
 
 from tests.system.processes.faults.overlaps import jobs
@@ -18,9 +18,18 @@ def names():
 
 
 @pytest.mark.database(each=True)
-def test_atomic_job_loses_its_locks_and_commits_nothing(runner, ledger, tmp_path):
+@pytest.mark.parametrize(
+    "job",
+    [
+        jobs.atomic_hang,
+        pytest.param(jobs.step_hang, marks=pytest.mark.cost("long")),
+        pytest.param(jobs.checkpoint_hang, marks=pytest.mark.cost("long")),
+    ],
+    ids=["job", "step", "checkpoint"],
+)
+def test_atomic_block_loses_its_locks_and_commits_nothing(runner, ledger, tmp_path, job):
     Group.objects.create(name="before")
-    handle = jobs.atomic_hang.options(timeout=1).enqueue(str(tmp_path / "go"))
+    handle = job.options(timeout=1).enqueue(str(tmp_path / "go"))
     runner.start_pump()
     runner.until(lambda: ledger.of("cancelled") and handle.refresh().cause == "timed_out")
     runner.until(lambda: connection.vendor == "sqlite" or is_row_free())
@@ -41,3 +50,15 @@ def test_jobs_own_transaction_is_named_but_not_ended(runner, tmp_path):
     assert not is_row_free()
     (tmp_path / "go").touch()
     runner.until(lambda: names() == ["late", "locked"])
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_async_job_loses_only_the_transaction_of_its_step(runner, ledger, tmp_path):
+    Group.objects.create(name="before")
+    jobs.async_step_hang.options(timeout=2).enqueue(str(tmp_path / "go"))
+    runner.start_pump()
+    runner.until(lambda: len(ledger.of("cancelled")) == 2)
+    runner.until(is_row_free)
+    (tmp_path / "go").touch()
+    runner.until(lambda: ledger.of("cleanup") and User.objects.exists())
+    assert names() == ["before"]

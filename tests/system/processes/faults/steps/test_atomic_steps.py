@@ -34,11 +34,13 @@ def test_kill_around_the_commit(runner, ledger, job, dies, calls):
 
 
 @pytest.mark.database("postgresql", "mysql")
-def test_commit_without_a_response(runner, ledger, proxy):
+@pytest.mark.parametrize("gets_response", [False, True])
+def test_connection_ends_at_the_commit(runner, ledger, proxy, gets_response):
+    proxy.delivers_last_response = gets_response
     runner.start_pump_and_wait(environ={"DATABASE_URL": proxy.url}, LEASE_DURATION=60)
     proxy.drop_response_to("OF-A-STEP")
     handle = jobs.sync_booking.enqueue(None, "of-a-step")
-    runner.until(lambda: handle.refresh().state == "succeeded")
+    runner.until(lambda: handle.refresh().state in {"succeeded", "dead_lettered"})
     assert proxy.response_dropped.is_set()
     assert (handle.output, len(ledger.of("book"))) == ("OF-A-STEP", 1)
     assert_booked_once(run=1)
