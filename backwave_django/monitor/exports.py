@@ -129,6 +129,7 @@ from backwave_django.monitor.schedules import (
     ScheduleStatus,
     ScheduleView,
     next_runs,
+    read_manual_runs,
     read_schedule_view,
     read_schedule_views,
     schedule_backlog_warnings,

@@ -49,7 +49,11 @@ CONSECUTIVE_RUNS_THRESHOLD: Final = 3
 
 
 class ScheduledRun(NamedTuple):
-    """The job that a schedule enqueued for one scheduled time."""
+    """The job that a schedule enqueued for one scheduled time.
+
+    A run that was started by hand has no such time, so its ``scheduled_for`` is when it was
+    enqueued.
+    """
 
     schedule: str
     id: UUID
@@ -83,15 +87,36 @@ ORDER BY j.scheduled_for DESC
         ScheduledRun,
     ),
 )
+# The index of scheduled times keeps these jobs together, so only they are read and sorted. An order
+# by ID would tempt the planner to walk the primary key instead.
+_SELECT_MANUAL_RUNS: Final = Statement(
+    f"""
+SELECT schedule, id, state, created_at AS scheduled_for, terminal_at
+FROM {{job}}{{index:backwave_job_one_tick}} WHERE schedule = %(name)s AND scheduled_for IS NULL
+ORDER BY created_at DESC, id DESC LIMIT {MAX_RUNS}
+""",  # noqa: S608 - a constant
+    ScheduledRun,
+)
 
 
 def read_recent_runs(schedules: Sequence[str]) -> Mapping[str, tuple[ScheduledRun, ...]]:
-    """Return the last runs of each schedule, newest first, in one statement."""
+    """Return the last scheduled runs of each schedule, newest first, in one statement."""
     runs_by_schedule: defaultdict[str, list[ScheduledRun]] = defaultdict(list)
     runs = default_store().executor.fetch(_SELECT_RECENT_RUNS, {"names": list(schedules)})
     for run in sorted(runs, key=lambda run: run.scheduled_for, reverse=True):
         runs_by_schedule[run.schedule].append(run)
     return {name: tuple(runs) for name, runs in runs_by_schedule.items()}
+
+
+def read_manual_runs(schedule: Schedule) -> Sequence[ScheduledRun]:
+    """Return the last runs that were started by hand, newest first.
+
+    They say nothing about whether the schedule works, so its status and alerts ignore them.
+    """
+    runs = default_store().executor.fetch(_SELECT_MANUAL_RUNS, {"name": schedule.name})
+    if schedule.wire_name == CELERY_BEAT_JOB_TYPE:
+        return _resolve_celery_task_runs({schedule.name: runs})[schedule.name]
+    return runs
 
 
 def _resolve_celery_task_runs(
@@ -170,8 +195,8 @@ STATUS_LABELS: Final = {
 class ScheduleView(NamedTuple):
     """One schedule with its status. ``problem`` and ``drift`` are empty if nothing is wrong.
 
-    ``runs`` are its last runs, newest first. ``drift`` names the options in which the stored
-    schedule differs from the code of this process. A schedule is also paused, without being
+    ``runs`` are its last scheduled runs, newest first. ``drift`` names the options in which the
+    stored schedule differs from the code of this process. A schedule is also paused, without being
     disabled itself, while ``backwave_pause --all`` lasts.
     """
 

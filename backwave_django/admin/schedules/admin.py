@@ -80,12 +80,14 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
         from backwave_django.admin.schedules.pages import schedule_page_context  # noqa: PLC0415
 
         name = target.schedule.name
+        manual_runs = monitor.read_manual_runs(target.schedule)
+        runs = sorted([*manual_runs, *target.runs], key=lambda run: run.scheduled_for, reverse=True)
         return {
             **schedule_page_context(
                 target, clock=clock, sees_arguments=can_view_sensitive_data(request)
             ),
             "title": name,
-            "runs": [self._build_run_row(run, clock) for run in target.runs],
+            "runs": [(*self._build_run_row(run, clock), run in manual_runs) for run in runs],
             "in_code": DEFINED_IN_CODE_NOTE if target.is_defined_in_code else "",
             "buttons": self.get_action_buttons(request, target, target.schedule),
             "back": self.url("changelist"),

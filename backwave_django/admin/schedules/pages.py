@@ -106,9 +106,9 @@ def _status_notes(view: ScheduleView) -> Iterator[str]:
         text = _("All queues and schedules are paused. To resume them, run: %(command)s")
         yield text % {"command": remedies.format_manage_command("backwave_resume") + " --all"}
     if view.status is monitor.ScheduleStatus.OVERDUE:
-        yield _("The last run did not start. Start a pump that knows this job type.")
+        yield _("The last scheduled run did not start. Start a pump that knows this job type.")
     if view.status is monitor.ScheduleStatus.FAILING:
-        yield _("The last runs failed.")
+        yield _("The last scheduled runs failed.")
     if view.missed_at is not None:
         yield _("The run scheduled for %(at)s was skipped.") % {
             "at": cells.format_exact_time(view.missed_at)

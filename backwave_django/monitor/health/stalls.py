@@ -233,7 +233,7 @@ def _last_run_at(view: ScheduleView) -> datetime:
 
 
 def _describe_skipped_runs(view: ScheduleView, clock: datetime) -> str:
-    text = _("Schedule %(schedule)s has skipped every run for %(span)s.")
+    text = _("Schedule %(schedule)s has skipped every scheduled run for %(span)s.")
     span = format_duration(clock - _last_run_at(view))
     return text % {"schedule": view.schedule.name, "span": span}
 

@@ -108,7 +108,7 @@ def test_schedule_that_fails_every_time_is_not_green(login_with):
             reverse("admin:backwave_schedule_changelist")
         )
     )
-    assert "The last runs failed." in text
+    assert "The last scheduled runs failed." in text
     assert f"The busiest time is {hour} a.m.: 2 runs start within 15 minutes." in text
 
 

@@ -83,7 +83,7 @@ def test_list_shows_what_is_wrong(login_with):
         "the minute field cannot be &#x27;61&#x27;",
         "> error<",
         "overdue",
-        "The last run did not start. Start a pump that knows this job type.",
+        "The last scheduled run did not start. Start a pump that knows this job type.",
         "paused",
         "retired",
         "no pump knows the job type",

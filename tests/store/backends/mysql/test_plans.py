@@ -11,10 +11,10 @@ from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.jobs.ids import new_id
-from backwave_django.models import Job
+from backwave_django.models import Job, Schedule
 from backwave_django.monitor.jobs.conditions import JobConditions
 from backwave_django.monitor.queues import queues_in_use
-from backwave_django.monitor.schedules import read_recent_runs
+from backwave_django.monitor.schedules import read_manual_runs, read_recent_runs
 from backwave_django.monitor.stats.shares import read_waiting_shares
 from backwave_django.store import default_store
 from backwave_django.store.reads import pagination
@@ -116,6 +116,7 @@ def counts_of_operations():
         "queues": queues_in_use,
         "shares": lambda: read_waiting_shares(["default", "other"], now=T0),
         "runs": lambda: read_recent_runs(["nightly"]),
+        "manual runs": lambda: read_manual_runs(Schedule(name="nightly")),
         "overlap": lambda: find_schedules_with_unfinished_jobs(store, ["nightly"]),
         "failures": worst_failures,
     }
