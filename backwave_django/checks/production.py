@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+import django
 from django.core import checks
 from django.db import Error, connections
 
@@ -37,24 +38,56 @@ def check_pooler_survives_cancellation(
     """Name the databases behind a pooler, whose version only its administrator can read."""
     if conf.get_setting_problems() or not (config := conf.get_config()).cancel_sql:
         return []
+    named = () if _may_be_djangos_default(databases) else databases or ()
     return [
-        checks.Info(
-            f"Database {wrapper.alias!r} seems to be behind a pooler. A job's timeout cancels its "
-            "SQL, which can crash PgBouncer before version 1.21.",
-            hint='Use PgBouncer 1.21 or later, or set BACKWAVE["CANCEL_SQL"] to False. If your '
-            "pooler is up to date or is not PgBouncer, silence this check.",
-            id="backwave.I099",
-        )
+        _describe_pooler(wrapper.alias)
         for wrapper in connections.all()
-        if wrapper.vendor == "postgresql"
-        and _seems_pooled(wrapper, config, may_connect=wrapper.alias in (databases or ()))
+        if _seems_pooled(wrapper, config, may_connect=wrapper.alias in named)
     ]
+
+
+# With our own tag as well, ``check --tag backwave`` would run this without ``--database``.
+@checks.register(checks.Tags.database, deploy=True)
+def check_servers_for_poolers(
+    *, databases: Sequence[str] | None = None, **_kwargs: object
+) -> list[checks.CheckMessage]:
+    """Name the poolers that the check above has missed, because it could not ask the servers."""
+    if conf.get_setting_problems() or not (config := conf.get_config()).cancel_sql:
+        return []
+    if not _may_be_djangos_default(databases):
+        return []
+    return [
+        _describe_pooler(wrapper.alias)
+        for wrapper in connections.all()
+        if not _seems_pooled(wrapper, config, may_connect=False)
+        and _seems_pooled(wrapper, config, may_connect=True)
+    ]
+
+
+def _may_be_djangos_default(databases: Sequence[str] | None) -> bool:
+    """Return whether a check could have received these aliases without ``--database``.
+
+    Django 6.1 passes all aliases in that case, but skips the checks that have the database tag.
+    """
+    return django.VERSION >= (6, 1) and list(databases or ()) == list(connections)
+
+
+def _describe_pooler(alias: str) -> checks.CheckMessage:
+    return checks.Info(
+        f"Database {alias!r} seems to be behind a pooler. A job's timeout cancels its SQL, which "
+        "can crash PgBouncer before version 1.21.",
+        hint='Use PgBouncer 1.21 or later, or set BACKWAVE["CANCEL_SQL"] to False. If your '
+        "pooler is up to date or is not PgBouncer, silence this check.",
+        id="backwave.I099",
+    )
 
 
 def _seems_pooled(wrapper: Any, config: conf.Config, *, may_connect: bool) -> bool:
     """Ask the server if ``check --database`` allows that, and otherwise go by the settings."""
     from backwave_django.checks.durability import is_behind_pooler  # noqa: PLC0415
 
+    if wrapper.vendor != "postgresql":
+        return False
     if may_connect:
         with suppress(Error):  # A pipeline may run this check where no database is up.
             return is_behind_pooler(wrapper)

@@ -1,3 +1,4 @@
+import django
 import pytest
 from cryptography.fernet import Fernet
 from django.core import checks
@@ -33,6 +34,15 @@ def test_recommended_settings_close_all_points(settings):
         "ENVIRONMENT": "production",
     }
     assert checklist() == {}
+
+
+@pytest.mark.django_db
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("tags", [None, ["backwave"]])
+def test_no_check_connects_unless_a_database_is_named(django_db_blocker, tags):
+    checks.run_checks(tags=["models"])  # Django's own checks ask some servers for their features.
+    with django_db_blocker.block():
+        checks.run_checks(tags=tags, include_deployment_checks=True)
 
 
 def plain_mail_levels(*, deploy=True):
@@ -97,4 +107,7 @@ def test_settings_of_a_pooler_bring_up_pgbouncers_version(
     for name, value in database.items():
         monkeypatch.setitem(connection.settings_dict, name, value)
     assert levels(databases=[]) == [checks.INFO] * is_named
-    assert levels(databases=["default"]) == []  # The server knows better.
+    # The server knows better. But from Django 6.1 on, a check also gets these arguments if no
+    # database was named, and so must go by the settings.
+    is_still_named = is_named and django.VERSION >= (6, 1)
+    assert levels(databases=["default"]) == [checks.INFO] * is_still_named

@@ -94,10 +94,15 @@ def test_check_says_what_to_set_behind_a_pooler(runner, behind_pooler):
 def test_deploy_check_names_the_safe_version_of_pgbouncer(runner, behind_pooler, mode):
     environ = behind_pooler(mode)
     check = runner.manage(
-        "check", "--deploy", "--tag=backwave", "--database=default", environ=environ
+        "check",
+        "--deploy",
+        "--tag=backwave",
+        "--tag=database",
+        "--database=default",
+        environ=environ,
     )
     assert check.wait() == 0
-    assert "(backwave.I099) Database 'default'" in check.log
+    assert check.log.count("(backwave.I099) Database 'default'") == 1
     assert "PgBouncer 1.21" in check.log
 
 
