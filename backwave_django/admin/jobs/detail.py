@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, TypeAlias
 from uuid import UUID
@@ -37,8 +37,10 @@ from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.models import Job
 from backwave_django.monitor import redaction
 from backwave_django.monitor.jobs.checkpoints import MAX_RESULT_PREVIEW_CHARS
+from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 from backwave_django.monitor.jobs.lines import read_line_labels
 from backwave_django.monitor.jobs.superseded import read_cause_labels
+from backwave_django.monitor.workflows import read_last_errors
 
 LabelledValue: TypeAlias = "tuple[str, object]"
 
@@ -99,6 +101,17 @@ class DependencyRow(Struct, frozen=True):
     badge: object
     #: Whether the dependency is still to be settled.
     open: bool
+
+
+class PartRow(Struct, frozen=True, kw_only=True):
+    """One part on a job's page. Fields that the user may not see are empty."""
+
+    job: Job
+    url: str
+    badge: object
+    arguments: str
+    error: str
+    message: str
 
 
 class JobPageBuilder:
@@ -204,22 +217,32 @@ class JobPageBuilder:
     def _parts_context(self) -> dict[str, Any]:
         if (parts := self._detail.parts) is None:
             return {}
-        labels = read_line_labels(parts.listed)
         return {
             "is_gathering": self._detail.job.state == "awaiting",
             "parts_url": f"{self._admin.url('changelist')}?part_of={self._detail.job.pk}",
             "part_counts": [
                 (cells.state_badge(state), count) for state, count in parts.counts.items()
             ],
-            "listed_parts": [
-                (
-                    part,
-                    self._admin.row_url(part.pk),
-                    cells.state_badge(part.state, labels.get(part.pk, "")),
-                )
-                for part in parts.listed
-            ],
+            "listed_parts": list(self._build_part_rows(parts.listed)),
         }
+
+    def _build_part_rows(self, parts: Sequence[Job]) -> Iterator[PartRow]:
+        labels = read_line_labels(parts)
+        errors = read_last_errors(parts, messages=self._may_see_sensitive)
+        ids = [part.pk for part in parts]
+        previews = read_payload_and_error_previews(ids) if self._may_see_sensitive else {}
+        for part in parts:
+            payload, _message = previews.get(part.pk, (None, None))
+            arguments = payload and redaction.render_arguments_preview(payload, part.wire_name)
+            error, message = errors.get(part.pk, ("", ""))
+            yield PartRow(
+                job=part,
+                url=self._admin.row_url(part.pk),
+                badge=cells.state_badge(part.state, labels.get(part.pk, "")),
+                arguments=arguments or "",
+                error=error,
+                message=message,
+            )
 
     def _link_to_job(self, job_id: object) -> object:
         return format_html('<a href="{}">{}</a>', self._admin.row_url(job_id), job_id)

@@ -87,7 +87,8 @@ def read_parts_progress(job_id: UUID) -> PartsProgress | None:
     for state in counts:
         ids = edges.filter(state=state.value).values_list("parent_id", flat=True)
         first += sorted(ids[: _MAX_LISTED_PARTS - len(first)])
-    jobs = Job.objects.using(get_config().database).only("wire_name", "state").in_bulk(first)
+    columns = ("wire_name", "state", "fingerprint", "terminal_at")
+    jobs = Job.objects.using(get_config().database).only(*columns).in_bulk(first)
     return PartsProgress(counts, [jobs[part] for part in first if part in jobs])
 
 
