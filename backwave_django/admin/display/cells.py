@@ -139,7 +139,18 @@ def format_attempt_number(job: Job) -> str:
         return EMPTY_CELL
     ended_without_success = job.terminal_at is not None and job.state != JobState.SUCCEEDED
     number = job.spent if ended_without_success else job.spent + 1
-    has_maximum = job.max_attempts and job.max_attempts < MAX_ATTEMPTS
-    text = f"{number}/{job.max_attempts}" if has_maximum else str(number)
+    text = f"{number}/{job.max_attempts}" if _is_maximum_relevant(job) else str(number)
     is_waiting = job.terminal_at is None and job.state != JobState.LEASED
     return _("next: %(attempt)s") % {"attempt": text} if is_waiting else text
+
+
+def _is_maximum_relevant(job: Job) -> bool:
+    """Return whether a job has a maximum that would promise no attempt that will not come."""
+    if not job.max_attempts or job.max_attempts >= MAX_ATTEMPTS:
+        return False
+    if job.spent >= job.max_attempts:
+        return True
+    if job.at_most_once:
+        # Such a job is retried only if it asks for that, with ``retry_on`` or ``RetryAfter``.
+        return job.spent > 0 and job.terminal_at is None
+    return job.state != JobState.DEAD_LETTERED

@@ -70,6 +70,7 @@ LIST_COLUMNS: Final = (
     "run",
     "spent",
     "max_attempts",
+    "at_most_once",
     "cause",
     "fingerprint",
     "terminal_at",
