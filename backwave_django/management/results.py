@@ -8,6 +8,7 @@ from uuid import UUID
 from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import operations
+from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
     MAY_BE_DONE,
@@ -18,7 +19,9 @@ from backwave_django.core.actions import (
     ActionResult,
     list_warnings,
 )
+from backwave_django.core.strings import readable_job_name
 from backwave_django.management.progress import InterruptibleProgress
+from backwave_django.models import Job
 from backwave_django.monitor.remedies import hanging_job_advice
 from backwave_django.operations.parts import PartsSummary
 
@@ -139,7 +142,10 @@ def _iter_unlisted_warnings(answer: ActionAnswer, *, is_listed: bool) -> Iterato
 def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
     """Yield what the operator should know or do next. ``is_listed``: the job has its own line."""
     if answer.result is ActionResult.REQUESTED:
-        yield f"To see where a job is still running, use backwave_why. {hanging_job_advice()}"
+        yield "To see where a job is still running, use backwave_why."
+        jobs = Job.objects.using(get_config().database).defer("payload", "output")
+        if job := jobs.filter(pk=answer.job_id).first():
+            yield f"{readable_job_name(job.wire_name)}: {hanging_job_advice(job)}"
     if action in ADVICE_BY_RUN_ACTION and answer.result is ActionResult.REFUSED:
         for other_action, advice in ADVICE_BY_RUN_ACTION.items():
             if other_action != action and answer.state in operations.STATES[other_action]:

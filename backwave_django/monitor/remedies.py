@@ -4,6 +4,8 @@ from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.strings import quote_for_shell
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.models import Job
 
 
 def format_manage_command(name: str, *arguments: object) -> str:
@@ -42,8 +44,17 @@ def unknown_job_type_advice(wire_name: str) -> str:
     return text % {"type": wire_name}
 
 
-def hanging_job_advice() -> str:
-    """Return what to do about a cancelled job that does not stop."""
+def hanging_job_advice(job: Job) -> str:
+    """Return what happens if a cancelled job does not stop, and what to do about it."""
+    job_type = registry.declared(job.wire_name)
+    # After a crash, any job gets its own process.
+    if job.crashed or (job_type is not None and job_type.own_process):
+        return _("A job that has its own process is killed if it has not stopped within 5 s.")
+    if job_type is not None and job_type.is_async:
+        return _(
+            "An async job is cancelled at its current await. If it hangs in synchronous code or "
+            "ignores the cancellation, restart its worker."
+        )
     return _(
         "A job that hangs keeps its slot until you restart its worker, and is then cancelled. To "
         "have such jobs killed in future, declare them with own_process=True and a timeout."

@@ -617,7 +617,7 @@ def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
         yield Reason("running", text % params, blocks=False)
     if lease.cancel_requested:
         text = _("Cancellation requested. The job stops when its code next checks.")
-        yield Reason("cancel_requested", f"{text} {hanging_job_advice()}", blocks=False)
+        yield Reason("cancel_requested", f"{text} {hanging_job_advice(job)}", blocks=False)
 
 
 def _describe_live_lease(lease: Lease, pump: Pump, clock: datetime) -> str:
