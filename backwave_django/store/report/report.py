@@ -205,10 +205,24 @@ def report_in_transaction(
 ) -> ReportedOutcome:
     """Record an atomic job's success in its open transaction; see ``Store.report_in_transaction``.
 
-    If the database refuses a value, this raises. Unlike ``report``, it does not record a failure
-    instead, because the job function's writes would be committed with that failure.
+    If the database refuses the output or the tags, this raises. Unlike ``report``, it does not
+    record a failure instead, because the job function's writes would be committed with it.
     """
     session.database.lock_lease(session, outcome.lease_id, max_wait=max_wait)
+    plain = _with_ascii_evidence(outcome)
+    if plain != outcome:
+        # The database's encoding may lack a character of the log. The savepoint keeps the job's
+        # writes in that case.
+        try:
+            with session.executor.transaction():
+                return _record_one(session, outcome, now=now)
+        except Exception as error:
+            if not is_invalid_value_error(error):
+                raise
+    return _record_one(session, plain, now=now)
+
+
+def _record_one(session: Session, outcome: Outcome, *, now: datetime) -> ReportedOutcome:
     (row,), _clock = record_and_update_dependents(session, [outcome], fence=ANY_LEASE, now=now)
     return row
 

@@ -151,6 +151,13 @@ def in_euros(seconds):
     threading.Event().wait(seconds)  # waits for 5 €
 
 
+@backwave.job("evidence.book_euros", retry=ONCE, atomic=True)
+def book_euros(name, *, returns_sign=False):
+    Group.objects.create(name=name)
+    logger.warning("charging 5 €")
+    return "€" if returns_sign else "EUR"
+
+
 def run_programs():
     programs = [
         subprocess.Popen(["/bin/sleep", "600"], start_new_session=new) for new in (False, True)
