@@ -259,6 +259,11 @@ PRIVATE_NAMES: Final = (
         "uvicorn.server:Server.config",
         "uvicorn.server:Server.handle_exit",
     ),
+    # Django's test runner
+    *_apis_from_paths(
+        "the test harness's run_twice leaves rolled-back mail in the outbox",
+        "django.test.utils._TestState",
+    ),
 )
 
 

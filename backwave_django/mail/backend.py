@@ -97,7 +97,7 @@ class EmailBackend(BaseEmailBackend):
 
     def send_messages(self, email_messages: Sequence[mail.EmailMessage]) -> int:
         """Enqueue the messages that have recipients, and return how many there are."""
-        if send_directly.get() or _is_called_by_log_handler():
+        if must_send_directly():
             return self._send_now(email_messages)
         addressed = [message for message in email_messages if message.recipients()]
         messages = [
@@ -155,6 +155,11 @@ class EmailBackend(BaseEmailBackend):
             self.using, encrypt_if_configured(len(parts)), packed=encrypt_if_configured(summary)
         )
         inputs.store_input(handle.id, parts, now=ports.get_ports().now())
+
+
+def must_send_directly() -> bool:
+    """Return whether the caller's mail is sent at once, without a job."""
+    return send_directly.get() or _is_called_by_log_handler()
 
 
 def _is_called_by_log_handler() -> bool:

@@ -15,6 +15,7 @@ from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
 from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.testing.outbox import collect_queued_mail, remove_from_outbox
 
 End = TypeVar("End", bound=e.AttemptEnded)
 
@@ -66,6 +67,12 @@ class DyingAtomicRunner(AtomicRunner, frozen=True, kw_only=True):
         """See ``AtomicRunner.run``."""
 
         def run_and_die() -> e.ReportableAttemptEnd:
-            return self.deaths.lose_first_success(assignment.job, body())
+            with collect_queued_mail() as queued:
+                ended = body()
+            reported = self.deaths.lose_first_success(assignment.job, ended)
+            if reported is not ended:
+                remove_from_outbox(queued)
+            return reported
 
-        return AtomicRunner.run(self, assignment, run_and_die, failed=failed)
+        attempt = run_and_die if self.deaths.is_enabled else body
+        return AtomicRunner.run(self, assignment, attempt, failed=failed)
