@@ -54,6 +54,9 @@ logger = SafeLogger("backwave")
 #: The owner of saved schedules. No deploy has it, so ``migrate`` of any release leaves them alone.
 _SAVED_SCHEDULE_OWNER: Final = "backwave.save_schedule"
 
+#: The test harness adds a function here, which gets the stored name of each deleted schedule.
+deletion_listeners: Final[list[Callable[[str], None]]] = []
+
 
 class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     """One declared schedule. Default names and the default time zone are added later."""
@@ -308,7 +311,11 @@ def delete_schedule(name: str, /) -> bool:
     stored_name, owner = _get_stored_name_and_owner(name)
     deletion = get_ports().enqueue_store.delete_runtime_schedule(stored_name, owner=owner)
     _raise_if_name_is_taken(name, deletion)
-    return deletion.result is ActionResult.DONE
+    if deletion.result is not ActionResult.DONE:
+        return False
+    for listener in deletion_listeners:
+        listener(stored_name)
+    return True
 
 
 def _get_stored_name_and_owner(name: str) -> tuple[str, str]:

@@ -160,6 +160,7 @@ class Harness:
                 ports.swap_ports(replace(ports.get_ports(), advance=self._advance_until)),
             )
             exits.enter_context(self._mistakes.listen())
+            exits.enter_context(self._store.watch_deletions())
             self._hooks.open()
             exits.callback(self._hooks.close)
             if not is_event_loop_running():  # There, the first run does it, on another thread.

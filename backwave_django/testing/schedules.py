@@ -1,5 +1,7 @@
 """Selects the schedules that run in a harness, and aligns stored rows with its virtual time."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Final
 
@@ -7,6 +9,8 @@ from msgspec.structs import replace
 
 from backwave_django.core.schedules.schedule import DueSchedulesQuery, SchedulePage, ScheduleRow
 from backwave_django.core.schedules.transitions import plan_first_run
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.schedules import deletion_listeners, schedules
 from backwave_django.monitor.next_due import first_schedule_names, has_schedule
 from backwave_django.store.schedules.rows import (
     SELECT_ALL_SCHEDULES,
@@ -42,6 +46,8 @@ class HarnessStore(DatabaseStore):
 
     #: Names of schedules and job names of their job types. ``None`` stands for all.
     chosen: frozenset[str] | None = None
+    #: The names that have matched a schedule, and so are not misspelt even if it is gone.
+    _known_names: frozenset[str] = frozenset()
 
     def load_due_schedules(self, query: DueSchedulesQuery, *, now: datetime) -> SchedulePage:
         """Return the schedules that a pump should examine now, among those the test has chosen."""
@@ -54,11 +60,25 @@ class HarnessStore(DatabaseStore):
         )
         return SchedulePage(schedules=tuple(rows), full=False, clock=self.clock())
 
+    @contextmanager
+    def watch_deletions(self) -> Iterator[None]:
+        """Remember the names of the schedules that code deletes inside the block."""
+        deletion_listeners.append(self._remember_name)
+        try:
+            yield
+        finally:
+            deletion_listeners.remove(self._remember_name)
+
+    def _remember_name(self, name: str) -> None:
+        self._known_names |= {name}
+
     def check_selected_schedules_exist(self) -> None:
-        """Raise ``ValueError`` if the test has chosen a schedule that is not stored."""
+        """Raise ``ValueError`` if a chosen schedule is misspelt, or is declared but not stored."""
         using = self.executor.using
-        for name in sorted(self.chosen or ()):
-            if not has_schedule(name, using=using):
+        for name in sorted(set(self.chosen or ()) - self._known_names):
+            if has_schedule(name, using=using):
+                self._remember_name(name)
+            elif not _is_job_type_without_declared_schedule(name):
                 known = ", ".join(first_schedule_names(using=using)) or "none"
                 raise ValueError(f"schedules={name!r}: no such schedule; stored schedules: {known}")
 
@@ -93,3 +113,9 @@ class HarnessStore(DatabaseStore):
     def has_unfinished_jobs(self) -> bool:
         """Return whether any job is waiting or running."""
         return bool(self.executor.fetch(_SELECT_UNFINISHED_JOB, {}))
+
+
+def _is_job_type_without_declared_schedule(name: str) -> bool:
+    """Return whether ``name`` is a job type whose schedules can only come and go at run time."""
+    is_job_type = registry.declared(name) is not None
+    return is_job_type and all(spec.wire_name != name for spec in schedules.specs())

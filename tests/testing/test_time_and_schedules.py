@@ -139,6 +139,29 @@ def test_unknown_schedule_is_refused():
         Harness(schedules="daily")
 
 
+@pytest.mark.parametrize("chosen", [note, "digest"], ids=["job type", "name"])
+@pytest.mark.parametrize("has_run", [False, True])
+def test_chosen_schedule_may_be_deleted(chosen, has_run):
+    with Harness() as harness:
+        harness.schedules = [chosen]
+        backwave.save_schedule("digest", every=3_600, job=note)
+        if has_run:
+            assert harness.advance(hours=1) == 1
+        backwave.delete_schedule("digest")
+        assert harness.advance(days=1) == 0
+        harness.schedules = ["digets"]
+        backwave.delete_schedule("digets")
+        with pytest.raises(ValueError, match="no such schedule"):
+            harness.advance(days=1)
+
+
+@pytest.mark.usefixtures("stored")
+def test_job_type_whose_declared_schedule_is_not_stored_is_refused():
+    Schedule.objects.all().delete()
+    with Harness(schedules=[other]) as harness, pytest.raises(ValueError, match="no such schedule"):
+        harness.run_until_idle()
+
+
 def test_writes_that_a_pump_would_keep_are_not_lost_silently():
     with Harness(raises=False) as harness:
         catches.enqueue(guarded=False)
