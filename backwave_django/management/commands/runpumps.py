@@ -5,12 +5,11 @@ from __future__ import annotations
 import argparse
 import logging
 import os
-import re
 import socket
 import sys
 import threading
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
 from io import StringIO
@@ -19,8 +18,6 @@ from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
-from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.utils import Error as DatabaseError
 from msgspec.structs import replace
 
 from backwave_django import telemetry
@@ -29,48 +26,47 @@ from backwave_django.api_suggestions import append_flag_suggestions
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import format_settings_help
-from backwave_django.core.durations import MIN_POSITIVE_DURATION, as_duration
-from backwave_django.core.errors import ConfigurationError, InvalidOption, StoreError
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import PumpStopConditions
-from backwave_django.core.settings.validators import integer_validator
-from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
 from backwave_django.logs import FALLBACK_HANDLER, SafeLogger
+from backwave_django.management.worker_checks import (
+    check_environment_and_other_pumps,
+    connect_to_jobs_database,
+    outage_as_command_error,
+    require_migrated_database,
+    validate_max_memory,
+)
+from backwave_django.management.worker_options import (
+    add_arguments,
+    build_plan_from_options,
+    parse_duration,
+)
 from backwave_django.monitor import exports as queries  # noqa: F401 - A deploy may replace the files.
-from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.attempts.setup import import_urlconf
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.descendants import find_descendants
-from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.integrations.celery import keep_frames_of_celery_tasks
 from backwave_django.pumps.limitations import IS_LINUX, SERVER_CHECK_TAG
-from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.notifications import listening_for_hints
-from backwave_django.pumps.node.old_pumps import warn_of_outdated_pumps
 from backwave_django.pumps.node.shutdown import (
     EXIT_DRAINED,
     EXIT_JOBS_ABANDONED,
     log_planned_exit,
     stopping_after,
 )
-from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite
 from backwave_django.pumps.node.terminal import (
-    has_terminal,
     restore_terminal_modes,
     save_terminal_modes,
 )
 from backwave_django.pumps.own_process.client import (
-    ATTEMPT_OPTION,
-    FORKSERVER_OPTION,
     create_own_process_runner,
 )
 from backwave_django.pumps.plans import (
     NodePlan,
-    adapt_plan_to_debugger,
     adapt_plan_to_prefork,
-    plan_node,
 )
 from backwave_django.pumps.pump.dead_pumps import (
     find_dead_pump_pids,
@@ -81,11 +77,11 @@ from backwave_django.pumps.pump.dead_pumps import (
 from backwave_django.pumps.pump.main_thread import MainThread
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 from backwave_django.pumps.sessions.memory_databases import copy_memory_databases_to_files
-from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
+from backwave_django.pumps.supervisor.children import ParentProcess
 from backwave_django.pumps.supervisor.forking import ForkTemplate
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
-from backwave_django.store.opening import default_store, open_pump_store
+from backwave_django.store.opening import open_pump_store
 
 logger = SafeLogger("backwave.pump")
 
@@ -105,13 +101,6 @@ finish within SHUTDOWN_TIMEOUT. Failed jobs do not change the exit code.
 settings of a group, in BACKWAVE["GROUPS"]["NAME"]:
 {format_settings_help(GroupSettings, parent_section=Config)}
 """
-
-INSIDE_TRANSACTION_ERROR: Final = (
-    "runpumps cannot run inside a transaction: its pumps use other connections and would not see "
-    "the jobs that it enqueues. In a test, use TransactionTestCase (pytest: transactional_db), or "
-    "run jobs on the test's own connection with backwave_django.testing.Harness (pytest: "
-    "backwave_harness)."
-)
 
 PID_1_WARNING: Final = (
     "runpumps is process 1, so it misses a SIGTERM while Django starts, and programs that jobs "
@@ -140,106 +129,7 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Declare the options."""
-        parser.add_argument(
-            "--group",
-            action="append",
-            metavar="NAME",
-            help='a worker group of BACKWAVE["GROUPS"]; you can repeat this option '
-            "(default: the group named default, or the only one)",
-        )
-        parser.add_argument(
-            "--processes",
-            type=_parse_positive_int,
-            metavar="N",
-            help="number of processes; each runs all pumps of these groups "
-            "(default: 1, or the size of Celery's prefork pool)",
-        )
-        parser.add_argument(
-            "--queues",
-            metavar="A,B",
-            help="serve only these queues of the chosen groups (default: all of them)",
-        )
-        exit_modes = parser.add_mutually_exclusive_group()
-        exit_modes.add_argument(
-            "--once", action="store_true", help="claim jobs once per pump, finish them, then exit"
-        )
-        exit_modes.add_argument(
-            "--drain",
-            action="store_true",
-            help="run until idle: exit when no job is due or running",
-        )
-        parser.add_argument(
-            "--max-jobs",
-            type=_parse_positive_int,
-            metavar="N",
-            help=(
-                "exit after N attempts per pump; when one pump reaches N, idle pumps exit too "
-                "(default: no limit)"
-            ),
-        )
-        parser.add_argument(
-            "--max-time",
-            type=_parse_duration,
-            metavar="DURATION",
-            help=(
-                "shut down gracefully after this time, such as 50m or 90 (seconds); running jobs "
-                "then have SHUTDOWN_TIMEOUT to finish (default: no limit)"
-            ),
-        )
-        parser.add_argument(
-            "--max-memory",
-            type=_parse_memory_size,
-            metavar="SIZE",
-            help=(
-                "replace a process whose memory exceeds this size, such as 500MB, once its "
-                "running jobs have finished; needs Linux (default: no limit)"
-            ),
-        )
-        self._add_process_arguments(parser)
-
-    def _add_process_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument(
-            "--reload",
-            action="store_true",
-            help=(
-                "restart when code changes, for development; running jobs are interrupted after "
-                "2 s, unless they are at_most_once"
-            ),
-        )
-        parser.add_argument(
-            "--pdb",
-            action="store_true",
-            help=(
-                "open the debugger where a job raises an exception; jobs run one at a time, in "
-                "the worker's own process and without timeouts"
-            ),
-        )
-        parser.add_argument(
-            "--http-bind",
-            type=_parse_bind_address,
-            metavar="HOST:PORT",
-            help=(
-                "serve /livez, /readyz and /metrics at this address, for all processes of this "
-                "command"
-            ),
-        )
-        parser.add_argument(
-            "--dry-run",
-            action="store_true",
-            help="check everything, print what would run, then exit",
-        )
-        parser.add_argument(
-            "--health-file",
-            type=Path,
-            metavar="PATH",
-            help="deprecated, use --http-bind; touch this file every second while healthy",
-        )
-        # The command passes these hidden options to the processes that it starts itself: a child
-        # that runs pumps, the server that forks a process for an attempt, and such an attempt.
-        # Their values are the file descriptors through which the processes communicate.
-        parser.add_argument(CHILD_OPTION, type=int, dest="child_of", help=argparse.SUPPRESS)
-        parser.add_argument(FORKSERVER_OPTION, type=int, help=argparse.SUPPRESS)
-        parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
+        add_arguments(parser)
 
     def execute(self, *args: Any, **options: Any) -> Any:
         """Run the command. A child process skips its parent's warnings, except on reload."""
@@ -264,8 +154,8 @@ class Command(BaseCommand):
         )
         with suppress(ConfigurationError):  # a check reports it, with its id
             config = get_config()
-            _connect_to_jobs_database(config)
-            with _outage_as_command_error(config):
+            connect_to_jobs_database(config)
+            with outage_as_command_error(config):
                 check(tags=[SERVER_CHECK_TAG], databases=[config.database])
         check(*args, **kwargs)
 
@@ -281,12 +171,12 @@ class Command(BaseCommand):
         try:
             config = get_config()
             plan = self._apply_celery_prefork_pool(
-                _build_plan_from_options(config, options), options
+                build_plan_from_options(config, options), options
             )
             if options["health_file"]:
                 warn("runpumps --health-file", "pass --http-bind, and probe /readyz")
                 plan = replace(plan, health_file=Path(options["health_file"]))
-            _require_migrated_database(config)
+            require_migrated_database(config)
             with keep_frames_of_celery_tasks() if plan.is_debugging else nullcontext():
                 code = self._run_plan(plan, config, options)
         except ConfigurationError as error:
@@ -324,8 +214,8 @@ class Command(BaseCommand):
         ):
             if is_given and not options["dry_run"]:
                 self._require_command_line(option)
-        _validate_max_memory(plan, reloads=options["reload"])
-        _check_environment_and_other_pumps(plan, config, processes=options["processes"])
+        validate_max_memory(plan, reloads=options["reload"])
+        check_environment_and_other_pumps(plan, config, processes=options["processes"])
         self._print_plan(plan, config, options)
         if options["dry_run"]:
             return EXIT_DRAINED
@@ -511,7 +401,7 @@ def _start_max_time_timer(
     if isinstance(runner, Reloader):
         raise CommandError("--max-time does not work with --reload: leave one out.")
     # call_command() passes a keyword argument on without parsing it.
-    stack.enter_context(stopping_after(_parse_duration(max_time), runner.drain))
+    stack.enter_context(stopping_after(parse_duration(max_time), runner.drain))
 
 
 def _run_forkserver_or_attempt(descriptor: int, *, attempt: Sequence[int] | None) -> None:
@@ -540,110 +430,6 @@ def _log_to_stderr() -> None:
         log.setLevel(logging.INFO)
 
 
-def _build_plan_from_options(config: Config, options: dict[str, Any]) -> NodePlan:
-    queues = options["queues"]
-    plan = plan_node(
-        config,
-        groups=[
-            match_ignoring_case(name, config.groups) or name
-            for name in options["group"] or _get_default_group_names(config)
-        ],
-        queues=None if queues is None else [*filter(None, map(strip_invisible, queues.split(",")))],
-        stop=PumpStopConditions(
-            when_idle=options["drain"], once=options["once"], max_jobs=options["max_jobs"]
-        ),
-    )
-    if options["pdb"]:
-        plan = adapt_plan_to_debugger(plan)
-        _validate_pdb(options)
-    return replace(plan, max_memory=options["max_memory"])
-
-
-def _validate_pdb(options: dict[str, Any]) -> None:
-    if (options["processes"] or 1) > 1 or options["max_memory"] is not None:
-        raise CommandError("--pdb needs a single process: leave out --processes and --max-memory.")
-    if not has_terminal():
-        raise CommandError(
-            "--pdb needs a terminal, but standard input is not one: run it from a shell, and "
-            "pass -it to docker run or docker exec."
-        )
-
-
-def _get_default_group_names(config: Config) -> Sequence[str]:
-    if "default" in config.groups or len(config.groups) != 1:
-        return ["default"]
-    return list(config.groups)
-
-
-def _require_migrated_database(config: Config) -> None:
-    """Refuse to start without a database that has our tables. Leaves no connection open."""
-    connection = _connect_to_jobs_database(config)
-    if connection.in_atomic_block:
-        raise CommandError(INSIDE_TRANSACTION_ERROR)
-    with _outage_as_command_error(config):
-        missing = find_unapplied(connection)
-    connection.close()  # a supervisor would hold it until it exits
-    if missing:
-        option = "" if config.database == "default" else f" --database {config.database}"
-        raise CommandError(
-            f"Database {config.database!r} has unapplied backwave migrations: "
-            f"run manage.py migrate{option}."
-        )
-
-
-def _validate_max_memory(plan: NodePlan, *, reloads: bool) -> None:
-    """Refuse a ``--max-memory`` that has no effect, or that a new process already exceeds."""
-    if plan.max_memory is None:
-        return
-    if reloads or plan.stop.once:
-        raise CommandError("--max-memory does not work with --reload or --once: leave one out.")
-    current_bytes = memory_bytes()
-    if not current_bytes:
-        raise CommandError("--max-memory needs Linux: use --max-jobs instead.")
-    if current_bytes >= plan.max_memory:
-        is_celery_setting = plan.prefork is not None and plan.prefork.max_memory == plan.max_memory
-        option_name = "worker_max_memory_per_child" if is_celery_setting else "--max-memory"
-        raise CommandError(
-            f"{option_name} is too small: a new process already has {current_bytes // 2**20} MB."
-        )
-
-
-def _check_environment_and_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
-    """Refuse to start on another environment's database, or if pumps would block others.
-
-    Closes the connection afterwards.
-    """
-    with _outage_as_command_error(config):
-        default_store().check_environment(config.environment)
-        warn_of_outdated_pumps()
-        warn_of_connection_limit(plan, config, processes=processes)
-        raise_if_pumps_share_sqlite(plan, processes=processes, using=config.database)
-    connections[config.database].close()
-
-
-def _connect_to_jobs_database(config: Config) -> BaseDatabaseWrapper:
-    """Return an open connection to the jobs' database.
-
-    Raises ``CommandError`` during an outage.
-    """
-    connection = connections[config.database]
-    with _outage_as_command_error(config):
-        connection.ensure_connection()
-    return connection
-
-
-@contextmanager
-def _outage_as_command_error(config: Config) -> Iterator[None]:
-    try:
-        yield
-    except (DatabaseError, StoreError) as error:
-        reason = " ".join(str(error).split())
-        vendor = connections[config.database].vendor
-        raise CommandError(
-            f"Cannot use database {config.database!r} ({vendor}): {reason}"
-        ) from error
-
-
 def _has_lingering_threads() -> bool:
     """Return whether threads are alive that the interpreter would wait for."""
     main = threading.main_thread()
@@ -654,37 +440,3 @@ def _format_queues(queues: Iterable[str], weights: Any) -> str:
     if weights is None:
         return ", ".join(queues)
     return ", ".join(f"{queue} x {weights[queue]}" for queue in queues)
-
-
-def _parse_bind_address(text: str) -> tuple[str, int]:
-    host, _colon, port = strip_invisible(text).rpartition(":")
-    if not host or not port.isdecimal() or int(port) >= 2**16:
-        raise argparse.ArgumentTypeError(f"{text!r} is not valid: use HOST:PORT, 127.0.0.1:9100")
-    return host.strip("[]"), int(port)
-
-
-def _parse_memory_size(text: str) -> int:
-    # This accepts a number and a unit in any case, such as "500M", "500MB" or "1.5 GiB".
-    size_match = re.fullmatch(r"(?ai)(\d{1,9}(?:\.\d{1,9})?)\s*([kmg])i?b?", strip_invisible(text))
-    if size_match is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a size: use a unit, as in 500MB or 2GB")
-    # The unit's position in the string is its power of 1024: 1 for k, 2 for m and 3 for g.
-    return int(float(size_match[1]) * 1024 ** " kmg".index(size_match[2].lower()))
-
-
-def _parse_duration(value: object) -> timedelta:
-    try:
-        return as_duration(value, option="duration", minimum=MIN_POSITIVE_DURATION)
-    except InvalidOption as error:
-        raise argparse.ArgumentTypeError(
-            f"{value!r} is not valid: use a duration above zero, such as 90 (seconds), 50m or 4h"
-        ) from error
-
-
-def _parse_positive_int(text: str) -> int:
-    try:
-        return integer_validator()(text, "count")
-    except InvalidOption as error:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not valid: use an integer, 1 or more"
-        ) from error

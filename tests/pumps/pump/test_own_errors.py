@@ -68,7 +68,7 @@ class Injector:
     """Notes the calls that our code makes, also into C. Raises ``OSError`` in place of one."""
 
     def __init__(self, kind="plain"):
-        self.roots = {"_PumpLoop._process_event"} if kind == "pump" else ROOTS
+        self.roots = {"PumpLoop._process_event"} if kind == "pump" else ROOTS
         self.seen, self.target, self.has_struck = {}, None, False
 
     def __call__(self, frame, event, function):
