@@ -1,6 +1,6 @@
 import pytest
 
-from backwave_django.pumps.pump.workers import Workers
+from backwave_django.pumps.pump.dispatcher import Dispatcher
 from tests.support.pumps.shared_state import BEGUN, GO, SEEN
 
 
@@ -16,11 +16,11 @@ def _reset_shared_state():
 @pytest.fixture
 def _timeout_once_begun(monkeypatch):
     """Let a short timeout wait for ``BEGUN``, because a late worker would skip the job function."""
-    check = Workers.check_overdue_attempts
+    check = Dispatcher.check_overdue_attempts
 
-    def check_once_begun(workers, lease_ids, *, now):
+    def check_once_begun(dispatcher, lease_ids, *, now):
         if lease_ids:
             BEGUN.wait(30)
-        return check(workers, lease_ids, now=now)
+        return check(dispatcher, lease_ids, now=now)
 
-    monkeypatch.setattr(Workers, "check_overdue_attempts", check_once_begun)
+    monkeypatch.setattr(Dispatcher, "check_overdue_attempts", check_once_begun)

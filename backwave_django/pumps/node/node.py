@@ -54,11 +54,11 @@ from backwave_django.pumps.node.systemd import StatusReporter, SystemdNotifier
 from backwave_django.pumps.own_process.client import OwnProcessRunner
 from backwave_django.pumps.plans import NodePlan, build_driver_config, pump_info
 from backwave_django.pumps.pump.dead_pumps import dead_pumps, has_lost_jobs
+from backwave_django.pumps.pump.dispatcher import Dispatcher
 from backwave_django.pumps.pump.inbox import Inbox
-from backwave_django.pumps.pump.main_thread import MainThread, MainThreadWorker
+from backwave_django.pumps.pump.main_thread import MainThread, MainThreadDispatcher
 from backwave_django.pumps.pump.pump import Pump
 from backwave_django.pumps.pump.store_client import PumpStore
-from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger, AttemptObserver
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.deferred_writes import DeferredWrites
@@ -416,7 +416,9 @@ class Node:
             loops=self._loops,
             ended=self._ended_pumps.put,
             on_first_connect=_sync_schedules_at_start if is_first else None,
-            new_workers=Workers if main_thread is None else partial(MainThreadWorker, main_thread),
+            new_dispatcher=Dispatcher
+            if main_thread is None
+            else partial(MainThreadDispatcher, main_thread),
         )
 
     def _open_pump_store(self, group: GroupSettings) -> PumpStore:

@@ -6,9 +6,9 @@ The process exits as soon as its jobs have ended. Otherwise, with T for ``SHUTDO
 ========  ==========================================================================================
 0         Pumps stop claiming, and jobs see that the worker is stopping.
 T - 2 s   Jobs are cancelled (``DRAIN_CANCEL_LEAD_TIME``). A job's own process is killed from a
-          second later (``own_process.client``).
+          second later (``own_process.stopping``).
 T         Pumps release the jobs that still run, except exclusive ones, and give them half a second
-          more to end (``pump.pump``).
+          more to end (``pump.thread``).
 T + 1 s   A pump gives up on outcomes that the database has not taken (``EXIT_GRACE``).
 T + 3 s   The node gives up on a pump that is stuck in a database call (``_PUMP_STUCK_AFTER``). It
           checks once per second, so it can be up to 2 s late.

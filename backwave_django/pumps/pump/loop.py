@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -25,19 +25,16 @@ from backwave_django.core.lifecycle.outcomes import Outcome, ReportStatus
 from backwave_django.core.lifecycle.shutdowns import SILENCE_OF_KILLED_PUMP
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.pump.dispatcher import Dispatcher
+from backwave_django.pumps.pump.state import PumpState
 from backwave_django.pumps.pump.store_client import (
     ReportAndClaim,
     StoreClient,
     extract_lost_lease_ids,
     merge_reports_with_claims,
 )
-from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
 from backwave_django.pumps.retries import is_final_timeout
-
-if TYPE_CHECKING:
-    from backwave_django.pumps.pump.pump import Pump
 
 job_logger = SafeLogger("backwave.job")
 
@@ -56,17 +53,29 @@ _PendingWork: TypeAlias = c.Command | ReportAndClaim | e.Claimed | e.StoreFaulte
 
 
 class PumpLoop:
-    """A pump's main loop: it feeds events to the ``Driver`` and runs the resulting commands."""
+    """Feeds events to the ``Driver`` and runs the resulting commands, on the pump's thread.
 
-    def __init__(self, *, pump: Pump, client: StoreClient, workers: Workers, clock: Clock) -> None:
+    ``end`` is called with the command that stops the pump.
+    """
+
+    def __init__(
+        self,
+        pump: PumpState,
+        *,
+        client: StoreClient,
+        dispatcher: Dispatcher,
+        end: Callable[[c.Halt | c.Exit], object],
+    ) -> None:
         self._pump = pump
         self._inbox = pump.inbox
         self._health = pump.health_tracker
         self._client = client
-        self._workers = workers
-        self._clock = clock
-        self._driver = pump.driver = Driver(pump.config, now=clock.now())
-        self._recorder = pump.recorder = FlightRecorder(self._driver)
+        self._dispatcher = dispatcher
+        self._assignments = pump.assignments
+        self._end = end
+        self._clock = pump.clock
+        self._driver = pump.driver = Driver(pump.config, now=pump.clock.now())
+        self.recorder = FlightRecorder(self._driver)
         self._pending: deque[_PendingWork] = deque()
         #: The leases that the last report has ended.
         self._last_reported_leases: frozenset[UUID] = frozenset()
@@ -83,7 +92,7 @@ class PumpLoop:
         self._run_pending_commands()
         while self._is_running():
             events = e.merge_events(self._inbox.take() or self._wait_for_events())
-            for event in (*self._workers.collect_pending_events(), *events):
+            for event in (*self._dispatcher.collect_pending_events(), *events):
                 self._process_event(event)
                 if not self._is_running():
                     return
@@ -100,7 +109,7 @@ class PumpLoop:
         # any, the sleep is cut into pieces, and they are checked in between.
         while True:
             until_deadline = self._seconds_until(self._driver.wake_at)
-            until_stall_check = self._workers.lift_limits_if_stalled()
+            until_stall_check = self._dispatcher.lift_limits_if_stalled()
             wanted_events = self._driver.ends_before_report or 1
             if until_stall_check is None or until_stall_check >= until_deadline:
                 self._inbox.sleep(seconds=until_deadline, at_least=wanted_events)
@@ -134,11 +143,11 @@ class PumpLoop:
         # at all, so the driver must hear of that first.
         if timeout_at is not None and timeout_at <= now:
             overdue = self._driver.find_overdue_leases(now=now)
-            if corrections := self._workers.check_overdue_attempts(overdue, now=now):
-                self._queue_first(self._recorder.step(corrections, now=now))
+            if corrections := self._dispatcher.check_overdue_attempts(overdue, now=now):
+                self._queue_first(self.recorder.step(corrections, now=now))
                 if self._driver.has_stopped:
                     return
-        if commands := self._recorder.step(event, now=now):
+        if commands := self.recorder.step(event, now=now):
             self._queue_first(commands)
 
     def _queue_first(self, commands: Sequence[c.Command]) -> None:
@@ -152,7 +161,7 @@ class PumpLoop:
 
     def _execute_command(self, command: _PendingWork) -> None:
         # A run of database calls can take long, and held-back jobs must not wait for its end.
-        self._workers.lift_limits_if_stalled()
+        self._dispatcher.lift_limits_if_stalled()
         # A job may hold the lock that the store waits for, and only its timeout would end that.
         timeout_at = self._driver.timeout_at
         seconds = None if timeout_at is None else self._seconds_until(timeout_at)
@@ -167,10 +176,10 @@ class PumpLoop:
             case e.Claimed() | e.StoreFaulted():
                 self._handle_store_result(command)
             case c.Execute():
-                self._workers.execute(command, config=self._driver.config)
+                self._dispatcher.execute(command, config=self._driver.config)
             case c.Halt() | c.Exit():
                 self._pending.clear()
-                self._pump.end(command, client=self._client)
+                self._end(command)
             case (
                 c.AnswerPermit()
                 | c.SignalStopping()
@@ -207,7 +216,7 @@ class PumpLoop:
         """
         has_lock = self._client.store.may_hold_shutdown_lock()
         self._takeover_at = seen_at + SILENCE_OF_KILLED_PUMP if has_lock else None
-        self._workers.expect_takeover(self._takeover_at)
+        self._dispatcher.expect_takeover(self._takeover_at)
 
     def _log_dead_letters_of_shutdown(
         self, outcomes: Iterable[Outcome], result: ReportResult
@@ -216,9 +225,8 @@ class PumpLoop:
         for outcome in outcomes:
             if outcome.is_interruption and outcome.lease_id in dead:
                 self._pump.dead_lettered_by_shutdown.add(outcome.job_id)
-                workers = self._workers
-                lease_id = outcome.lease_id
-                job = workers.get_running_job(lease_id) or workers.find_recently_ended_job(lease_id)
+                job = self._assignments.get_running_job(outcome.lease_id)
+                job = job or self._assignments.find_recently_ended_job(outcome.lease_id)
                 must_not_restart = job and job.at_most_once and outcome.is_blamed
                 job_logger.warning(
                     "job %s was dead-lettered at the shutdown, because %s",
@@ -229,7 +237,7 @@ class PumpLoop:
     def _record_renewed_leases(self, result: HeartbeatResult, *, sent_at: datetime) -> None:
         renewed = [r.lease_id for r in result.renewals if r.health is RenewalStatus.RENEWED]
         until = sent_at + self._pump.info.lease_duration
-        self._workers.record_lease_renewals(renewed, until=until)
+        self._dispatcher.record_lease_renewals(renewed, until=until)
 
     def _handle_store_result(self, event: e.Event) -> None:
         """Pass the result of a database call to the pump's ``Driver``.
@@ -251,7 +259,7 @@ class PumpLoop:
             # A heartbeat sent with a report no longer finds the leases that the report ended.
             if lease_id not in self._last_reported_leases:
                 message = "lost its lease before its result was confirmed; it may run again"
-                self._log_job_warning(self._workers.find_recently_ended_job(lease_id), message)
+                self._log_job_warning(self._assignments.find_recently_ended_job(lease_id), message)
         if self._health.has_recovered():
             # Health checks would call the pump degraded until its next heartbeat. Nothing was
             # cancelled, but the only effect of this event is that the driver sends a heartbeat now.
@@ -259,37 +267,36 @@ class PumpLoop:
         self._step_driver(event)
 
     def _signal_workers(self, command: c.AttemptCommand) -> None:
-        workers = self._workers
         match command:
             case c.AnswerPermit(lease_id=lease_id, window=window):
-                workers.answer_permit(lease_id, window)
+                self._dispatcher.answer_permit(lease_id, window)
             case c.SignalStopping(max_wait=max_wait):
                 self._health.draining = True
-                workers.signal_shutdown_to_all(max_wait)
+                self._dispatcher.signal_shutdown_to_all(max_wait)
             case c.SignalCancel(lease_id=lease_id, reason=reason):
-                workers.cancel(lease_id, reason)
+                self._dispatcher.cancel(lease_id, reason)
             case c.AbandonAttempt(lease_id=lease_id):
                 self._log_job_warning(
-                    workers.get_running_job(lease_id),
+                    self._assignments.get_running_job(lease_id),
                     "lost its lease; its result will be discarded",
                 )
-                workers.abandon(lease_id)
+                self._dispatcher.abandon(lease_id)
             case c.ReplaceSlot(lease_id=lease_id):
                 message = "did not stop; a new worker takes its slot"
-                if alias := workers.evidence.find_own_transaction(lease_id):
+                if alias := self._pump.evidence.find_own_transaction(lease_id):
                     message += f", but {_OPEN_TRANSACTION_MESSAGE % alias}"
                 self._log_job_warning(
-                    workers.get_running_job(lease_id), message, has_timed_out=True
+                    self._assignments.get_running_job(lease_id), message, has_timed_out=True
                 )
-                workers.replace_stuck_thread(lease_id)
+                self._dispatcher.replace_stuck_thread(lease_id)
             case c.WarnOfOverlap(lease_id=lease_id):
                 self._warn_of_overlap(lease_id)
 
     def _warn_of_overlap(self, lease_id: UUID) -> None:
-        if (job := self._workers.get_running_job(lease_id)) is None:
+        if (job := self._assignments.get_running_job(lease_id)) is None:
             return
         extra = job_log_fields(job, pump=self._pump.info)
-        if alias := self._workers.evidence.find_own_transaction(lease_id):
+        if alias := self._pump.evidence.find_own_transaction(lease_id):
             message = (
                 "job %s (%s) is still running LEASE_DURATION after its timeout, and "
                 f"{_OPEN_TRANSACTION_MESSAGE}; its retry or the next job may wait for those locks, "

@@ -9,6 +9,7 @@ import faulthandler
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from queue import SimpleQueue
 from typing import Any, Final
 from uuid import UUID
@@ -16,10 +17,10 @@ from uuid import UUID
 from backwave_django.core.bounds import TIMEOUT_GRACE_PERIOD
 from backwave_django.core.driver.commands import CancelReason, Execute
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.driver.events import AttemptEnded, FinishRequested
-from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.core.driver.events import FinishRequested
 from backwave_django.pumps.attempts.interruption import interrupt_system_calls
-from backwave_django.pumps.pump.workers import Workers
+from backwave_django.pumps.pump.dispatcher import Dispatcher
+from backwave_django.pumps.pump.state import PumpState
 from backwave_django.pumps.sessions.connections import close_connections
 
 #: How long the main thread may take to return from a job after its pump has stopped.
@@ -64,25 +65,38 @@ class MainThread:
                 self._exit_now()
 
 
-class MainThreadWorker(Workers):
-    """The only worker of a pump whose jobs run on the main thread."""
+class _FreezeTimer:
+    """Ends the process if a job freezes it. The pump starts the timer, and the worker stops it."""
 
-    def __init__(self, main: MainThread, **options: Any) -> None:
-        super().__init__(**options)
-        assert self._size == 1, "a process has one main thread"
+    def __init__(self) -> None:
+        self._is_running = False
+
+    def start(self, delay: timedelta) -> None:
+        # This timer is written in C, so it works while the job holds the interpreter lock.
+        faulthandler.dump_traceback_later(delay.total_seconds(), exit=True, file=2)
+        self._is_running = True
+
+    def stop(self) -> None:
+        if self._is_running:
+            self._is_running = False
+            faulthandler.cancel_dump_traceback_later()
+
+
+class MainThreadDispatcher(Dispatcher):
+    """The dispatcher of a pump whose only worker is the main thread."""
+
+    def __init__(self, main: MainThread, pump: PumpState, **options: Any) -> None:
+        assert pump.config.pool_size == 1, "a process has one main thread"
         self._main_thread = main
-        self._has_deadline = False
+        self._freeze_timer = _FreezeTimer()
+        super().__init__(pump, on_attempt_end=self._freeze_timer.stop, **options)
 
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
         """Start a job, with a timer that ends the process if it freezes past its timeout."""
         (job,) = command.jobs
         timeout = None if command.own_process else config.resolve_timeout(job)
         if timeout is not None:
-            # This timer is written in C, so it works while the job holds the interpreter lock.
-            faulthandler.dump_traceback_later(
-                (timeout + TIMEOUT_GRACE_PERIOD).total_seconds(), exit=True, file=2
-            )
-            self._has_deadline = True
+            self._freeze_timer.start(timeout + TIMEOUT_GRACE_PERIOD)
         super().execute(command, config=config)
 
     def cancel(self, lease_id: UUID, reason: CancelReason) -> None:
@@ -92,18 +106,12 @@ class MainThreadWorker(Workers):
         # Only a job in its own process has ``start_timeout``, and such a job does not occupy the
         # main thread for good.
         if is_discarded and assignment is not None and assignment.start_timeout is None:
-            self._inbox.put(FinishRequested(when_idle=False))
+            self._pump.inbox.put(FinishRequested(when_idle=False))
         super().cancel(lease_id, reason)
 
     def close(self) -> None:
         """Make the main thread leave its worker loop after the current job."""
         self._work_queue.put([None] * len(self._threads))
-
-    def _finish_attempt(self, assignment: Assignment, event: AttemptEnded) -> None:
-        if self._has_deadline:
-            self._has_deadline = False
-            faulthandler.cancel_dump_traceback_later()
-        super()._finish_attempt(assignment, event)
 
     def _start_thread(self, work: Callable[[], object]) -> threading.Thread:
         self._main_thread.start(work)

@@ -16,7 +16,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django.models import Job, Lease
 from backwave_django.pumps.own_process.client import OwnProcessRunner
-from backwave_django.pumps.pump.workers import Workers
+from backwave_django.pumps.pump.workers import Worker
 from backwave_django.switch_interval import short_switch_interval
 from tests.support.pumps.running import RunningNode
 from tests.support.scale import SCALE
@@ -30,13 +30,13 @@ PACKAGE = str(Path(backwave.__file__).parent)
 ONCE = backwave.Retry(max_attempts=1)
 #: The functions below which a job is on its way from a claim to a report.
 ROOTS = {
-    "Workers.execute",
-    "Workers._run_worker_loop",
-    "Workers._run_async_attempt",
+    "Dispatcher.execute",
+    "Worker.run_queued_jobs",
+    "Worker.run_async_job",
     "EventLoop._create_attempt_tasks",
 }
 #: These run between jobs, or after the last one.
-IDLE = {"Workers._wait_for_assignment", "Workers._halt_pump", "BaseConnectionHandler.close_all"}
+IDLE = {"Worker._wait_for_assignment", "Worker.halt_pump", "BaseConnectionHandler.close_all"}
 
 
 @backwave.job("errors.plain", retry=ONCE)
@@ -185,8 +185,8 @@ def test_injection_catches_a_worker_that_dies_in_silence(processes, monkeypatch)
 
     tracer = Injector()
     attempt(plain, tracer, processes)
-    monkeypatch.setattr(Workers, "_log_and_build_lost_event", die)
-    monkeypatch.setattr(Workers, "_halt_pump", die)
+    monkeypatch.setattr(Worker, "_log_and_build_lost_event", die)
+    monkeypatch.setattr(Worker, "halt_pump", die)
     injector = Injector()
     injector.target = next(
         call for call in tracer.seen if call[2] == "AttemptRunner._run_on_this_thread"
