@@ -71,16 +71,23 @@ class _Call(Struct, frozen=True):
     taken: threading.Lock = field(default_factory=threading.Lock)
 
 
+class _WriterState(Struct):
+    """What the callers share with the writer's thread."""
+
+    #: ``None`` ends the thread's wait for a call.
+    calls: SimpleQueue[_Call | None] = field(default_factory=SimpleQueue)
+    #: Held by the thread that is serving the calls.
+    running: threading.Lock = field(default_factory=threading.Lock)
+    #: While the thread is connecting, the time after which callers may withdraw.
+    connection_due_at: float = math.inf
+
+
 class ExpenseWriter:
-    """Commits expenses for any number of threads."""
+    """The callers' side, which hands expenses to the writer's thread. Safe from any thread."""
 
     def __init__(self) -> None:
-        #: ``None`` ends the thread's wait for a call.
-        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
-        self._running = threading.Lock()
-        #: While the thread is connecting, the time after which callers may withdraw.
-        self._connection_due_at = math.inf
-        self._is_failing = self._is_closing = False
+        self._state = _WriterState()
+        self._thread = _WriterThread(self._state)
 
     def commit(self, expense: Expense, *, may_withdraw: bool) -> bool:
         """Return true once ``expense`` is committed. It still counts if the caller is interrupted.
@@ -89,11 +96,13 @@ class ExpenseWriter:
         session. Raises ``InvalidOption`` and ``StoreError``.
         """
         call = _Call(expense, lock_pauses(expense.key))
-        self._calls.put(call)
+        self._state.calls.put(call)
         while True:
-            if not self._running.locked():
-                threading.Thread(target=self._run, name="backwave-spend", daemon=True).start()
-            is_late = time.perf_counter() > self._connection_due_at
+            if not self._state.running.locked():
+                threading.Thread(
+                    target=self._thread.run, name="backwave-spend", daemon=True
+                ).start()
+            is_late = time.perf_counter() > self._state.connection_due_at
             if may_withdraw and is_late and call.taken.acquire(blocking=False):
                 return False
             with suppress(Empty):
@@ -103,16 +112,24 @@ class ExpenseWriter:
 
     def close(self) -> None:
         """Have the thread close its connection once it is idle. A later call opens another."""
-        if self._running.locked():
-            self._calls.put(None)
+        if self._state.running.locked():
+            self._state.calls.put(None)
 
-    def _run(self) -> None:
+
+class _WriterThread:
+    """What the writer's thread does. It ends when it is idle, and the next call starts another."""
+
+    def __init__(self, state: _WriterState) -> None:
+        self._state = state
+        self._is_failing = self._is_closing = False
+
+    def run(self) -> None:
         # A call that arrives while this thread is closing its connection starts no other thread.
-        while not self._calls.empty() and self._running.acquire(blocking=False):
+        while not self._state.calls.empty() and self._state.running.acquire(blocking=False):
             try:
                 self._serve_until_idle()
             finally:
-                self._running.release()
+                self._state.running.release()
                 connections.close_all()
 
     def _serve_until_idle(self) -> None:
@@ -127,11 +144,11 @@ class ExpenseWriter:
                     has_written = True
         except Exception as error:  # The callers raise it.
             if has_written and isinstance(error, StoreUnavailable):
-                # The server may only have closed an idle session. ``_run`` opens another for these
+                # The server may only have closed an idle session. ``run`` opens another for these
                 # calls, and their callers can withdraw again if that takes too long.
                 for call in calls:
                     call.taken.release()
-                    self._calls.put(call)
+                    self._state.calls.put(call)
                 return
             if not self._is_failing:
                 logger.warning("ctx.spend() could not commit on its own connection: %s", error)
@@ -144,18 +161,18 @@ class ExpenseWriter:
 
     @translate_errors
     def _wait_for_session(self, store: PumpStore) -> None:
-        self._connection_due_at = time.perf_counter() + _MAX_CONNECT_SECONDS
+        self._state.connection_due_at = time.perf_counter() + _MAX_CONNECT_SECONDS
         try:
             store.clock()
         finally:
-            self._connection_due_at = math.inf
+            self._state.connection_due_at = math.inf
 
     def _take_calls(self, *, timeout: float) -> list[_Call]:
         """Wait up to ``timeout`` for a call, and return all queued calls that are not withdrawn."""
         calls: list[_Call] = []
         with suppress(Empty):
             while True:
-                call = self._calls.get(timeout=0 if calls or self._is_closing else timeout)
+                call = self._state.calls.get(timeout=0 if calls or self._is_closing else timeout)
                 self._is_closing = call is None
                 if call is not None and call.taken.acquire(blocking=False):
                     calls.append(call)

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
+from msgspec import Struct
+
 from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import (
@@ -41,100 +43,26 @@ _CLOSE_TIMEOUT_SECONDS: Final = 2.0
 _ASYNCIO_PATHS: Final = (str(Path(asyncio.__file__).parent), selectors.__file__)
 
 
-class EventLoop:
-    """One event loop on a daemon thread, for the attempts of any number of pumps."""
+class _LoopState(Struct):
+    """What the thread of an event loop shares with other threads."""
 
-    def __init__(self, name: str) -> None:
-        self._loop = asyncio.new_event_loop()
-        self._loop.set_task_factory(make_task)
-        self._loop.set_default_executor(
-            _ConnectionClosingExecutor(_DEFAULT_EXECUTOR_THREADS, thread_name_prefix=f"{name}-call")
-        )
-        self._attempts: set[AttemptTasks] = set()
-        self._is_closing = False
-        self._heartbeat_at = self._warned_at = time.perf_counter()
-        self._thread = threading.Thread(target=self._run_until_closed, name=name, daemon=True)
-        self._thread.start()
+    #: The loop's thread writes these two.
+    attempts: set[AttemptTasks]
+    heartbeat_at: float
+    #: The thread that closes the loop writes this.
+    is_closing: bool = False
 
-    def begin(
-        self,
-        attempts: _AttemptCoroutines,
-        *,
-        failed: Callable[[BaseException], object] | None = None,
-    ) -> None:
-        """Start each attempt as a task on the event loop. Safe to call from any thread.
 
-        ``failed`` gets the error if a task cannot start, raises, or is cancelled before it starts.
-        """
-        self._loop.call_soon_threadsafe(self._create_attempt_tasks, attempts, failed or _raise)
+class _LoopThread:
+    """What the thread of an event loop does. No other thread calls its methods."""
 
-    @property
-    def blocked_for(self) -> float:
-        """How many seconds the loop has been blocked, or 0 if it is running."""
-        overdue_seconds = time.perf_counter() - self._heartbeat_at - _HEARTBEAT_INTERVAL_SECONDS
-        return overdue_seconds if overdue_seconds > _BLOCKED_AFTER_SECONDS else 0.0
+    def __init__(self, loop: asyncio.AbstractEventLoop, state: _LoopState) -> None:
+        self._loop = loop
+        self._state = state
 
-    def warn_if_blocked(self) -> None:
-        """Log which job blocks the loop and at which line, once for each blockage."""
-        seconds = self.blocked_for
-        heartbeat_at = self._heartbeat_at
-        # ``_warned_at`` is the loop's last heartbeat before the blockage that we have last logged.
-        if not seconds or heartbeat_at == self._warned_at:
-            return
-        task = asyncio.current_task(self._loop)
-        if can_read_frames():
-            location = _describe_blocking_frame(read_thread(self._thread.ident))
-        else:
-            location = "its line is unknown without the GIL" if task else ""
-        if not location:
-            return  # the loop is idle: the whole process was suspended
-        self._warned_at = heartbeat_at
-        for tasks_of_attempt in tuple(self._attempts):
-            if task in tasks_of_attempt.all():
-                message = "has blocked the event loop for %.1f s: %s"
-                tasks_of_attempt.log(logging.WARNING, message, seconds, location)
-                return
-        logger.warning("a callback has blocked the event loop for %.1f s: %s", seconds, location)
-
-    def close(self) -> None:
-        """Stop the loop and cancel its tasks. A blocked loop ends only with the process."""
-        self._is_closing = True
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(_CLOSE_TIMEOUT_SECONDS)
-
-    def _create_attempt_tasks(
-        self, attempts: _AttemptCoroutines, failed: Callable[[BaseException], object]
-    ) -> None:
-        try:
-            for tasks_of_attempt, run in attempts:
-                name = f"job {tasks_of_attempt.job.job_id} ({tasks_of_attempt.job.wire_name})"
-                context = tasks_of_attempt.context()
-                task = self._loop.create_task(run(), name=name, context=context)
-                self._attempts.add(tasks_of_attempt)
-                task.add_done_callback(
-                    partial(self._on_attempt_task_done, tasks_of_attempt, failed)
-                )
-        except Exception as error:
-            failed(error)
-
-    def _on_attempt_task_done(
-        self,
-        tasks_of_attempt: AttemptTasks,
-        failed: Callable[[BaseException], object],
-        task: asyncio.Task[None],
-    ) -> None:
-        self._attempts.discard(tasks_of_attempt)
-        error = asyncio.CancelledError() if task.cancelled() else task.exception()
-        if error is not None and not self._is_closing:
-            failed(error)
-
-    def _record_loop_heartbeat(self) -> None:
-        self._heartbeat_at = time.perf_counter()
-        self._loop.call_later(_HEARTBEAT_INTERVAL_SECONDS, self._record_loop_heartbeat)
-
-    def _run_until_closed(self) -> None:
+    def run_until_closed(self) -> None:
         self._loop.call_soon(self._record_loop_heartbeat)
-        while not self._is_closing:
+        while not self._state.is_closing:
             try:
                 self._loop.run_forever()
             except BaseException:  # SystemExit of a task that a job function has started
@@ -148,6 +76,104 @@ class EventLoop:
             self._loop.run_until_complete(asyncio.wait(tasks, timeout=_CLOSE_TIMEOUT_SECONDS / 2))
         self._loop.run_until_complete(self._loop.shutdown_asyncgens())
         self._loop.close()
+
+    def create_attempt_tasks(
+        self, attempts: _AttemptCoroutines, failed: Callable[[BaseException], object]
+    ) -> None:
+        try:
+            for tasks_of_attempt, run in attempts:
+                name = f"job {tasks_of_attempt.job.job_id} ({tasks_of_attempt.job.wire_name})"
+                context = tasks_of_attempt.context()
+                task = self._loop.create_task(run(), name=name, context=context)
+                self._state.attempts.add(tasks_of_attempt)
+                task.add_done_callback(
+                    partial(self._on_attempt_task_done, tasks_of_attempt, failed)
+                )
+        except Exception as error:
+            failed(error)
+
+    def _on_attempt_task_done(
+        self,
+        tasks_of_attempt: AttemptTasks,
+        failed: Callable[[BaseException], object],
+        task: asyncio.Task[None],
+    ) -> None:
+        self._state.attempts.discard(tasks_of_attempt)
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        if error is not None and not self._state.is_closing:
+            failed(error)
+
+    def _record_loop_heartbeat(self) -> None:
+        self._state.heartbeat_at = time.perf_counter()
+        self._loop.call_later(_HEARTBEAT_INTERVAL_SECONDS, self._record_loop_heartbeat)
+
+
+class EventLoop:
+    """The handle that pumps and their node have on an event loop, which runs on a daemon thread."""
+
+    def __init__(self, name: str) -> None:
+        self._loop = asyncio.new_event_loop()
+        self._loop.set_task_factory(make_task)
+        self._loop.set_default_executor(
+            _ConnectionClosingExecutor(_DEFAULT_EXECUTOR_THREADS, thread_name_prefix=f"{name}-call")
+        )
+        self._warned_at = time.perf_counter()
+        self._state = _LoopState(attempts=set(), heartbeat_at=self._warned_at)
+        self._loop_thread = _LoopThread(self._loop, self._state)
+        self._thread = threading.Thread(
+            target=self._loop_thread.run_until_closed, name=name, daemon=True
+        )
+        self._thread.start()
+
+    def begin(
+        self,
+        attempts: _AttemptCoroutines,
+        *,
+        failed: Callable[[BaseException], object] | None = None,
+    ) -> None:
+        """Start each attempt as a task on the event loop. Safe to call from any thread.
+
+        ``failed`` gets the error if a task cannot start, raises, or is cancelled before it starts.
+        """
+        self._loop.call_soon_threadsafe(
+            self._loop_thread.create_attempt_tasks, attempts, failed or _raise
+        )
+
+    @property
+    def blocked_for(self) -> float:
+        """How many seconds the loop has been blocked, or 0 if it is running."""
+        overdue_seconds = (
+            time.perf_counter() - self._state.heartbeat_at - _HEARTBEAT_INTERVAL_SECONDS
+        )
+        return overdue_seconds if overdue_seconds > _BLOCKED_AFTER_SECONDS else 0.0
+
+    def warn_if_blocked(self) -> None:
+        """Log which job blocks the loop and at which line, once for each blockage."""
+        seconds = self.blocked_for
+        heartbeat_at = self._state.heartbeat_at
+        # ``_warned_at`` is the loop's last heartbeat before the blockage that we have last logged.
+        if not seconds or heartbeat_at == self._warned_at:
+            return
+        task = asyncio.current_task(self._loop)
+        if can_read_frames():
+            location = _describe_blocking_frame(read_thread(self._thread.ident))
+        else:
+            location = "its line is unknown without the GIL" if task else ""
+        if not location:
+            return  # the loop is idle: the whole process was suspended
+        self._warned_at = heartbeat_at
+        for tasks_of_attempt in tuple(self._state.attempts):
+            if task in tasks_of_attempt.all():
+                message = "has blocked the event loop for %.1f s: %s"
+                tasks_of_attempt.log(logging.WARNING, message, seconds, location)
+                return
+        logger.warning("a callback has blocked the event loop for %.1f s: %s", seconds, location)
+
+    def close(self) -> None:
+        """Stop the loop and cancel its tasks. A blocked loop ends only with the process."""
+        self._state.is_closing = True
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join(_CLOSE_TIMEOUT_SECONDS)
 
 
 class EventLoops:

@@ -33,7 +33,7 @@ ROOTS = {
     "Dispatcher.execute",
     "Worker.run_queued_jobs",
     "Worker.run_async_job",
-    "EventLoop._create_attempt_tasks",
+    "_LoopThread.create_attempt_tasks",
 }
 #: These run between jobs, or after the last one.
 IDLE = {"Worker._wait_for_assignment", "Worker.halt_pump", "BaseConnectionHandler.close_all"}
