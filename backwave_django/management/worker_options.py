@@ -21,7 +21,7 @@ from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.pumps.node.terminal import (
     has_terminal,
 )
-from backwave_django.pumps.own_process.client import (
+from backwave_django.pumps.own_process.launcher import (
     ATTEMPT_OPTION,
     FORKSERVER_OPTION,
 )

@@ -48,8 +48,8 @@ from backwave_django.pumps.forks import default_sigterm_in_forks
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.pumps.limitations import IS_LINUX
+from backwave_django.pumps.own_process.process import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job, encode_end_event
-from backwave_django.pumps.own_process.watcher import database_addresses
 from backwave_django.pumps.reporting.journal import JournalWriter
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections

@@ -34,10 +34,10 @@ from backwave_django.conf import get_config
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.child import load_project, run_and_exit
-from backwave_django.pumps.own_process.client import ATTEMPT_OPTION
+from backwave_django.pumps.own_process.launcher import ATTEMPT_OPTION
+from backwave_django.pumps.own_process.process import kill_group
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.own_process.stopping import ABORT_REQUEST
-from backwave_django.pumps.own_process.watcher import kill_group
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
 logger = SafeLogger("backwave.pump")

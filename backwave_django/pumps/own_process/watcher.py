@@ -3,18 +3,11 @@
 from __future__ import annotations
 
 import logging
-import os
 import selectors
 import signal
-import socket
 import threading
-import time
-from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, Final
-
-from django.conf import settings
-from django.db import connections
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
@@ -27,7 +20,8 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import STILL_WAITING, Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.own_process.evidence import RelayedEvidence
-from backwave_django.pumps.own_process.protocol import Channel, decode_end_event
+from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
+from backwave_django.pumps.own_process.protocol import decode_end_event
 from backwave_django.pumps.own_process.stopping import ProcessStopper
 from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
 from backwave_django.pumps.reporting.progress import ProgressBuffer
@@ -37,51 +31,33 @@ from backwave_django.store.hints import Hint, hub
 
 logger = SafeLogger("backwave.job")
 
-#: How long a process may take to load the project. The job's timeout begins only after that.
-START_TIMEOUT_SECONDS: Final = 120.0
-_POLL_INTERVAL_SECONDS: Final = 0.2
 #: A finished job's outcome goes to the pump at least this long before its timeout.
 _TIMEOUT_MARGIN_SECONDS: Final = 0.75
 _MAX_LOGGED_TRACEBACK_CHARS: Final = 8_000
 
 
-def database_addresses() -> dict[str, str]:
-    """Return ``host:port/name`` by database alias, to check that two processes agree."""
-    return {
-        alias: "{HOST}:{PORT}/{NAME}".format_map(connections.settings[alias])
-        for alias in settings.DATABASES
-    }
-
-
-def kill_group(pid: int) -> None:
-    """Kill the process group of a job's process ``pid``, with the programs that it started."""
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(pid, signal.SIGKILL)
-
-
 class AttemptWatcher:
-    """The pump's handle on the process that runs one attempt. A worker thread watches it."""
+    """Relays between a pump and the process that runs its attempt, on a worker thread."""
 
     def __init__(
         self,
         assignment: Assignment,
+        process: JobProcess,
         *,
-        job_socket: socket.socket,
-        control: socket.socket,
         progress: ProgressBuffer,
         evidence: RelayedEvidence,
         timeout: timedelta | None,
     ) -> None:
         self._evidence = evidence
         self._assignment = assignment
-        self._job_channel = Channel(job_socket)
-        self._control = Channel(control)
+        self._job_channel = process.channel
+        self._process = process
         job_type = registry.declared(assignment.job.wire_name)
         self._kills_at_timeout = job_type is not None and job_type.timeout_mode is TimeoutMode.KILL
         self._stopper = ProcessStopper(
             assignment,
             job_channel=self._job_channel,
-            control=control,
+            control=process.control_socket,
             timeout=timeout,
             is_hard_limit=self._kills_at_timeout,
         )
@@ -92,40 +68,6 @@ class AttemptWatcher:
         self._sent_stop = False
         self._sent_lease: tuple[object, bool] = (assignment.job.expires_at, False)
         self._event: e.AttemptEnded | None = None
-        self._pid = 0
-        self._exit_code: int | None = None
-
-    def wait_until_ready(self) -> bool:
-        """Wait until the child has loaded the project.
-
-        Returns false if it cannot take the job.
-        """
-        ready = None
-        signals = self._assignment.signals
-        deadline = time.perf_counter() + START_TIMEOUT_SECONDS
-        with selectors.DefaultSelector() as selector:
-            selector.register(self._job_channel, selectors.EVENT_READ)
-            while ready is None:
-                selector.select(_POLL_INTERVAL_SECONDS)
-                ready = next(self._job_channel.receive(), None)
-                if signals.stopping or signals.cancel_reason:
-                    return False
-                if self._job_channel.closed:
-                    logger.warning("the process for a job exited while loading the project")
-                    return False
-                if ready is None and time.perf_counter() >= deadline:
-                    logger.warning(
-                        "the process for a job did not start in %d s", START_TIMEOUT_SECONDS
-                    )
-                    return False
-        if ready["databases"] != database_addresses():
-            logger.error(
-                "a new process sees different DATABASES from this one, so it cannot run a job: "
-                "set them in the module that DJANGO_SETTINGS_MODULE names"
-            )
-            return False
-        self._pid = ready["ready"]
-        return True
 
     def relay_until_exit(self) -> None:
         """Wait until the job's process ends.
@@ -141,10 +83,10 @@ class AttemptWatcher:
     def _relay_messages(self) -> None:
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
-            selector.register(self._control, selectors.EVENT_READ)
+            selector.register(self._process.control, selectors.EVENT_READ)
             while True:
                 selector.select(self._seconds_until_next_check())
-                is_alive = self._is_alive()
+                is_alive = self._process.is_alive()
                 was_open = not self._job_channel.closed
                 # All messages of a child arrive before its exit is reported.
                 self._handle_child_messages()
@@ -155,18 +97,18 @@ class AttemptWatcher:
                     selector.unregister(self._job_channel)  # it would be ready forever
                 self._forward_lease_and_stop_requests()
                 if self._event is None:
-                    self._stopper.take_due_steps(self._pid)
+                    self._stopper.take_due_steps(self._process.pid)
 
     def _seconds_until_next_check(self) -> float:
         if self._event is not None:
-            return _POLL_INTERVAL_SECONDS
-        return min(_POLL_INTERVAL_SECONDS, self._stopper.seconds_until_next_step())
+            return POLL_INTERVAL_SECONDS
+        return min(POLL_INTERVAL_SECONDS, self._stopper.seconds_until_next_step())
 
     def _wait_until_pump_knows_of_timeout(self) -> None:
         """Wait for a pump that is late. Otherwise it would take the end for a cancellation."""
         signals = self._assignment.signals
         while signals.cancel_reason is None:
-            threading.Event().wait(_POLL_INTERVAL_SECONDS)
+            threading.Event().wait(POLL_INTERVAL_SECONDS)
 
     def build_end_event(self, *, clock: Clock) -> e.AttemptEnded:
         """Return how the attempt has ended, and log that if its process could not."""
@@ -204,11 +146,11 @@ class AttemptWatcher:
                 extra=fields,
             )
             return e.AttemptCancelled(lease_id=job.lease_id, started_at=started_at, finished_at=now)
-        if self._exit_code is None:
+        if self._process.exit_code is None:
             message = "lost the process of job %s (%s)"
             logger.warning(message, job.job_id, job.wire_name, extra=fields)
             return e.AttemptLost(lease_id=job.lease_id, started_at=started_at)
-        exit_description = _describe_exit(self._exit_code)
+        exit_description = _describe_exit(self._process.exit_code)
         message = "job %s (%s) killed its process: %s"
         due_at = plan_retry(job, started_at=started_at, failed_at=now).due_at(now)
         is_final = next_state_after_crash(job, due_at=due_at).due_at is None
@@ -231,18 +173,6 @@ class AttemptWatcher:
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True
         return self._stopper.seconds_until_timeout() <= _TIMEOUT_MARGIN_SECONDS
-
-    def _is_alive(self) -> bool:
-        """Return whether the job's process still runs.
-
-        If it has ended, this stores its exit code.
-        """
-        for message in self._control.receive():
-            self._exit_code = int(message["ended"])
-            return False
-        if self._control.closed:  # The fork server has died, and cannot end the child's programs.
-            kill_group(self._pid)
-        return not self._control.closed
 
     def _handle_child_messages(self) -> None:
         for message in self._job_channel.receive():

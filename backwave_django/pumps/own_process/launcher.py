@@ -1,0 +1,134 @@
+"""Gets new processes for jobs.
+
+A process with threads cannot fork safely. So a node starts a fork server for the first job that
+needs a process, and asks that server for each process; see ``forkserver``.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import IO, Final, NamedTuple
+
+from django.utils.autoreload import get_child_arguments
+
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.identity import memory_bytes
+from backwave_django.pumps.own_process.headroom import read_memory_headroom
+from backwave_django.pumps.own_process.process import JobProcess
+
+logger = SafeLogger("backwave.job")
+
+#: The hidden options that make a process the fork server of another one, or that of one attempt.
+FORKSERVER_OPTION: Final = "--forkserver-of"
+ATTEMPT_OPTION: Final = "--attempt-of"
+
+
+class ProcessLauncher:
+    """The connection to a node's fork server. Safe from any thread."""
+
+    def __init__(self, *, started_by_runpumps: bool) -> None:
+        self._by_command_line = started_by_runpumps
+        self._lock = threading.Lock()
+        self._memory_lock = threading.Lock()
+        self._project_bytes = memory_bytes()
+        self._fork_server: subprocess.Popen[bytes] | None = None
+        self._request_socket: socket.socket | None = None
+        # Read now, because a job may change the working directory.
+        self._command: _LaunchCommand | None = None
+        with suppress(OSError, RuntimeError):  # The first job that needs a process logs it.
+            self._command = _build_launch_command(started_by_runpumps=started_by_runpumps)
+
+    def launch(self, stack: ExitStack, *, trace: IO[bytes]) -> JobProcess | None:
+        """Request a process, which is killed when ``stack`` closes. Raises ``OSError``.
+
+        Returns ``None`` if the request could not be sent.
+        """
+        job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
+        control, server_control = map(stack.enter_context, socket.socketpair())
+        if not self._request_child_process(child_job_socket, server_control, trace):
+            return None
+        child_job_socket.close()
+        server_control.close()
+        return JobProcess(job_socket=job_socket, control=control, trace=trace.fileno())
+
+    def close(self) -> None:
+        """End the helper process that forks the jobs' processes, and kill those processes."""
+        with self._lock:
+            if self._request_socket is not None:
+                self._request_socket.close()
+            if self._fork_server is not None:
+                try:
+                    self._fork_server.wait(1.0)
+                except subprocess.TimeoutExpired:  # It must not stay a zombie in a web server.
+                    with suppress(RuntimeError):  # The interpreter is exiting.
+                        threading.Thread(target=self._fork_server.wait, daemon=True).start()
+
+    def reserve_memory(self, starting: ExitStack) -> bool:
+        """Return whether the container has room for another process, if it has a memory limit.
+
+        No other thread gets the same room before ``starting`` is closed.
+        """
+        if read_memory_headroom() is None:
+            return True
+        starting.enter_context(self._memory_lock)
+        # Where forking is unsafe, the child loads the project again, as the fork server does.
+        copies = 2 if self._fork_server is None else 1
+        return (read_memory_headroom() or 0) >= copies * self._project_bytes
+
+    def _request_child_process(
+        self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]
+    ) -> bool:
+        """Request a new process that gets these files. Return whether the request was sent."""
+        files = [job_socket.fileno(), control.fileno(), trace.fileno()]
+        with self._lock:
+            for _ in range(2):  # the fork server may have died since the last time
+                try:
+                    if self._request_socket is None:
+                        self._start_fork_server()
+                    assert self._request_socket is not None
+                    # File descriptors must be sent with at least one byte, whose value does not
+                    # matter.
+                    socket.send_fds(self._request_socket, [b"c"], files)
+                except (OSError, RuntimeError) as error:
+                    logger.warning("could not start a process for a job: %s", error)
+                    self._request_socket = None
+                else:
+                    return True
+        return False
+
+    def _start_fork_server(self) -> None:
+        command = self._command or _build_launch_command(started_by_runpumps=self._by_command_line)
+        request_socket, server_socket = socket.socketpair()
+        with server_socket:
+            self._fork_server = subprocess.Popen(  # noqa: S603 - our own command line
+                [*command.words, "--skip-checks", FORKSERVER_OPTION, str(server_socket.fileno())],
+                env={**os.environ, **command.environ},
+                cwd=command.folder,
+                pass_fds=(server_socket.fileno(),),
+                process_group=0,
+            )
+        self._request_socket = request_socket
+
+
+class _LaunchCommand(NamedTuple):
+    """How to start ``runpumps`` so that it loads the project as this process has."""
+
+    words: list[str]
+    environ: dict[str, str]
+    folder: Path
+
+
+def _build_launch_command(*, started_by_runpumps: bool) -> _LaunchCommand:
+    if started_by_runpumps:
+        return _LaunchCommand(get_child_arguments(), {}, Path.cwd())
+    python = Path(sys.executable)
+    if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
+        python = Path(sys.exec_prefix, "bin", "python3")
+    environ = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+    return _LaunchCommand([str(python), "-m", "django", "runpumps"], environ, Path.cwd())
