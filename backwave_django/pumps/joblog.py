@@ -325,7 +325,7 @@ class JobFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""
-        log = _find_log()
+        log = current_log.get() or JobLog.of_whole_process
         for name, value in (self._no_job_fields if log is None else log.fields()).items():
             if not hasattr(record, name):
                 setattr(record, name, value)
@@ -356,7 +356,7 @@ def install_job_log_capture() -> None:
 
     def store_and_call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
         # ``handle`` calls this once the record has passed the logger's filters.
-        if log := _find_log():
+        if log := current_log.get() or JobLog.of_whole_process:
             log.add(record)
         call_handlers(self, record)
 
@@ -367,7 +367,7 @@ def install_job_log_capture() -> None:
 
 def _request_line_for_attempt(logger: logging.Logger, level: int) -> bool:
     """Return whether the attempt wants a line that ``logger`` would drop, and if so, note that."""
-    log = _find_log()
+    log = current_log.get() or JobLog.of_whole_process
     is_wanted = log is not None and log.should_capture_info_from(logger)
     if is_wanted:
         _line_for_attempt.set((logger, level))
@@ -376,9 +376,7 @@ def _request_line_for_attempt(logger: logging.Logger, level: int) -> bool:
 
 def _store_line_for_attempt(logger: logging.Logger, record: logging.LogRecord) -> None:
     _line_for_attempt.set(None)
-    if (log := _find_log()) and (filtered := _apply_filters(logger, record)):
+    if (log := current_log.get() or JobLog.of_whole_process) and (
+        filtered := _apply_filters(logger, record)
+    ):
         log.add(filtered)
-
-
-def _find_log() -> JobLog | None:
-    return current_log.get() or JobLog.of_whole_process

@@ -47,10 +47,10 @@ def exchange(pump, transactional_db):
     )
     exchange = StoreClient(
         store=store,
-        clock=pump._clock,
+        clock=pump._state.clock,
         info=pump.info,
         health_tracker=pump.health_tracker,
-        status=pump._build_status,
+        status=lambda: pump.health_tracker.status(executing=0, abandoned=0),
         progress=ProgressBuffer(),
         attempt_counter=AttemptCounter(),
     )
@@ -81,7 +81,7 @@ def test_a_clock_that_is_hours_off_is_measured_before_a_lease_is_trusted(
     exchange, pump, hours, caplog
 ):
     note.enqueue()
-    clock = pump._clock
+    clock = pump._state.clock
     there = clock.now()
     mark = clock.monotonic()
     clock.set_to_database_time(there + hours, sent_at=mark, received_at=mark)
