@@ -315,8 +315,8 @@ PROCESS_CHANGES: Final = {
             why="To stop gracefully. A job process leaves that decision to its worker.",
         ),
         ProcessChange(
-            what="A fork gets the default action for SIGTERM back.",
-            processes="Forks of workers and job processes",
+            what="SIGTERM is blocked during a fork, and the child gets its default action back.",
+            processes="Workers and job processes",
             why="So that `multiprocessing` can end the processes that a job has started.",
         ),
         ProcessChange(
