@@ -398,7 +398,7 @@ PROCESS_CHANGES: Final = {
         ProcessChange(
             what="The `send_messages` method of the in-memory email backend is wrapped.",
             processes="The harness, while it runs a job",
-            why="To notice email that a job would send twice.",
+            why="To notice email that a job would send twice, or that a rollback would undo.",
             apis=tuple(
                 _apis_from_paths(
                     "the test harness cannot run jobs",
