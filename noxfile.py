@@ -31,6 +31,7 @@ OLDEST = PYTHONS[0]
 NEXT = f"3.{int(PYTHONS[-1].removeprefix('3.')) + 1}"
 #: Programs that some tests need, each with its packages in Debian.
 PROGRAMS = {name: name for name in ("chromium", "faketime", "git", "pgbouncer", "prometheus")} | {
+    "chromedriver": "chromium-driver",
     "redis-server": "redis-server",
     "ip": "iproute2",
     "ps": "procps",

@@ -66,12 +66,12 @@ def strict(get_response):
 
 
 @pytest.fixture
-def page(live_server, settings, need_program, tmp_path, admin_user):
+def page(live_server, settings, tmp_path, admin_user):
     """A browser in which an administrator is logged in."""
     settings.MIDDLEWARE = [f"{__name__}.strict", *settings.MIDDLEWARE]
     client = Client()
     client.force_login(admin_user)
-    with launch_browser(need_program("chromium"), tmp_path) as opened:
+    with launch_browser(tmp_path) as opened:
         opened.log_in(client.cookies, live_server.url)
         yield opened
 
@@ -180,6 +180,7 @@ def test_every_page_opens_in_django_unfold(admin_client, transactional_db):
 def test_pages_work_in_django_unfold(need_program):
     """The theme replaces the admin site when Django starts, so it needs a process of its own."""
     need_program("chromium")
+    need_program("chromedriver")
     tests = (
         test_go_back_is_visible_in_django_unfold,
         test_every_page_opens_in_django_unfold,
@@ -292,8 +293,8 @@ def test_questions_are_answered_and_jobs_requeued_without_scripts(page, live_ser
 
 
 @pytest.mark.cost("long")
-def test_one_of_two_racing_operators_wins(page, live_server, need_program, tmp_path, login_with):
-    with launch_browser(need_program("chromium"), tmp_path / "other") as other:
+def test_one_of_two_racing_operators_wins(page, live_server, tmp_path, login_with):
+    with launch_browser(tmp_path / "other") as other:
         other.log_in(login_with("view_queue", "pause_queue").cookies, live_server.url)
         people = {"mine": page, "theirs": other}
         for reason, each in people.items():
@@ -481,3 +482,14 @@ def test_long_search_continues_by_a_link_without_javascript(page, live_server, m
         page.click_and_wait("#bw-search a")
         seen += listed(page)
     assert seen == matches
+
+
+def test_browser_reports_script_errors_and_violations_of_a_policy(tmp_path):
+    with launch_browser(tmp_path) as page:
+        page.open(
+            "data:text/html,"
+            """<meta http-equiv=Content-Security-Policy content="style-src 'none'">"""
+            "<p style='color: red'><script>throw Error()</script>"
+        )
+        page.open("about:blank")
+        assert len(page.console_errors) == 2

@@ -128,9 +128,9 @@ def jazzmin(settings, monkeypatch, tmp_path):
 @pytest.mark.cost("long")
 @pytest.mark.usefixtures("jazzmin", "line")
 def test_save_button_stays_beside_the_form_under_jazzmin(
-    live_server, admin_client, order, need_program, tmp_path
+    live_server, admin_client, order, tmp_path
 ):
-    with launch_browser(need_program("chromium"), tmp_path) as browser:
+    with launch_browser(tmp_path) as browser:
         browser.log_in(admin_client.cookies, live_server.url)
         browser.set_viewport(1400)
         browser.open(live_server.url + reverse("admin:shop_order_change", args=[order.pk]))

@@ -45,12 +45,12 @@ def test_each_script_and_style_sheet_has_the_nonce(admin_client):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_live_updates_and_select_all_work(admin_client, need_program, tmp_path, request):
+def test_live_updates_and_select_all_work(admin_client, tmp_path, request):
     # The shared server has loaded its middleware without the policy.
     live_server = LiveServer("localhost")
     request.addfinalizer(live_server.stop)
     JobFactory.create_batch(2)
-    with launch_browser(need_program("chromium"), tmp_path) as page:
+    with launch_browser(tmp_path) as page:
         page.log_in(admin_client.cookies, live_server.url)
         page.open(live_server.url + url("job_changelist"))
         page.wait_for("document.querySelector('.bw-live') !== null")

@@ -1,25 +1,34 @@
-"""A minimal driver for headless Chromium, which speaks the DevTools protocol over two pipes."""
+"""The steps that our tests take in the system's Chromium, which Selenium drives.
+
+Unlike Playwright, Selenium runs no event loop on the test's thread, so a test can use the ORM.
+Only the ``dev`` extra has Selenium, so it is not imported until a browser is launched.
+"""
+
+from __future__ import annotations
 
 import base64
 import json
 import os
-import signal
-from collections.abc import Iterator, Mapping, Sequence
+import shutil
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from importlib.resources import files
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any
+
+import pytest
 
 from tests.support.network_changes import stable_network
-from tests.support.waiting import until
+
+if TYPE_CHECKING:
+    from selenium.webdriver.chrome.webdriver import WebDriver
 
 _FLAGS = (
     "--headless=new",
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--hide-scrollbars",
-    "--remote-debugging-pipe",
-    "--no-first-run",
+    "--remote-debugging-pipe",  # With a port, Chromium would outlive a driver that is killed.
     # Chromium refuses to start its sandbox as root.
     *(["--no-sandbox"] if os.geteuid() == 0 else []),
 )
@@ -40,38 +49,23 @@ targets.filter(([one, box]) => Math.min(box.width, box.height) < 24
 
 
 class Browser:
-    """One browser tab.
+    """One browser tab. For anything that has no method here, use Selenium's ``driver``."""
 
-    ``console_errors`` collects script errors and violations of the content security policy.
-    """
+    def __init__(self, driver: WebDriver) -> None:
+        self.driver = driver
+        self._console_errors: list[str] = []
 
-    def __init__(self, commands: int, responses: int) -> None:
-        self._commands = commands
-        self._responses = responses
-        self._unread = b""
-        self._number = 0
-        self._loaded = False
-        self._session: dict[str, str] = {}
-        self.console_errors: list[str] = []
-
-    def attach(self) -> Self:
-        """Open a blank tab, and subscribe to its events."""
-        target = self.call("Target.createTarget", url="about:blank")["targetId"]
-        attachment = self.call("Target.attachToTarget", targetId=target, flatten=True)
-        self._session = {"sessionId": attachment["sessionId"]}
-        for domain in ("Page", "Runtime", "Log", "Network"):
-            self.call(f"{domain}.enable")
-        return self
+    @property
+    def console_errors(self) -> list[str]:
+        """All errors and warnings so far, such as violations of the content security policy."""
+        messages = [entry["message"] for entry in self.driver.get_log("browser")]
+        # Selenium returns each entry only once. Chromium requests an icon from every site.
+        self._console_errors += [text for text in messages if "/favicon.ico - " not in text]
+        return self._console_errors
 
     def call(self, method: str, **params: Any) -> Any:
         """Send a command of the DevTools protocol and return its result."""
-        self._number += 1
-        message = {"id": self._number, "method": method, "params": params, **self._session}
-        os.write(self._commands, json.dumps(message).encode() + b"\0")
-        while (response := self._read_message()).get("id") != self._number:
-            pass
-        assert "error" not in response, response
-        return response["result"]
+        return self.driver.execute_cdp_cmd(method, params)
 
     def log_in(self, cookies: Mapping[str, Any], url: str) -> None:
         """Copy the cookies of Django's test client to the browser."""
@@ -88,20 +82,18 @@ class Browser:
     @stable_network()
     def open(self, url: str) -> None:
         """Open a URL, and wait until the page has loaded."""
-        self.call("Page.navigate", url=url)
-        while self._read_message().get("method") != "Page.loadEventFired":
-            pass
+        self.driver.get(url)
 
     @stable_network()
     def click_and_wait(self, selector: str) -> None:
         """Click a link or a button, and wait until the next page has loaded."""
-        self._loaded = False
+        self.run("window.isPreviousPage = true")
         self.run(f"document.querySelector({json.dumps(selector)}).click()")
-        while not self._loaded:
-            self._read_message()
+        self.wait_for("!window.isPreviousPage")
 
     def run(self, script: str) -> Any:
         """Evaluate a JavaScript expression in the page, and return its value."""
+        # Unlike ``execute_script``, this also returns the value of a block of statements.
         options = {"returnByValue": True, "awaitPromise": True}
         result = self.call("Runtime.evaluate", expression=script, **options)
         assert "exceptionDetails" not in result, result
@@ -121,16 +113,15 @@ class Browser:
 
     def wait_for(self, script: str) -> None:
         """Wait until an expression is true, in this page or in one that follows."""
+        from selenium.common import TimeoutException  # noqa: PLC0415 - an optional library
+        from selenium.webdriver.support.wait import WebDriverWait  # noqa: PLC0415
 
-        def is_true() -> bool:
-            try:
-                return bool(self.run(f"document.readyState === 'complete' && Boolean({script})"))
-            except AssertionError as error:
-                if "Inspected target navigated" not in str(error):
-                    raise
-                return False
-
-        until(is_true, seconds=60, what=script)
+        condition = f"document.readyState === 'complete' && Boolean({script})"
+        # The driver reports a script that a navigation has interrupted as a timeout.
+        wait = WebDriverWait(
+            self.driver, timeout=60, poll_frequency=0.02, ignored_exceptions=[TimeoutException]
+        )
+        wait.until(lambda _driver: self.run(condition), message=script)
 
     def tab_to(self, label: str) -> None:
         """Press Tab until something with this label has the focus."""
@@ -142,11 +133,10 @@ class Browser:
         raise AssertionError(f"the keyboard does not get to {label}")
 
     def press(self, key: str) -> None:
-        """Press ``Tab`` or ``Enter``."""
-        code = {"Tab": 9, "Enter": 13}[key]
-        event = {"key": key, "code": key, "windowsVirtualKeyCode": code, "text": chr(code)}
-        self.call("Input.dispatchKeyEvent", type="keyDown", **event)
-        self.call("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
+        """Press a key, such as ``Tab`` or ``Enter``."""
+        from selenium.webdriver import ActionChains, Keys  # noqa: PLC0415 - an optional library
+
+        ActionChains(self.driver).send_keys(getattr(Keys, key.upper())).perform()
 
     def save_screenshot(self, path: Path, *, tall: int = 4_000) -> None:
         """Save a screenshot of the page's top ``tall`` pixels."""
@@ -161,49 +151,25 @@ class Browser:
         screenshot = self.call("Page.captureScreenshot", captureBeyondViewport=True, clip=clip)
         path.write_bytes(base64.b64decode(screenshot["data"]))
 
-    def _read_message(self) -> dict[str, Any]:
-        while b"\0" not in self._unread:
-            chunk = os.read(self._responses, 1 << 20)
-            assert chunk, "the browser ended"
-            self._unread += chunk
-        line, self._unread = self._unread.split(b"\0", 1)
-        message: dict[str, Any] = json.loads(line)
-        self._loaded |= message.get("method") == "Page.loadEventFired"
-        if message.get("method") == "Runtime.exceptionThrown":
-            self.console_errors.append(str(message["params"]["exceptionDetails"]))
-        entry = message.get("params", {}).get("entry", {})
-        is_about_favicon = str(entry.get("url")).endswith("/favicon.ico")  # always requested
-        if entry.get("level") in {"warning", "error"} and not is_about_favicon:
-            self.console_errors.append(f"{entry['text']} {entry.get('url', '')}")
-        return message
-
 
 @contextmanager
-def launch_browser(program: str, home: Path, flags: Sequence[str] = ()) -> Iterator[Browser]:
-    """Start a browser with an empty profile in ``home``, and kill it after the block."""
-    child_input, commands = os.pipe()
-    responses, child_output = os.pipe()
-    duplicates = [
-        os.dup(child_input),
-        os.dup(child_output),
-    ]  # 3 and 4 may be among the pipes' own numbers
-    pid = os.posix_spawn(
-        program,
-        [program, *_FLAGS, f"--user-data-dir={home / 'profile'}", *flags, "about:blank"],
-        {**os.environ, "HOME": str(home)},
-        file_actions=[
-            (os.POSIX_SPAWN_OPEN, 2, os.devnull, os.O_WRONLY, 0),
-            (os.POSIX_SPAWN_DUP2, duplicates[0], 3),
-            (os.POSIX_SPAWN_DUP2, duplicates[1], 4),
-        ],
-        setpgroup=0,
+def launch_browser(home: Path) -> Iterator[Browser]:
+    """Run a fresh browser with this home folder. Skip the test if none is installed."""
+    webdriver = pytest.importorskip("selenium.webdriver")
+    options = webdriver.ChromeOptions()
+    options.binary_location = _find_program("chromium")
+    for flag in _FLAGS:
+        options.add_argument(flag)
+    options.set_capability("goog:loggingPrefs", {"browser": "WARNING"})
+    # Without the driver's path, Selenium would download one.
+    service = webdriver.ChromeService(
+        _find_program("chromedriver"), env={**os.environ, "HOME": str(home)}
     )
-    for descriptor in (child_input, child_output, *duplicates):
-        os.close(descriptor)
-    try:
-        yield Browser(commands, responses).attach()
-    finally:
-        os.killpg(pid, signal.SIGKILL)
-        os.waitpid(pid, 0)
-        os.close(commands)
-        os.close(responses)
+    with webdriver.Chrome(options=options, service=service) as driver:
+        browser = Browser(driver)
+        browser.call("Network.enable")  # Otherwise, blocking a URL has no effect.
+        yield browser
+
+
+def _find_program(name: str) -> str:
+    return shutil.which(name) or pytest.skip(f"needs the program {name}, which is not installed")

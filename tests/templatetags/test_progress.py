@@ -66,9 +66,9 @@ def says(state, percent=None, message=""):
 
 
 @pytest.fixture
-def browser(live_server, need_program, tmp_path):
+def browser(live_server, tmp_path):
     requests.clear()
-    with launch_browser(need_program("chromium"), tmp_path) as browser:
+    with launch_browser(tmp_path) as browser:
         browser.call("Page.addScriptToEvaluateOnNewDocument", source=SPY)
         yield browser
 

@@ -259,10 +259,8 @@ def test_search_out_of_time_continues_and_no_action_uses_it(admin_client, outage
 
 
 @pytest.mark.django_db(transaction=True)
-def test_operator_follows_a_message_and_searches(
-    live_server, admin_client, need_program, tmp_path, outage
-):
-    with launch_browser(need_program("chromium"), tmp_path) as page:
+def test_operator_follows_a_message_and_searches(live_server, admin_client, tmp_path, outage):
+    with launch_browser(tmp_path) as page:
         page.log_in(admin_client.cookies, live_server.url)
         page.set_viewport(1280)
         page.open(live_server.url + FAILURES)

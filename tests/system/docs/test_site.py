@@ -90,7 +90,7 @@ def assert_follows_redirects(site, page):
         page.wait_for(f"location.href == {url_of(REDIRECTS[link])!r}")
 
 
-def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path, need_program):
+def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path):
     site = tmp_path / "site"
     build = [sys.executable, "-m", "sphinx", "-qW", "--keep-going", ROOT / "docs", site]
     subprocess.run(build, check=True)
@@ -98,7 +98,7 @@ def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path,
     assert_keeps_released_links(site)
     assert_llms_txt_leads_to_the_pages(site)
     assert "until you run backwave_resume --all" in (site / "reference/commands.html").read_text()
-    with launch_browser(need_program("chromium"), tmp_path) as page:
+    with launch_browser(tmp_path) as page:
         assert_follows_redirects(site, page)
         page.open(f"{site.as_uri()}/index.html")
         captions = "[...document.querySelectorAll('.sidebar-tree .caption')]"

@@ -14,12 +14,10 @@ REVIEW = "document.querySelector('#review')"
 
 
 @pytest.mark.cost("long")
-def test_user_watches_the_draft_and_approves_it(
-    live_server, admin_client, need_program, tmp_path, monkeypatch
-):
+def test_user_watches_the_draft_and_approves_it(live_server, admin_client, tmp_path, monkeypatch):
     seen, pauses = Event(), iter([0])  # The job pauses after its first word, until that is seen.
     monkeypatch.setattr(JobContext, "wait", lambda *_: seen.wait(next(pauses, PATIENCE_SECONDS)))
-    with launch_browser(need_program("chromium"), tmp_path) as browser, RunningNode():
+    with launch_browser(tmp_path) as browser, RunningNode():
         browser.log_in(admin_client.cookies, live_server.url)
         browser.open(f"{live_server.url}/reply/")
         browser.run("document.querySelector('[name=customer]').value = '<b>Ada</b>'")

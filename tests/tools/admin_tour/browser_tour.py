@@ -32,12 +32,11 @@ JOURNEYS = {
 @contextmanager
 def logged_in_browser(client: Client, home: Path) -> Iterator[tuple[Browser, str]]:
     """Yield a browser that is logged in, and the URL of a live server."""
-    program = shutil.which("chromium")
-    if program is None:
-        raise SystemExit("Install chromium first.")
+    if not (shutil.which("chromium") and shutil.which("chromedriver")):
+        raise SystemExit("Install chromium and chromium-driver first.")
     server = LiveServer("localhost")
     try:
-        with launch_browser(program, home) as page:
+        with launch_browser(home) as page:
             page.log_in(client.cookies, server.url)
             yield page, server.url
     finally:

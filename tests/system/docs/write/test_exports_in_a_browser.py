@@ -106,13 +106,13 @@ def read_status(browser):
 
 
 @pytest.mark.parametrize("stop", ["SIGTERM", "SIGKILL"])
-def test_export_outlasts_its_worker_and_explains_a_failure(site, tmp_path, need_program, stop):
+def test_export_outlasts_its_worker_and_explains_a_failure(site, tmp_path, stop):
     def see(words, name):
         browser.wait_for(f"document.body.innerText.includes({words!r})")
         assert browser.accessibility_violations("main") == []
         browser.save_screenshot(tmp_path / f"{name}.png", tall=50)
 
-    with launch_browser(need_program("chromium"), tmp_path) as browser:
+    with launch_browser(tmp_path) as browser:
         browser.open(site)
         post = "fetch('exports/', {method: 'POST', body: new FormData(document.forms[0])})"
         pages = browser.run(f"Promise.all([1, 2].map(async () => (await {post}).url))")
