@@ -8,7 +8,6 @@ from uuid import UUID
 from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import operations
-from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
     MAY_BE_DONE,
@@ -19,10 +18,8 @@ from backwave_django.core.actions import (
     ActionResult,
     list_warnings,
 )
-from backwave_django.core.strings import readable_job_name
 from backwave_django.management.progress import InterruptibleProgress
-from backwave_django.models import Job
-from backwave_django.monitor.remedies import hanging_job_advice
+from backwave_django.monitor.remedies import read_hanging_job_advice
 from backwave_django.operations.parts import PartsSummary
 
 _SUCCESS_MESSAGE_BY_ACTION: Final = {
@@ -143,9 +140,8 @@ def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Itera
     """Yield what the operator should know or do next. ``is_listed``: the job has its own line."""
     if answer.result is ActionResult.REQUESTED:
         yield "To see where a job is still running, use backwave_why."
-        jobs = Job.objects.using(get_config().database).defer("payload", "output")
-        if job := jobs.filter(pk=answer.job_id).first():
-            yield f"{readable_job_name(job.wire_name)}: {hanging_job_advice(job)}"
+        if hanging_advice := read_hanging_job_advice(answer.job_id):
+            yield hanging_advice
     if action in ADVICE_BY_RUN_ACTION and answer.result is ActionResult.REFUSED:
         for other_action, advice in ADVICE_BY_RUN_ACTION.items():
             if other_action != action and answer.state in operations.STATES[other_action]:

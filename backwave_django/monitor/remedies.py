@@ -1,9 +1,11 @@
 """Commands and advice that several alerts and reasons print. Users copy them as they are."""
 
+from uuid import UUID
+
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
-from backwave_django.core.strings import quote_for_shell
+from backwave_django.core.strings import quote_for_shell, readable_job_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job
 
@@ -42,6 +44,14 @@ def unknown_job_type_advice(wire_name: str) -> str:
         'aliases=["%(type)s"]. Then restart the pumps.'
     )
     return text % {"type": wire_name}
+
+
+def read_hanging_job_advice(job_id: UUID) -> str | None:
+    """Return a job's name with its ``hanging_job_advice``, or ``None`` if the job is gone."""
+    jobs = Job.objects.using(get_config().database).defer("payload", "output")
+    if (job := jobs.filter(pk=job_id).first()) is None:
+        return None
+    return f"{readable_job_name(job.wire_name)}: {hanging_job_advice(job)}"
 
 
 def hanging_job_advice(job: Job) -> str:
