@@ -28,6 +28,8 @@ _FLAGS = (
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--hide-scrollbars",
+    # Preloading the popups of the address bar takes half of the CPU time of a launch.
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup",
     "--remote-debugging-pipe",  # With a port, Chromium would outlive a driver that is killed.
     # Chromium refuses to start its sandbox as root.
     *(["--no-sandbox"] if os.geteuid() == 0 else []),
