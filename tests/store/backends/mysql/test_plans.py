@@ -44,7 +44,7 @@ KINDS = (
     {"limit_key": "b"},
     {"limit_key": "a", "share": "x"},
     {"limit_key": "a", "share": "y"},
-    {"queue": "other"},
+    {"queue": "other", "schedule": "hourly"},
     {"wire_name": "ended", "schedule": "nightly", "deadline": T0},
 )
 #: One filter that most scheduled jobs match, and those with an index of their own that none does.
@@ -116,7 +116,8 @@ def counts_of_operations():
         "queues": queues_in_use,
         "shares": lambda: read_waiting_shares(["default", "other"], now=T0),
         "runs": lambda: read_recent_runs(["nightly"]),
-        "manual runs": lambda: read_manual_runs(Schedule(name="nightly")),
+        # This sorts all manual runs of a schedule, but must not read its scheduled runs.
+        "manual runs": lambda: read_manual_runs(Schedule(name="hourly")),
         "overlap": lambda: find_schedules_with_unfinished_jobs(store, ["nightly"]),
         "failures": worst_failures,
     }
