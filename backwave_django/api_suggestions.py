@@ -194,7 +194,10 @@ SETTING_SUGGESTIONS: Final[SuggestionTable] = {
 }
 COMMAND_FLAG_SUGGESTIONS: Final[SuggestionTable] = {
     "-c -w --concurrency --workers --autoscale": f'set {_DEFAULT_GROUP_SETTING}["POOL_SIZE"]',
-    "-P -k --pool --worker-type --worker-class --num-workers": "pass --processes N",
+    "-P -k --pool --worker-type --worker-class": (
+        f'pass --processes N, or set {_DEFAULT_GROUP_SETTING}["POOL_TYPE"]'
+    ),
+    "--num-workers": "pass --processes N",
     "Queues -Q -q -X --queue-name --exclude-queues": "pass --queues A,B with the queues to serve",
     "--burst --batch --one-shot --run-once": "pass --drain",
     "--max-tasks --max-tasks-per-child": "pass --max-jobs N",

@@ -246,7 +246,7 @@ class _WebProcessPumps:
                 'A web process cannot be a process of Celery\'s "pool": "prefork".',
                 'Run manage.py runpumps, or set "pool" to "threads".',
             )
-        processes = create_own_process_runner(started_by_runpumps=False)
+        processes = create_own_process_runner(self._plan.groups, started_by_runpumps=False)
         node = self._node = Node(self._plan, config=self._config, own_processes=processes)
         return 0 if self._stopping.is_set() else node.run()
 

@@ -138,7 +138,10 @@ def _check_project() -> Iterator[CheckMessage]:
 def _check_unsupported_settings(app: Any) -> Iterator[CheckMessage]:
     problems = []
     try:
-        get_prefork_settings(app)
+        if get_prefork_settings(app) and any(
+            group.uses_processes for group in get_config().groups.values()
+        ):
+            problems.append('"pool": "prefork" cannot be combined with "POOL_TYPE": "processes"')
         options = BrokerOptions.from_transport_options(app.conf.broker_transport_options)
         database = backend_for_connection(jobs_connection())
         if options.outside_transaction and database is not None and database.has_one_writer:
@@ -167,7 +170,8 @@ def _check_risky_settings(app: Any, jobs: list[CeleryTaskJobType]) -> Iterator[C
             hint="Remove them. The Celery compatibility page lists what replaces them.",
             id="backwave.W041",
         )
-    if "pool" not in app.conf.broker_transport_options:
+    has_threads = not all(group.uses_processes for group in get_config().groups.values())
+    if has_threads and "pool" not in app.conf.broker_transport_options:
         yield Warning(
             "Celery tasks run on threads: they share each Task object, and a shutdown waits for "
             "them only until SHUTDOWN_TIMEOUT.",

@@ -55,6 +55,19 @@ def check_own_process_support() -> CheckMessages:
             return
 
 
+@register_config_check
+def check_process_pool_support(config: conf.Config) -> CheckMessages:
+    """Warn about each worker group that cannot have its pool of processes."""
+    for group in config.groups.values():
+        if group.uses_processes and not SUPPORTS_OWN_PROCESS:
+            yield checks.Warning(
+                f'The jobs of group "{group.name}" cannot be isolated here: "POOL_TYPE": '
+                '"processes" needs Linux or macOS. They run on threads.',
+                hint="Run the pumps on Linux.",
+                id="backwave.W009",
+            )
+
+
 @register_check
 def check_likely_job_type_mistakes() -> CheckMessages:
     """Warn about job types with a likely mistake.

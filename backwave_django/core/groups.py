@@ -123,6 +123,16 @@ class GroupSettings(JobDefaults):
         check="E007",
         meaning="How many jobs one pump runs at the same time.",
     )
+    pool_type: str = setting(
+        choice_validator("threads", "processes"),
+        "threads",
+        check="E101",
+        meaning=(
+            'Whether synchronous jobs run on `"threads"`, or in `"processes"` that are reused, and '
+            "that a timeout or a cancellation can kill. See [Threads, processes or async jobs]"
+            "(../how-to/operate/grow.md#threads-processes-or-async-jobs)."
+        ),
+    )
     async_threads: int = setting(
         integer_validator(),
         20,
@@ -200,6 +210,11 @@ class GroupSettings(JobDefaults):
             "differ, the longest time applies."
         ),
     )
+
+    @property
+    def uses_processes(self) -> bool:
+        """Whether the group's synchronous jobs run in a pool of processes."""
+        return self.pool_type == "processes"
 
     @property
     def weights(self) -> Mapping[str, int] | None:

@@ -17,19 +17,37 @@ from backwave_django.monitor.formats import format_instant
 
 
 def describe_isolation(name: str, *, clock: datetime) -> Iterator[str]:
-    """Yield a note if a recent timeout or crash may be slowing down the job type ``name``."""
+    """Yield a note if a recent timeout or crash may have moved a job type from its threads."""
     job_type = registry.declared(name)
-    if job_type is not None and (job_type.is_async or job_type.own_process):
+    if job_type is not None and (
+        job_type.is_async or job_type.own_process or is_served_by_processes(job_type.queue)
+    ):
         return
-    failures = FailureGroup.objects.using(get_config().database).filter(
-        wire_name=name,
-        error_class__in=["backwave_django.JobTimedOut", "backwave_django.JobCrashed"],
-        last_at__gt=clock - SUSPECT_ISOLATION_PERIOD,
-    )
-    if last_at := failures.aggregate(at=Max("last_at"))["at"]:
+    if crashed_at := _find_recent_failure(name, "backwave_django.JobCrashed", clock=clock):
         text = _(
-            "A job of this type timed out or crashed %(when)s. Unless it stopped at its timeout, "
-            "its worker runs jobs of this type in separate processes for an hour, which is much "
-            "slower for short jobs. To end this sooner, fix the job and restart the worker."
+            "A job of this type crashed %(when)s, so its worker runs jobs of this type in separate "
+            "processes for an hour. Each job gets a new process, which is much slower for short "
+            "jobs. To end this sooner, fix the job and restart the worker."
         )
-        yield text % {"when": format_instant(last_at, now=clock)}
+        yield text % {"when": format_instant(crashed_at, now=clock)}
+    elif timed_out_at := _find_recent_failure(name, "backwave_django.JobTimedOut", clock=clock):
+        text = _(
+            "A job of this type timed out %(when)s. Unless it stopped at its timeout, its worker "
+            "runs jobs of this type in separate processes for an hour. These processes are reused, "
+            "but need more memory than threads."
+        )
+        yield text % {"when": format_instant(timed_out_at, now=clock)}
+
+
+def is_served_by_processes(queue: str) -> bool:
+    """Return whether a queue has worker groups, and each of them has a pool of processes."""
+    groups = get_config().groups.values()
+    return {group.uses_processes for group in groups if queue in group.queues} == {True}
+
+
+def _find_recent_failure(name: str, error_class: str, *, clock: datetime) -> datetime | None:
+    failures = FailureGroup.objects.using(get_config().database).filter(
+        wire_name=name, error_class=error_class, last_at__gt=clock - SUSPECT_ISOLATION_PERIOD
+    )
+    last_at: datetime | None = failures.aggregate(at=Max("last_at"))["at"]
+    return last_at

@@ -1,7 +1,7 @@
 """Keeps the log lines of a job function with its attempt.
 
 While a job function runs, every record that is logged in its context is kept with the attempt, up
-to a limit. In a job's own process, so are the records of all other threads. A record must pass the
+to a limit. In a job's own process, so are the records of its other threads. A record must pass the
 filters of its logger, and then those of the logger ``backwave.stored_logs``.
 
 To have the job's fields on records, name ``JobFilter`` in a handler's filters::
@@ -20,6 +20,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import threading
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
@@ -67,15 +68,32 @@ _line_for_attempt: Final[ContextVar[tuple[logging.Logger, int] | None]] = Contex
 )
 
 
+class ProcessLog:
+    """In a job's own process, the log for threads that are outside the attempt's context."""
+
+    current: ClassVar[JobLog | None] = None
+    #: The threads that earlier jobs have left running. Their lines are not the current job's.
+    _leftover_threads: ClassVar[list[threading.Thread]] = []
+
+    @classmethod
+    def find(cls) -> JobLog | None:
+        """Return the log that gets the calling thread's lines, if any."""
+        return None if threading.current_thread() in cls._leftover_threads else cls.current
+
+    @classmethod
+    def detach(cls) -> None:
+        """End the capture for a job, so that the process can run another."""
+        cls.current = None
+        cls._leftover_threads = threading.enumerate()
+        cls._leftover_threads.remove(threading.current_thread())
+
+
 class JobLog:
     """The lines that one attempt has logged so far.
 
     In the attempt's own process, the lines also go to ``journal``, from which the pump reads them.
     A process that the job forks leaves the log alone.
     """
-
-    #: In a job's own process, the log of its only attempt.
-    of_whole_process: ClassVar[JobLog | None] = None
 
     def __init__(
         self,
@@ -106,7 +124,7 @@ class JobLog:
         #: only so many attempts.
         self.has_ended = False
         if journal is not None:
-            JobLog.of_whole_process = self
+            ProcessLog.current = self
 
     @property
     def lease_id(self) -> UUID:
@@ -325,7 +343,7 @@ class JobFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""
-        log = current_log.get() or JobLog.of_whole_process
+        log = current_log.get() or (ProcessLog.current and ProcessLog.find())
         for name, value in (self._no_job_fields if log is None else log.fields()).items():
             if not hasattr(record, name):
                 setattr(record, name, value)
@@ -356,7 +374,7 @@ def install_job_log_capture() -> None:
 
     def store_and_call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
         # ``handle`` calls this once the record has passed the logger's filters.
-        if log := current_log.get() or JobLog.of_whole_process:
+        if log := current_log.get() or (ProcessLog.current and ProcessLog.find()):
             log.add(record)
         call_handlers(self, record)
 
@@ -367,7 +385,7 @@ def install_job_log_capture() -> None:
 
 def _request_line_for_attempt(logger: logging.Logger, level: int) -> bool:
     """Return whether the attempt wants a line that ``logger`` would drop, and if so, note that."""
-    log = current_log.get() or JobLog.of_whole_process
+    log = current_log.get() or (ProcessLog.current and ProcessLog.find())
     is_wanted = log is not None and log.should_capture_info_from(logger)
     if is_wanted:
         _line_for_attempt.set((logger, level))
@@ -376,7 +394,7 @@ def _request_line_for_attempt(logger: logging.Logger, level: int) -> bool:
 
 def _store_line_for_attempt(logger: logging.Logger, record: logging.LogRecord) -> None:
     _line_for_attempt.set(None)
-    if (log := current_log.get() or JobLog.of_whole_process) and (
+    if (log := current_log.get() or ProcessLog.find()) and (
         filtered := _apply_filters(logger, record)
     ):
         log.add(filtered)

@@ -48,9 +48,19 @@ def pool_capacity(database: Mapping[str, Any]) -> int | None:
     return size
 
 
+def pool_minimum(database: Mapping[str, Any]) -> int:
+    """Return how many connections the pool of a ``DATABASES`` entry always keeps open."""
+    pool = database["OPTIONS"].get("pool")
+    options = pool if isinstance(pool, dict) else {}
+    return options.get("min_size", _DEFAULT_POOL_SIZE) if pool else 0
+
+
 def connections_needed(group: GroupSettings, job_types: Iterable[AnyJobType]) -> int:
-    """Return how many connections the jobs of ``group`` may use at once in one process."""
-    # If all job types of the group are async, only its ``async_threads`` use connections.
+    """Return how many connections the jobs of ``group`` may use at once in the pumps' process."""
     async_flags = {job_type.is_async for job_type in job_types if job_type.queue in group.queues}
-    slots = min(group.pool_size, group.async_threads) if async_flags == {True} else group.pool_size
+    if group.uses_processes and True not in async_flags:
+        return 0
+    # If only async jobs run in this process, only the group's ``async_threads`` use connections.
+    has_only_async_jobs = group.uses_processes or async_flags == {True}
+    slots = min(group.pool_size, group.async_threads) if has_only_async_jobs else group.pool_size
     return slots * group.pumps

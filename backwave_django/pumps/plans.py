@@ -91,8 +91,14 @@ def adapt_plan_to_prefork(
 ) -> NodePlan:
     """Return ``plan`` for a process of Celery's pool: one job at a time, and a long shutdown.
 
-    Raises ``ConfigurationError`` for several groups, because each would run a job.
+    Raises ``ConfigurationError`` for several groups, because each would run a job, and for a group
+    that has a pool of processes itself.
     """
+    if any(group.uses_processes for group in plan.groups):
+        raise ConfigurationError(
+            '"POOL_TYPE": "processes" does not work with Celery\'s "pool": "prefork".',
+            "Remove one of them: each runs Celery's tasks in processes.",
+        )
     if len(plan.groups) > 1:
         raise ConfigurationError(
             'With Celery\'s "pool": "prefork", a process runs one job at a time.',
@@ -170,16 +176,18 @@ def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> D
 
 
 def _job_type_config_fields(group: GroupSettings) -> dict[str, Any]:
+    # The names are read first, because other threads may declare types meanwhile, and the entries
+    # below must cover each of these names.
+    job_versions = dict(registry.payload_versions())
+    pooled = registry.names_needing_any_process() if group.uses_processes else frozenset()
     return {
-        # The names are read first, because other threads may declare types meanwhile, and the
-        # entries below must cover each of these names.
-        "job_versions": dict(registry.payload_versions()),
+        "job_versions": job_versions,
         "retries": registry.retry_policies(group.retry),
         "declared": declared_limits(),
         "timeouts": registry.timeouts(),
         "no_retry_on_timeout": registry.names_not_retried_on_timeout(),
-        "own_process": registry.own_process_job_names(),
-        "on_loop": registry.async_job_names(),
+        "own_process": registry.own_process_job_names() - pooled,
+        "on_loop": registry.async_job_names() - pooled,
     }
 
 

@@ -102,6 +102,9 @@ Peers:
                      need Python 3.12
   dramatiq           on a private redis-server
   celery             tasks with stored results, on a private redis-server
+  celery-tuned       the same without results, with a time limit and with four processes
+  backwave, processes-on-backwave
+                     our own jobs on threads, or with a timeout in a pool of processes
   celery-on-backwave, celery-prefork-on-backwave
                      the same tasks on backwave://, on threads or with a process for each core
   limit              the job functions in the fastest plain loop, on up to a thread for each slot,
@@ -127,6 +130,10 @@ Environment variables:
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_SNAPSHOT_SECONDS
                      how long endurance keeps its snapshot open (600 at the full size)
+  BENCH_POOL_PROCESSES, BENCH_CELERY_PROCESSES
+                     the pool sizes of processes-on-backwave (--slots), and of celery-tuned (4)
+  BENCH_THREAD_AT_IMPORT=1
+                     start a thread in the settings, as monitoring agents do, which rules out forks
   BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
 
 To compare the CPU time of an idle pump with 100,000 saved schedules and with none, run

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import platform
+import statistics
 import sys
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,15 @@ def memory_mib(pid: int) -> float:
     root = psutil.Process(pid)
     family = (root, *root.children(recursive=True))
     return sum(int(process.memory_info().rss) for process in family) / 2**20
+
+
+def private_memory_mib(pid: int) -> float:
+    """The memory that only one process uses: the median of a process and its descendants."""
+    root, sizes = psutil.Process(pid), []
+    for process in (root, *root.children(recursive=True)):
+        with contextlib.suppress(psutil.Error):
+            sizes.append(int(process.memory_full_info().uss))
+    return statistics.median(sizes or [0]) / 2**20
 
 
 def server_pid() -> int | None:

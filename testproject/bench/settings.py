@@ -4,6 +4,7 @@ A contestant adds its apps and settings, so that none pays for another.
 """
 
 import os
+import threading
 from typing import Any
 
 from testproject.bench.contestants.catalogue import settings_of
@@ -55,7 +56,7 @@ if os.environ.get("BENCH_SENTRY"):
         transport=Discarding,
         traces_sample_rate=float(os.environ["BENCH_SENTRY"]) or None,
     )
-BACKWAVE = {
+BACKWAVE: dict[str, Any] = {
     "HINTS": not os.environ.get("BENCH_NO_HINTS"),
     "GROUPS": {
         "bench": {
@@ -71,6 +72,12 @@ BACKWAVE = {
         }
     },
 }
+if os.environ.get("BENCH_CONTESTANT") == "processes-on-backwave":
+    BACKWAVE["GROUPS"]["bench"] |= {"POOL_TYPE": "processes", "TIMEOUT": 60}
+    if os.environ.get("BENCH_POOL_PROCESSES"):
+        BACKWAVE["GROUPS"]["bench"]["POOL_SIZE"] = int(os.environ["BENCH_POOL_PROCESSES"])
+if os.environ.get("BENCH_THREAD_AT_IMPORT"):
+    threading.Thread(target=threading.Event().wait, name="agent", daemon=True).start()
 if os.environ.get("BENCH_POOLER") == "session":
     BACKWAVE["DIRECT_DATABASE"] = "default"  # as the manual says
 if os.environ.get("BENCH_SECRET_KEY"):

@@ -20,7 +20,7 @@ from testproject.bench.bodies import AWAIT_SECONDS
 from testproject.bench.contestants.protocol import Contestant
 from testproject.bench.ledger import END, START, Ledger
 from testproject.bench.logins import Logins
-from testproject.bench.machine import cpu_seconds, memory_mib, server_pid
+from testproject.bench.machine import cpu_seconds, memory_mib, private_memory_mib, server_pid
 from testproject.bench.workers import TooSlow, Workers, running, wait_until
 
 __all__ = [
@@ -116,6 +116,7 @@ def drain(bench: Bench, body: str) -> dict[str, Any]:
         )
         time.sleep(0.05)  # Nobody is suspended in the middle of a transaction.
     after = workers.cpu(), cpu_seconds(postgres) if postgres else 0.0, workers.switches()
+    private_mib = private_memory_mib(workers.pids[0])
     bench.end_round()
     entries = list(bench.ledger.entries())
     first = min(entry.at for entry in entries if entry.kind == START)
@@ -128,6 +129,7 @@ def drain(bench: Bench, body: str) -> dict[str, Any]:
         "worker_cpu_s_per_1000": (after[0] - before[0]) * per_thousand,
         "server_cpu_s_per_1000": (after[1] - before[1]) * per_thousand if postgres else None,
         "connections_per_job": logins.per_job(bench.jobs),
+        "private_mib_per_process": private_mib,
         "switches_per_job": (after[2] - before[2]) / bench.jobs,
         "ran_once": bench.ledger.has_each_run_once(bench.jobs),
     }

@@ -145,6 +145,7 @@ class Execute(Struct, frozen=True, kw_only=True):
 
     - ``own_process``: these leases get a process each, and ``AttemptBegan`` reports its start. A
       pump that cannot start processes runs them on threads.
+    - ``pooled``: the ``own_process`` leases whose process comes from the pump's pool.
     - ``held_back``: short jobs that may queue for a thread, with the most threads for such jobs.
     - ``timed``: the ``held_back`` leases that have a timeout. ``AttemptBegan`` must report their
       start before the next ``Ticked``.
@@ -154,6 +155,7 @@ class Execute(Struct, frozen=True, kw_only=True):
 
     jobs: tuple[LeasedJob, ...]
     own_process: frozenset[UUID] = frozenset()
+    pooled: frozenset[UUID] = frozenset()
     held_back: Mapping[UUID, int] = {}
     timed: tuple[UUID, ...] = ()
     need_permits: frozenset[UUID] = frozenset()

@@ -19,8 +19,8 @@ class DriverConfig(GroupSettings):
     - ``declared``: the limits and windows from code and settings.
     - ``retries``, ``timeouts``: those of the job types, by job name.
     - ``no_retry_on_timeout``: the job types that are not retried after a timeout.
-    - ``own_process``, ``on_loop``: the job types that get a process for each attempt, and the async
-      ones.
+    - ``own_process``, ``on_loop``: the job types that get a new process for each attempt, and
+      those that run on the event loop.
     - ``job_versions``: the newest payload version of each job type whose scheduled runs this pump
       enqueues. With ``None``, it enqueues none.
     - ``purges``: false if everything is kept forever.

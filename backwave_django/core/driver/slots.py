@@ -15,7 +15,7 @@ from backwave_django.core.driver.batching import ShortJobBatcher
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
-from backwave_django.core.lifecycle.crashes import CrashSuspectTracker
+from backwave_django.core.lifecycle.crashes import CrashSuspectTracker, ProcessKind
 from backwave_django.core.lifecycle.interruptions import NOT_BEGUN_FAILURE
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
@@ -178,7 +178,9 @@ class Slots:
     def __init__(self, *, holdings: HeldLeases, config: DriverConfig) -> None:
         self._held = holdings
         self._config = config
-        self._suspect_tracker = CrashSuspectTracker(config.own_process, on_loop=config.on_loop)
+        self._suspect_tracker = CrashSuspectTracker(
+            config.own_process, on_loop=config.on_loop, uses_processes=config.uses_processes
+        )
         self.next_check_at: datetime | None = None
         self.next_progress_at: datetime | None = None
         self.batching = ShortJobBatcher(pool_size=config.pool_size)
@@ -205,14 +207,14 @@ class Slots:
 
         Short jobs that mostly compute are *held back*: they have a slot, but wait for one of a few
         threads; see ``batching``. The jobs whose leases are in ``start_immediately`` never are. The
-        suspects in ``without_process`` run in the pump's process, unless they have another reason
-        than their losses to need their own.
+        suspects in ``without_process`` run where they would without their losses.
         """
         if not jobs:
             return ()
         if self.next_progress_at is None and self._config.progress_interval is not None:
             self.next_progress_at = now + self._config.progress_interval
         own_process: list[UUID] = []
+        pooled: list[UUID] = []
         in_process: list[LeasedJob] = []
         for job in jobs:
             attempt = RunningAttempt(job, now)
@@ -220,9 +222,11 @@ class Slots:
             # A suspect may share the pump's process if no process was left for its trial. Only
             # suspects have losses, so the first test spares other jobs the lookup.
             may_share = job.lost > 0 and job.lease_id in without_process
-            if self._suspect_tracker.needs_own_process(job, may_share=may_share, now=now):
+            if kind := self._suspect_tracker.choose_process(job, may_share=may_share, now=now):
                 attempt.has_own_process = True
                 own_process.append(job.lease_id)
+                if kind is ProcessKind.POOLED:
+                    pooled.append(job.lease_id)
             else:
                 in_process.append(job)
         self.batching.track_at_most_once_jobs(jobs)
@@ -237,6 +241,7 @@ class Slots:
             c.Execute(
                 jobs=jobs,
                 own_process=frozenset(own_process),
+                pooled=frozenset(pooled),
                 held_back=held_back,
                 timed=timed,
                 need_permits=need_permits,
@@ -299,7 +304,7 @@ class Slots:
         """Decide the outcome of an ended attempt, and buffer it for the next report."""
         outcome = verdicts.decide_outcome(event, job=job, signalled=signalled, now=now)
         if outcome.kind is OutcomeKind.CRASHED:
-            self._suspect_tracker.mark_type_as_suspect(job.wire_name, now=now)
+            self._suspect_tracker.note_crash(job.wire_name, now=now)
         self._held.buffered[event.lease_id] = outcome
 
     def request_cancel(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:
@@ -381,8 +386,7 @@ class Slots:
             if attempt.replace_at is not None and attempt.replace_at <= now:
                 del self._held.running[lease_id]
                 self._held.replaced.add(lease_id)
-                # The next job of this type gets its own process, which can be killed.
-                self._suspect_tracker.mark_type_as_suspect(attempt.job.wire_name, now=now)
+                self._suspect_tracker.note_ignored_timeout(attempt.job.wire_name, now=now)
                 commands.append(c.ReplaceSlot(lease_id=lease_id))
                 continue
             if attempt.timeout_at is not None and attempt.timeout_at <= now:

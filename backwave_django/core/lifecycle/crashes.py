@@ -1,6 +1,6 @@
 """The consequences of a dead process for the jobs that it was running.
 
-All jobs of a pump share one process, so a job that kills it ends the other jobs too. An attempt is
+Jobs on threads share one process, so a job that kills it ends the other jobs too. An attempt is
 *lost* when its lease ends without a report from its pump. It is then unknown which job caused it,
 if any: a loss uses no attempt, and makes the job a suspect. Suspects run in a process of their own.
 An attempt has *crashed* when that process died while its pump kept running: the job caused it, and
@@ -13,6 +13,7 @@ If the pump dies together with the culprit, there are only losses. See ``trials`
 """
 
 from datetime import datetime, timedelta
+from enum import Enum, auto
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -97,14 +98,28 @@ def next_state_after_crash(job: LeasedJob, *, due_at: datetime | None) -> NextSt
     return NextState(JobState.SCHEDULED, due_at=due_at)
 
 
-class CrashSuspectTracker:
-    """Decides which jobs of a pump run in a process of their own.
+class ProcessKind(Enum):
+    """The kind of process that an attempt has to itself while it runs."""
 
-    Jobs of the types in ``declared`` always do. ``on_loop`` names the async types.
+    #: A process that has run no job yet, and that ends with this one.
+    NEW = auto()
+    #: A process of the pump's pool, which runs one job after another.
+    POOLED = auto()
+
+
+class CrashSuspectTracker:
+    """Decides which jobs of a pump run in a process of their own, and in which kind.
+
+    Jobs of the types in ``declared`` always get a new one. ``on_loop`` names the async types.
+    ``uses_processes`` is true in a group whose ``POOL_TYPE`` is ``"processes"``.
     """
 
-    def __init__(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
-        self._suspected_until: dict[str, datetime] = {}
+    def __init__(
+        self, declared: frozenset[str], *, on_loop: frozenset[str], uses_processes: bool
+    ) -> None:
+        self._uses_processes = uses_processes
+        self._new_processes_until: dict[str, datetime] = {}
+        self._pooled_until: dict[str, datetime] = {}
         self.configure(declared, on_loop=on_loop)
 
     def configure(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
@@ -112,12 +127,13 @@ class CrashSuspectTracker:
         self._own_process_types = declared
         self._async_types = on_loop
 
-    def mark_type_as_suspect(self, wire_name: str, *, now: datetime) -> None:
-        """Run each job of this type in its own process for the next hour.
+    def note_crash(self, wire_name: str, *, now: datetime) -> None:
+        """Give each job of this type a new process for an hour, as the cause may be a leak."""
+        self._new_processes_until[wire_name] = now + SUSPECT_ISOLATION_PERIOD
 
-        This is called after one of its jobs has crashed or ignored its timeout.
-        """
-        self._suspected_until[wire_name] = now + SUSPECT_ISOLATION_PERIOD
+    def note_ignored_timeout(self, wire_name: str, *, now: datetime) -> None:
+        """Run the jobs of this type in the pool for an hour, where they can be killed."""
+        self._pooled_until[wire_name] = now + SUSPECT_ISOLATION_PERIOD
 
     def needs_trial(self, job: LeasedJob) -> bool:
         """Return whether ``job`` must wait for its turn among the suspects.
@@ -128,14 +144,22 @@ class CrashSuspectTracker:
         name = job.wire_name
         return job.lost > int(name in self._async_types or name in self._own_process_types)
 
-    def needs_own_process(self, job: LeasedJob, *, now: datetime, may_share: bool = False) -> bool:
-        """Return whether the next attempt at ``job`` must not share a process with others.
+    def choose_process(
+        self, job: LeasedJob, *, now: datetime, may_share: bool = False
+    ) -> ProcessKind | None:
+        """Return the process for the next attempt at ``job``, or ``None`` for that of the pump.
 
-        With ``may_share``, the job's losses are no reason for that.
+        With ``may_share``, the job's losses are no reason for a new process.
         """
-        if job.wire_name in self._own_process_types or job.crashed:
-            return True
+        name = job.wire_name
+        if name in self._own_process_types or job.crashed:
+            return ProcessKind.NEW
         if job.lost and self.needs_trial(job) and not may_share:
-            return True
-        until = self._suspected_until.get(job.wire_name)
-        return until is not None and now < until and job.wire_name not in self._async_types
+            return ProcessKind.NEW
+        if name in self._async_types:
+            return None
+        if self._uses_processes:  # A crash there hits no other job, so no type is suspected.
+            return ProcessKind.POOLED
+        if now < self._new_processes_until.get(name, now):
+            return ProcessKind.NEW
+        return ProcessKind.POOLED if now < self._pooled_until.get(name, now) else None

@@ -268,6 +268,18 @@ class JobTypeRegistry:
         """
         return frozenset(name for name, job_type in self._iter_by_name() if job_type.own_process)
 
+    def names_needing_any_process(self) -> frozenset[str]:
+        """Return those of ``own_process_job_names`` that need a process only for their hard limit.
+
+        That process need not be a new one.
+        """
+        return frozenset(
+            name
+            for name, job_type in self._iter_by_name()
+            if job_type.own_process
+            and not (job_type.option("own_process") or job_type.memory_limit)
+        )
+
     def async_job_names(self) -> frozenset[str]:
         """Return the job names and aliases of the job types whose functions are async."""
         return frozenset(name for name, job_type in self._iter_by_name() if job_type.is_async)

@@ -123,6 +123,11 @@ def registry() -> svcs.Registry:
     return _registry_cache.registry()
 
 
+def close_registry() -> None:
+    """Close the registry, for a process that exits without running ``atexit`` functions."""
+    _registry_cache.close()
+
+
 def new_container() -> svcs.Container:
     """Return a new svcs container for the project's services. The caller must close it."""
     import svcs  # noqa: PLC0415

@@ -328,7 +328,9 @@ class Command(BaseCommand):
     def _create_node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
         if plan.is_debugging:
             return Node(plan, config=config, **options)
-        processes = create_own_process_runner(started_by_runpumps=self._is_run_from_command_line())
+        processes = create_own_process_runner(
+            plan.groups, started_by_runpumps=self._is_run_from_command_line()
+        )
         return Node(plan, config=config, own_processes=processes, **options)
 
     def _is_run_from_command_line(self) -> bool:
@@ -348,7 +350,8 @@ class Command(BaseCommand):
             self.stdout.write(
                 f"  group {group.name}: {pumps} {'pump' if pumps == 1 else 'pumps'} of "
                 f"{group.pool_size} {'slot' if group.pool_size == 1 else 'slots'}, "
-                f"queues {_format_queues(group.queues, group.weights)}"
+                f"queues {_format_queues(group.queues, group.weights)}, "
+                f"{'in processes' if group.uses_processes else 'on threads'}"
             )
             if options["dry_run"]:
                 for key, value in sorted(group.formatted_values().items()):

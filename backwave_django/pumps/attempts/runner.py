@@ -163,10 +163,10 @@ class AttemptRunner:
         # The pump passes this callback only to an attempt that needs its own process.
         if assignment.start_timeout is not None:
             event = self._run_in_own_process(assignment, assignment.start_timeout)
+        observers = self._observers
         if event is None:
             event = self._run_on_this_thread(assignment)
-            observers = self._observers
-        else:
+        elif not assignment.is_pooled:
             observers = self._observers_except_logger  # The attempt's process has logged it.
         self._notify_ended_or_discarded(observers, assignment, event)
         return event
@@ -303,9 +303,9 @@ class AttemptRunner:
                 logger.exception("job %s: could not record the end of its attempt", end.job.job_id)
 
     def _run_in_own_process(
-        self, assignment: Assignment, start_timeout: Callable[[], object]
+        self, assignment: Assignment, start_timeout: Callable[[datetime], object]
     ) -> e.AttemptEnded | None:
-        """Run the attempt in a new process.
+        """Run the attempt in a process of its own.
 
         Returns how it ended, or ``None`` if it must run in this process instead.
         """
@@ -321,7 +321,7 @@ class AttemptRunner:
             event = context.run(self._own_process_runner, assignment)
             self._progress.forget(assignment.job.lease_id)
         if event is None:
-            start_timeout()
+            start_timeout(self._clock.now())
         return event
 
     def _run_on_this_thread(self, assignment: Assignment) -> e.AttemptEnded:

@@ -1,7 +1,10 @@
 """The warning at startup if pumps could use up the connections that the site needs too."""
 
+from django.db import connections
+
 from backwave_django.conf import Config
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.limitations import pool_minimum
 from backwave_django.pumps.plans import NodePlan
 from backwave_django.store.reads.server import find_connection_limit
 
@@ -15,6 +18,9 @@ def warn_of_connection_limit(plan: NodePlan, config: Config, *, processes: int) 
     # prefork pool, only the main process has one.
     listeners = config.hints * (processes if plan.prefork is None else 1)
     idle = processes * sum(group.pumps for group in plan.groups) + listeners
+    if any(group.uses_processes for group in plan.groups):
+        # Jobs in other processes cannot use the connections that Django's pool keeps in this one.
+        idle += processes * pool_minimum(connections.settings[config.database])
     busy = idle + processes * plan.slots
     if limit is not None and busy >= limit.connections:
         logger.warning(

@@ -197,6 +197,8 @@ class Node:
                 self._loops.warn_if_blocked()
             for pump in remaining:
                 pump.sample_stacks()
+            if self._own_processes is not None:
+                self._own_processes.tend_pools()
             self._report_status()
         if ends_process:
             abandon_running_jobs(self.pumps, using=self._config.database)
@@ -381,6 +383,12 @@ class Node:
         if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
+        run_in_process = None
+        if processes is not None:
+            pool = processes.create_pool(
+                name, group, pump_id=info.id, max_memory=self._plan.max_memory
+            )
+            run_in_process = partial(processes.run, pool=pool, clock=clock, progress=progress)
         observers = [attempt_counter, TracingObserver(group=group.name)]
         if self._plan.max_memory is not None:
             observers.append(_AttemptEndCallback(self._retire_if_over_memory_limit))
@@ -405,9 +413,7 @@ class Node:
                 middleware=self._middleware,
                 attempt_logger=AttemptLogger(info),
                 observers=observers,
-                own_process=None
-                if processes is None
-                else partial(processes.run, clock=clock, progress=progress),
+                own_process=run_in_process,
             ),
             inbox=inbox,
             progress=progress,

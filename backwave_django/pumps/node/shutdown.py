@@ -14,7 +14,7 @@ T + 3 s   The node gives up on a pump that is stuck in a database call (``_PUMP_
           checks once per second, so it can be up to 2 s late.
 then      The node takes up to 3 s to cancel the SQL of the abandoned jobs, and to let the leases of
           exclusive ones expire in 8 s (``abandoned_jobs``). A job that blocks the event loop
-          costs another 2 s (``event_loop.loops``).
+          costs another 2 s (``event_loop.loops``), and the idle processes of pools get 3 s to exit.
 T + 5 s   Under ``--processes``, the supervisor kills the workers that are left.
 ========  ==========================================================================================
 

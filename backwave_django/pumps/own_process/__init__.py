@@ -1,1 +1,1 @@
-"""Attempts that have a process to themselves. Start with ``client``."""
+"""Attempts that have a process to themselves, new or from a pool. Start with ``client``."""

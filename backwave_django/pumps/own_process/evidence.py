@@ -45,7 +45,9 @@ class RelayedEvidence:
         elif frames := message.get("timeout_stack"):
             assignment.timeout_sample = StackSample(frames, self._clock.now(), is_at_timeout=True)
             self._stop_waiting()
-        elif log := message.get("whole_log") or message.get("event", {}).get("log"):
+        elif log := message.get("event", {}).get("log"):
+            assignment.relayed_log = log
+        elif log := message.get("whole_log"):
             # Unlike the journal, this has unflushed output too. Reading the journal first ensures
             # that only its later lines replace this log.
             self.read_log()

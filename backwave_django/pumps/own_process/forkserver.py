@@ -1,4 +1,4 @@
-"""The fork server, which starts a child for each attempt that needs its own process.
+"""The fork server, which starts the processes for jobs.
 
 The server forks where that is safe. Forks would share open connections, and the locks of other
 threads would stay locked in them. So if importing the project leaves a connection or a thread
@@ -35,9 +35,8 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.child import load_project, run_and_exit
 from backwave_django.pumps.own_process.launcher import ATTEMPT_OPTION
-from backwave_django.pumps.own_process.process import kill_group
+from backwave_django.pumps.own_process.process import ABORT_REQUEST, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
-from backwave_django.pumps.own_process.stopping import ABORT_REQUEST
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
 logger = SafeLogger("backwave.pump")
@@ -59,8 +58,8 @@ def serve(descriptor: int) -> None:
     )
     if fork_unsafe:
         logger.info(
-            "each job with its own process imports the project again, because a fork would "
-            "share what the project has opened when it was imported: %s. To start such jobs "
+            "each new process for jobs imports the project again, because a fork would "
+            "share what the project has opened when it was imported: %s. To start such processes "
             "faster, open these when they are first used",
             ", ".join(fork_unsafe),
         )

@@ -11,8 +11,10 @@ import socket
 import subprocess
 import sys
 import threading
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
 
 from django.utils.autoreload import get_child_arguments
@@ -29,12 +31,17 @@ FORKSERVER_OPTION: Final = "--forkserver-of"
 ATTEMPT_OPTION: Final = "--attempt-of"
 
 
+class MemoryIsShort(Exception):
+    """The container's memory limit leaves no room for another process."""
+
+
 class ProcessLauncher:
     """The connection to a node's fork server. Safe from any thread."""
 
     def __init__(self, *, started_by_runpumps: bool) -> None:
         self._by_command_line = started_by_runpumps
         self._lock = threading.Lock()
+        self._is_closed = False
         self._memory_lock = threading.Lock()
         self._project_bytes = memory_bytes()
         self._fork_server: subprocess.Popen[bytes] | None = None
@@ -44,22 +51,43 @@ class ProcessLauncher:
         with suppress(OSError, RuntimeError):  # The first job that needs a process logs it.
             self._command = _build_launch_command(started_by_runpumps=started_by_runpumps)
 
-    def launch(self, stack: ExitStack, *, trace: IO[bytes]) -> JobProcess | None:
-        """Request a process, which is killed when ``stack`` closes. Raises ``OSError``.
+    def launch(
+        self,
+        *,
+        checks_memory: bool,
+        should_give_up: Callable[[], object],
+        pool: Mapping[str, object] | None = None,
+    ) -> JobProcess | None:
+        """Return a process that is ready for a job, or ``None`` if none has started.
 
-        Returns ``None`` if the request could not be sent.
+        The caller must close it. With ``checks_memory``, this may raise ``MemoryIsShort``.
         """
-        job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
-        control, server_control = map(stack.enter_context, socket.socketpair())
-        if not self._request_child_process(child_job_socket, server_control, trace):
-            return None
-        child_job_socket.close()
-        server_control.close()
-        return JobProcess(job_socket=job_socket, control=control, trace=trace.fileno())
+        with ExitStack() as starting, ExitStack() as files:
+            if checks_memory and not self._reserve_memory(starting):
+                raise MemoryIsShort
+            try:
+                process = self._request_process(files)
+            except OSError as error:
+                logger.warning("could not start a process for a job: %s", error)
+                return None
+            if process and process.wait_until_ready(pool=pool, should_give_up=should_give_up):
+                files.pop_all()
+                return process
+        return None
+
+    def _request_process(self, files: ExitStack) -> JobProcess | None:
+        trace = files.enter_context(TemporaryFile())  # noqa: SIM115 - The stack closes it.
+        job_socket, child_job_socket = map(files.enter_context, socket.socketpair())
+        control, server_control = map(files.enter_context, socket.socketpair())
+        with child_job_socket, server_control:
+            if not self._send_request(child_job_socket, server_control, trace):
+                return None
+        return JobProcess(job_socket=job_socket, control=control, trace=trace)
 
     def close(self) -> None:
         """End the helper process that forks the jobs' processes, and kill those processes."""
         with self._lock:
+            self._is_closed = True
             if self._request_socket is not None:
                 self._request_socket.close()
             if self._fork_server is not None:
@@ -69,7 +97,7 @@ class ProcessLauncher:
                     with suppress(RuntimeError):  # The interpreter is exiting.
                         threading.Thread(target=self._fork_server.wait, daemon=True).start()
 
-    def reserve_memory(self, starting: ExitStack) -> bool:
+    def _reserve_memory(self, starting: ExitStack) -> bool:
         """Return whether the container has room for another process, if it has a memory limit.
 
         No other thread gets the same room before ``starting`` is closed.
@@ -81,12 +109,14 @@ class ProcessLauncher:
         copies = 2 if self._fork_server is None else 1
         return (read_memory_headroom() or 0) >= copies * self._project_bytes
 
-    def _request_child_process(
+    def _send_request(
         self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]
     ) -> bool:
         """Request a new process that gets these files. Return whether the request was sent."""
         files = [job_socket.fileno(), control.fileno(), trace.fileno()]
         with self._lock:
+            if self._is_closed:
+                return False
             for _ in range(2):  # the fork server may have died since the last time
                 try:
                     if self._request_socket is None:

@@ -7,62 +7,62 @@ the job's log and the traceback of a crash.
 
 from __future__ import annotations
 
+import math
 import os
-import selectors
 import signal
 import socket
 import time
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import IO, Any, Final
 
 from django.conf import settings
 from django.db import connections
 
-from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.own_process.protocol import Channel
+from backwave_django.pumps.own_process.protocol import Channel, wait_until_readable
 
 logger = SafeLogger("backwave.job")
 
 #: How long a process may take to load the project. The job's timeout begins only after that.
 START_TIMEOUT_SECONDS: Final = 120.0
 POLL_INTERVAL_SECONDS: Final = 0.2
+#: How long a process of a pool may take to close its services and to send its telemetry.
+_EXIT_TIMEOUT_SECONDS: Final = 3.0
+#: Requests to the fork server, sent through the control socket.
+ABORT_REQUEST: Final = b"a"
+KILL_REQUEST: Final = b"k"
 
 
 class JobProcess:
     """A process that the fork server has been asked to start. One thread uses it at a time."""
 
-    def __init__(self, *, job_socket: socket.socket, control: socket.socket, trace: int) -> None:
+    def __init__(
+        self, *, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]
+    ) -> None:
+        self._job_socket = job_socket
+        self._control_socket = control
+        self._control = Channel(control)
+        self._exit_by = math.inf
+        self._has_ended = False
         self.channel: Final = Channel(job_socket)
-        self.control: Final = Channel(control)
-        self.control_socket: Final = control
         self.trace: Final = trace
         self.pid = 0
         #: This stays ``None`` if the fork server has died.
         self.exit_code: int | None = None
+        #: Whether the process will wait for another job after its next one.
+        self.is_reusable = False
 
-    def wait_until_ready(self, signals: AttemptSignals) -> bool:
-        """Wait until the child has loaded the project.
+    def wait_until_ready(
+        self, *, pool: Mapping[str, object] | None, should_give_up: Callable[[], object]
+    ) -> bool:
+        """Wait until the process can take a job, and return whether it can.
 
-        Returns false if it cannot take the job.
+        If the process is for a ``pool``, it gets these settings and prepares for many jobs.
         """
-        ready = None
-        deadline = time.perf_counter() + START_TIMEOUT_SECONDS
-        with selectors.DefaultSelector() as selector:
-            selector.register(self.channel, selectors.EVENT_READ)
-            while ready is None:
-                selector.select(POLL_INTERVAL_SECONDS)
-                ready = next(self.channel.receive(), None)
-                if signals.stopping or signals.cancel_reason:
-                    return False
-                if self.channel.closed:
-                    logger.warning("the process for a job exited while loading the project")
-                    return False
-                if ready is None and time.perf_counter() >= deadline:
-                    logger.warning(
-                        "the process for a job did not start in %d s", START_TIMEOUT_SECONDS
-                    )
-                    return False
+        ready = self._wait_for_message("ready", should_give_up)
+        if ready is None:
+            return False
         if ready["databases"] != database_addresses():
             logger.error(
                 "a new process sees different DATABASES from this one, so it cannot run a job: "
@@ -70,19 +70,87 @@ class JobProcess:
             )
             return False
         self.pid = ready["ready"]
-        return True
+        if pool is None or not ready.get("can_be_reused"):
+            return True
+        self.channel.send(join_pool=pool)
+        self.is_reusable = self._wait_for_message("joined", should_give_up) is not None
+        return self.is_reusable
+
+    def _wait_for_message(
+        self, key: str, should_give_up: Callable[[], object]
+    ) -> dict[str, Any] | None:
+        deadline = time.perf_counter() + START_TIMEOUT_SECONDS
+        while time.perf_counter() < deadline:
+            messages = self.channel.wait_for_messages(seconds=POLL_INTERVAL_SECONDS)
+            if should_give_up():
+                return None
+            if self.channel.closed:
+                logger.warning("the process for a job exited while loading the project")
+                return None
+            for message in messages:
+                if key in message:
+                    return message
+        logger.warning("the process for a job did not start in %d s", START_TIMEOUT_SECONDS)
+        return None
+
+    def wait_for_news(self, *, seconds: float) -> None:
+        """Wait until the process sends a message or ends."""
+        wait_until_readable(self.channel, self._control, seconds=seconds)
 
     def is_alive(self) -> bool:
-        """Return whether the job's process still runs.
-
-        If it has ended, this stores its exit code.
-        """
-        for message in self.control.receive():
-            self.exit_code = int(message["ended"])
+        """Return whether the process still runs. If it has ended, this stores its exit code."""
+        if self._has_ended:
             return False
-        if self.control.closed:  # The fork server has died, and cannot end the child's programs.
-            kill_group(self.pid)
-        return not self.control.closed
+        for message in self._control.receive():
+            self.exit_code = int(message["ended"])
+        self._has_ended = self.exit_code is not None or self._control.closed
+        if self._has_ended and self.exit_code is None:
+            kill_group(self.pid)  # The fork server has died, and cannot end the child's programs.
+        return not self._has_ended
+
+    def prepare_for_next_job(self) -> bool:
+        """Erase the last job's log. Return whether the process can take another job."""
+        if self._has_ended or not self.is_reusable:
+            return False
+        try:
+            if os.fstat(self.trace.fileno()).st_size:
+                os.ftruncate(self.trace.fileno(), 0)
+        except OSError:
+            return False
+        return True
+
+    def ask_to_exit(self) -> None:
+        """Tell a process of a pool that no other job will come, so that it cleans up and exits."""
+        self.is_reusable = False
+        self._exit_by = time.perf_counter() + _EXIT_TIMEOUT_SECONDS
+        with suppress(OSError):  # It has ended.
+            self._job_socket.shutdown(socket.SHUT_WR)
+
+    @property
+    def is_exit_overdue(self) -> bool:
+        """Whether the process was asked to exit, and has used up its time for that."""
+        return time.perf_counter() >= self._exit_by
+
+    def wait_for_exit(self) -> None:
+        """Wait until a process that was asked to exit has done so, or is overdue."""
+        while self.is_alive() and not self.is_exit_overdue:
+            wait_until_readable(self._control, seconds=POLL_INTERVAL_SECONDS)
+
+    def abort(self) -> None:
+        """Have the process aborted, which makes it write its stack to the trace file."""
+        with suppress(OSError):  # It has ended.
+            self._control_socket.send(ABORT_REQUEST)
+
+    def kill(self) -> None:
+        """Have the process killed, with its process group."""
+        with suppress(OSError):  # It has ended.
+            self._control_socket.send(KILL_REQUEST)
+
+    def close(self) -> None:
+        """Kill the process if it still runs, and close its files."""
+        self.kill()
+        for file in (self._control_socket, self._job_socket, self.trace):
+            file.close()
 
 
 def database_addresses() -> dict[str, str]:

@@ -1,4 +1,18 @@
-"""Messages between a pump and the process of a single attempt: one JSON object per line.
+"""Messages between a pump and a job's process: one JSON object per line.
+
+=======================  ===========================================================================
+The process sends        The pump answers
+=======================  ===========================================================================
+``ready``                ``job``. Or ``join_pool``, if the process says that it ``can_be_reused``.
+``joined``               ``job``, whenever it has one.
+``began``                Nothing. The process sends this before it runs any of the job's code.
+Progress and other news  ``lease``, ``stop``, ``cancel``, ``halt`` or ``permit``, as they arise.
+``event``                In a pool, the next ``job``, or the end of the stream to make it exit.
+=======================  ===========================================================================
+
+After an upgrade or a rollback in place, the two sides can be different versions, so each ignores
+the keys that it does not know. A late message never reaches the next job: the process says which
+lease each of its messages is ``about``, and drops what the pump has sent before a ``job``.
 
 Messages hold plain fields, not pickles, so data that a job function writes there by mistake is
 never executed.
@@ -91,6 +105,21 @@ class Channel:
                 message = json.loads(line)
                 if isinstance(message, dict):
                     yield message
+
+    def wait_for_messages(self, *, seconds: float | None = None) -> list[dict[str, Any]]:
+        """Wait until something arrives, and return the whole messages, which may be none."""
+        if not self.closed:
+            wait_until_readable(self, seconds=seconds)
+        return list(self.receive())
+
+
+def wait_until_readable(*channels: Channel, seconds: float | None) -> None:
+    """Wait until one of the channels that are still open has a message, or is closed."""
+    with _Selector() as selector:
+        for channel in channels:
+            if not channel.closed:  # It would be ready forever.
+                selector.register(channel, selectors.EVENT_READ)
+        selector.select(seconds)
 
 
 def decode_leased_job(fields: Mapping[str, Any]) -> LeasedJob:

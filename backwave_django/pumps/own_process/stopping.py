@@ -14,7 +14,6 @@ unless the database is slow to cancel a running statement.
 import math
 import os
 import signal
-import socket
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -24,11 +23,7 @@ from typing import Any, Final
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.descendants import find_descendants
-from backwave_django.pumps.own_process.protocol import Channel
-
-#: Requests to the fork server, sent through a child's control socket.
-ABORT_REQUEST: Final = b"a"
-KILL_REQUEST: Final = b"k"
+from backwave_django.pumps.own_process.process import JobProcess
 
 #: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
 #: timeout frees the slot and the lease after 5 s at the latest.
@@ -58,15 +53,13 @@ class ProcessStopper:
     def __init__(
         self,
         assignment: Assignment,
+        process: JobProcess,
         *,
-        job_channel: Channel,
-        control: socket.socket,
         timeout: timedelta | None,
         is_hard_limit: bool,
     ) -> None:
         self._assignment = assignment
-        self._job_channel = job_channel
-        self._control = control
+        self._process = process
         self._timeout_seconds = math.inf if timeout is None else timeout.total_seconds()
         self._has_hard_limit = is_hard_limit and timeout is not None
         # These are readings of ``perf_counter``, or infinite while no such step is planned.
@@ -113,7 +106,7 @@ class ProcessStopper:
         next_at = min(self._hard_limit_at, self._halt_at, self._abort_at, self._kill_at)
         return max(next_at - time.perf_counter(), 0.0)
 
-    def take_due_steps(self, pid: int) -> None:
+    def take_due_steps(self) -> None:
         """Take the steps whose time has come, and plan the next."""
         now = time.perf_counter()
         signals = self._assignment.signals
@@ -125,10 +118,10 @@ class ProcessStopper:
             is_exclusive = self._assignment.job.is_exclusive
             self._ask_to_halt(until=now + (_LONG_HALT_SECONDS if is_exclusive else _HALT_SECONDS))
         if now >= self._abort_at:
-            self._abort(pid, now)
+            self._abort(now)
         if now >= self._kill_at:
             self._kill_at = math.inf
-            self._send_to_fork_server(KILL_REQUEST)
+            self._process.kill()
 
     def _plan_halt(self, reason: CancelReason, now: float) -> None:
         if reason is CancelReason.LEASE_LOST and self._assignment.committing:
@@ -146,27 +139,27 @@ class ProcessStopper:
             self._ask_to_halt(until=now + _HALT_SECONDS)
 
     def _ask_to_halt(self, *, until: float) -> None:
-        self._job_channel.try_send(halt=True, hard_limit=self.has_reached_hard_limit)
+        self._process.channel.try_send(halt=True, hard_limit=self.has_reached_hard_limit)
         self._has_asked_to_halt = True
         self._halt_at = math.inf
         self._abort_at = min(self._abort_at, until)
 
-    def _abort(self, pid: int, now: float) -> None:
+    def _abort(self, now: float) -> None:
         self.has_used_force = True
         self._abort_at = math.inf
         if self._has_hard_limit:
             # The fork server kills the process group, but a program may have a group of its own.
             # Such a program can be found only while its parent is alive.
-            self._programs = find_descendants(pid)
+            self._programs = find_descendants(self._process.pid)
         if not self.has_reached_hard_limit:
-            self._send_to_fork_server(ABORT_REQUEST)
+            self._process.abort()
             self._kill_at = now + _TRACEBACK_WAIT_SECONDS
         elif self._assignment.timeout_sample is None:
-            self._send_to_fork_server(ABORT_REQUEST)
+            self._process.abort()
             self._kill_at = now + _HARD_LIMIT_TRACEBACK_WAIT_SECONDS
         else:
             # The process has sent its stack, and an abort might only leave a core dump.
-            self._send_to_fork_server(KILL_REQUEST)
+            self._process.kill()
 
     def kill_programs(self) -> None:
         """Kill the programs of a job with a hard limit, once its process has been killed.
@@ -176,7 +169,3 @@ class ProcessStopper:
         for program in self._programs:
             with suppress(OSError):  # It has ended.
                 os.kill(program, signal.SIGKILL)
-
-    def _send_to_fork_server(self, request: bytes) -> None:
-        with suppress(OSError):
-            self._control.send(request)

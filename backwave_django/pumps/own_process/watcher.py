@@ -1,12 +1,13 @@
-"""Watches one attempt in its process, and decides how the attempt has ended."""
+"""Sends one attempt to its process, watches it there, and decides how it has ended."""
 
 from __future__ import annotations
 
 import logging
-import selectors
 import signal
 import threading
-from datetime import datetime, timedelta
+import time
+from contextlib import closing
+from datetime import datetime
 from typing import Any, Final
 
 from backwave_django.core.driver import events as e
@@ -19,7 +20,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import STILL_WAITING, Assignment
 from backwave_django.pumps.clock import Clock
-from backwave_django.pumps.own_process.evidence import RelayedEvidence
+from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET, RelayedEvidence
 from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
 from backwave_django.pumps.own_process.protocol import decode_end_event
 from backwave_django.pumps.own_process.stopping import ProcessStopper
@@ -27,12 +28,18 @@ from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
 from backwave_django.pumps.retries import is_final_timeout
+from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
 from backwave_django.store.hints import Hint, hub
+from backwave_django.telemetry import opentelemetry
 
 logger = SafeLogger("backwave.job")
 
 #: A finished job's outcome goes to the pump at least this long before its timeout.
 _TIMEOUT_MARGIN_SECONDS: Final = 0.75
+#: If a job ends sooner, nobody needs to tell the pump of its start, or to follow its log.
+_SHORT_JOB_SECONDS: Final = 0.05
+#: An idle process that takes longer to begin a job is frozen.
+_BEGIN_TIMEOUT_SECONDS: Final = 10.0
 _MAX_LOGGED_TRACEBACK_CHARS: Final = 8_000
 
 
@@ -40,15 +47,15 @@ class AttemptWatcher:
     """Relays between a pump and the process that runs its attempt, on a worker thread."""
 
     def __init__(
-        self,
-        assignment: Assignment,
-        process: JobProcess,
-        *,
-        progress: ProgressBuffer,
-        evidence: RelayedEvidence,
-        timeout: timedelta | None,
+        self, assignment: Assignment, process: JobProcess, *, clock: Clock, progress: ProgressBuffer
     ) -> None:
-        self._evidence = evidence
+        assert assignment.config is not None, "a pump has claimed the job"
+        self._config = assignment.config
+        self._clock = clock
+        self._lease_id = str(assignment.job.lease_id)
+        self._evidence = RelayedEvidence(
+            assignment, clock=clock, progress=progress, trace=process.trace.fileno()
+        )
         self._assignment = assignment
         self._job_channel = process.channel
         self._process = process
@@ -56,9 +63,8 @@ class AttemptWatcher:
         self._kills_at_timeout = job_type is not None and job_type.timeout_mode is TimeoutMode.KILL
         self._stopper = ProcessStopper(
             assignment,
-            job_channel=self._job_channel,
-            control=process.control_socket,
-            timeout=timeout,
+            process,
+            timeout=self._config.resolve_timeout(assignment.job),
             is_hard_limit=self._kills_at_timeout,
         )
         self._progress = progress
@@ -67,42 +73,83 @@ class AttemptWatcher:
         self._sent_reasons: set[CancelReason | None] = {None}
         self._sent_stop = False
         self._sent_lease: tuple[object, bool] = (assignment.job.expires_at, False)
+        self._sent_at = time.perf_counter()
+        self._has_begun = False
+        #: When the job began, until the pump has been told.
+        self._unannounced_start: datetime | None = None
         self._event: e.AttemptEnded | None = None
 
-    def relay_until_exit(self) -> None:
-        """Wait until the job's process ends.
+    def run(self) -> e.AttemptEnded | None:
+        """Run the job, and return how it ended, or ``None`` if it is certain not to have begun."""
+        with closing(self._evidence):
+            if not self._send_job():
+                logger.warning("could not send a job to its process")
+                return None
+            if not self._process.is_reusable:  # An older version would not send "began".
+                self._note_start()
+            self._relay_messages()
+            self._stopper.kill_programs()
+            if self._event is not None:
+                return self._event
+            # If only the fork server is known to be dead, "began" could still be on its way.
+            is_dead = self._process.exit_code is not None or self._job_channel.closed
+            if is_dead and not self._has_begun:
+                return None
+            if self._stopper.has_reached_hard_limit:
+                self._wait_until_pump_knows_of_timeout()
+            return self._build_event_for_ended_process()
 
-        Meanwhile, this relays its messages and the pump's stop requests.
-        """
+    def _send_job(self) -> bool:
+        assignment = self._assignment
+        return self._job_channel.send(
+            job=assignment.job._asdict(),
+            handed_over=assignment.reporter and assignment.reporter.hand_over(),
+            group=self._config.name,
+            span=opentelemetry.current_traceparent() if opentelemetry.get_tracer() else None,
+            pump_id=assignment.pump_id,
+            needs_permit=assignment.permit is not None,
+            session_poolers=list(verified_session_poolers),
+            journal_offset=JOURNAL_OFFSET,
+            now=self._clock.now(),
+            mark=self._clock.monotonic(),
+        )
+
+    def _note_start(self) -> None:
+        self._has_begun = True
+        self._unannounced_start = self._clock.now()
+        if self._assignment.is_pooled:  # The wait for a busy process is not part of the run.
+            self._assignment.began_at = self._unannounced_start
         self._stopper.restart_timeout()
-        self._relay_messages()
-        self._stopper.kill_programs()
-        if self._event is None and self._stopper.has_reached_hard_limit:
-            self._wait_until_pump_knows_of_timeout()
+
+    def _announce_start(self) -> None:
+        """Have the pump count the job's timeout from its start."""
+        if self._unannounced_start and self._assignment.start_timeout:
+            self._assignment.start_timeout(self._unannounced_start)
+            self._unannounced_start = None
 
     def _relay_messages(self) -> None:
-        with selectors.DefaultSelector() as selector:
-            selector.register(self._job_channel, selectors.EVENT_READ)
-            selector.register(self._process.control, selectors.EVENT_READ)
-            while True:
-                selector.select(self._seconds_until_next_check())
-                is_alive = self._process.is_alive()
-                was_open = not self._job_channel.closed
-                # All messages of a child arrive before its exit is reported.
-                self._handle_child_messages()
-                self._evidence.read_log()
-                if not is_alive or self._should_report_before_exit():
-                    return
-                if was_open and self._job_channel.closed:
-                    selector.unregister(self._job_channel)  # it would be ready forever
-                self._forward_lease_and_stop_requests()
-                if self._event is None:
-                    self._stopper.take_due_steps(self._process.pid)
+        """Relay in both directions, until the process has ended or is free for another job."""
+        seconds = _SHORT_JOB_SECONDS
+        while True:
+            self._process.wait_for_news(seconds=seconds)
+            is_alive = self._process.is_alive()
+            # All messages of a child arrive before its exit is reported.
+            self._handle_child_messages()
+            if not is_alive or self._should_report_before_exit():
+                return
+            if self._event is None and time.perf_counter() - self._sent_at >= _SHORT_JOB_SECONDS:
+                self._attend_to_running_job()
+                seconds = min(POLL_INTERVAL_SECONDS, self._stopper.seconds_until_next_step())
+            else:
+                seconds = _SHORT_JOB_SECONDS
 
-    def _seconds_until_next_check(self) -> float:
-        if self._event is not None:
-            return POLL_INTERVAL_SECONDS
-        return min(POLL_INTERVAL_SECONDS, self._stopper.seconds_until_next_step())
+    def _attend_to_running_job(self) -> None:
+        if not self._has_begun and time.perf_counter() - self._sent_at >= _BEGIN_TIMEOUT_SECONDS:
+            self._process.kill()
+        self._announce_start()
+        self._evidence.read_log()
+        self._forward_lease_and_stop_requests()
+        self._stopper.take_due_steps()
 
     def _wait_until_pump_knows_of_timeout(self) -> None:
         """Wait for a pump that is late. Otherwise it would take the end for a cancellation."""
@@ -110,11 +157,9 @@ class AttemptWatcher:
         while signals.cancel_reason is None:
             threading.Event().wait(POLL_INTERVAL_SECONDS)
 
-    def build_end_event(self, *, clock: Clock) -> e.AttemptEnded:
-        """Return how the attempt has ended, and log that if its process could not."""
+    def _build_event_for_ended_process(self) -> e.AttemptEnded:
+        """Return the event for an attempt whose process has ended without sending one."""
         job = self._assignment.job
-        if self._event is not None:
-            return self._event
         if self._assignment.committing:
             logger.warning(
                 "committed job %s (%s), but then its process was killed or crashed, so its "
@@ -126,7 +171,7 @@ class AttemptWatcher:
             return e.AttemptCommitted(lease_id=job.lease_id)
         self._evidence.read_log(is_final=True)
         traceback_text = self._evidence.read_dump()
-        now = clock.now()
+        now = self._clock.now()
         started_at = min(self._assignment.began_at or now, now)
         fields = job_log_fields(job, pump=None)
         if self._assignment.signals.timed_out:
@@ -170,32 +215,49 @@ class AttemptWatcher:
         """
         if self._event is None:
             return False
+        if self._process.is_reusable or self._process.is_exit_overdue:
+            return True
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True
         return self._stopper.seconds_until_timeout() <= _TIMEOUT_MARGIN_SECONDS
 
     def _handle_child_messages(self) -> None:
         for message in self._job_channel.receive():
-            self._evidence.receive(message)
-            self._stopper.receive(message)
-            self._handle_message(message)
+            if message.get("about", self._lease_id) == self._lease_id:
+                self._evidence.receive(message)
+                self._stopper.receive(message)
+                self._follow_stage(message)
+                self._pass_on_to_pump(message)
 
-    def _handle_message(self, message: dict[str, Any]) -> None:
-        if "event" in message:
+    def _follow_stage(self, message: dict[str, Any]) -> None:
+        if "began" in message and not self._has_begun:
+            self._note_start()
+        elif "waited_until" in message:
+            self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))
+        elif "committed" in message:
+            self._assignment.committing = True
+        elif "event" in message:
             self._event = decode_end_event(message["event"])
-        elif "progress" in message:
+            # A job that was stopped may have left its threads, programs or locks in any state.
+            was_stopped = (
+                self._assignment.signals.cancel_reason or self._stopper.has_reached_hard_limit
+            )
+            if self._process.is_reusable and (was_stopped or message["is_last"] or not self._event):
+                self._process.ask_to_exit()
+
+    def _pass_on_to_pump(self, message: dict[str, Any]) -> None:
+        if "progress" in message:
             self._progress.set_progress(
                 self._assignment.job.lease_id, *message["progress"], data=message.get("data")
             )
         elif "setbacks" in message:  # the protocol's name for the job's failure counts
             self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
-        elif "waited_until" in message:
-            self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))
-        elif "committed" in message:
-            self._assignment.committing = True
         elif "wants_permit" in message and self._assignment.permit:
+            self._announce_start()  # Later, it would end the pause of the timeout.
             self._job_channel.send(permit=self._assignment.permit.fetch())
             self._stopper.restart_timeout()
+        elif "hint" in message:
+            hub.publish(Hint(*message["hint"]))
         elif "settle" in message:
             hub.publish(Hint(None, jobs=0, settle=message["settle"]))
 

@@ -35,6 +35,15 @@ logger = SafeLogger("backwave.pump")
 
 #: Idle threads end immediately. This only bounds a wait that should not happen.
 _JOIN_TIMEOUT_SECONDS: Final = 2.0
+_POOLED_MESSAGE: Final = (
+    "jobs of %s run in separate processes for an hour, because one has ignored its timeout; these "
+    "processes are reused, but need more memory than threads"
+)
+_NEW_PROCESSES_MESSAGE: Final = (
+    "jobs of %s run in separate processes for an hour, because one has crashed; each job gets a "
+    "new process, which is much slower for short jobs: to end this sooner, fix that job and "
+    "restart the worker"
+)
 
 
 class Dispatcher:
@@ -72,7 +81,7 @@ class Dispatcher:
         self._started_thread_count = 0
         #: When we last logged that a job type runs in separate processes. The expiry of the job's
         #: lease serves as the time, because this class has no clock.
-        self._isolation_logged_at: dict[str, datetime] = {}
+        self._isolation_logged_at: dict[tuple[str, bool], datetime] = {}
         #: Held-back jobs with a timeout whose start the driver has not heard of.
         self._awaiting_timeout_start: list[UUID] = []
 
@@ -94,10 +103,9 @@ class Dispatcher:
                     partial(self._worker.ask_for_permit, job.lease_id), assignment.signals
                 )
             if own_process and job.lease_id in own_process:
-                self._warn_if_type_is_isolated(job, config)
-                assignment.start_timeout = partial(
-                    self._pump.inbox.put, AttemptBegan(lease_id=job.lease_id)
-                )
+                assignment.is_pooled = job.lease_id in command.pooled
+                assignment.start_timeout = partial(self._worker.announce_start, job.lease_id)
+                self._warn_if_type_is_isolated(job, config, is_pooled=assignment.is_pooled)
             elif not assignment.has_unknown_type:
                 assignment.is_task = self._attempts.runs_on_loop(job)
             self._running[job.lease_id] = assignment
@@ -109,19 +117,16 @@ class Dispatcher:
         self._queue_for_threads(thread_assignments, held_back=command.held_back)
         self._awaiting_timeout_start += command.timed
 
-    def _warn_if_type_is_isolated(self, job: LeasedJob, config: DriverConfig) -> None:
-        """Say, once per period, why a job gets a process that neither it nor its type asks for."""
-        if job.lost or job.crashed or job.wire_name in config.own_process:
+    def _warn_if_type_is_isolated(
+        self, job: LeasedJob, config: DriverConfig, *, is_pooled: bool
+    ) -> None:
+        """Say, once per period, why a job gets a process that nobody has asked for."""
+        if config.uses_processes or job.lost or job.crashed or job.wire_name in config.own_process:
             return
-        logged_at = self._isolation_logged_at.get(job.wire_name)
+        logged_at = self._isolation_logged_at.get((job.wire_name, is_pooled))
         if logged_at is None or job.expires_at - logged_at >= SUSPECT_ISOLATION_PERIOD:
-            self._isolation_logged_at[job.wire_name] = job.expires_at
-            logger.warning(
-                "jobs of %s run in separate processes for an hour, which is much slower for short "
-                "jobs, because one has ignored its timeout or crashed; to end this sooner, fix "
-                "that job and restart the worker",
-                job.wire_name,
-            )
+            self._isolation_logged_at[job.wire_name, is_pooled] = job.expires_at
+            logger.warning(_POOLED_MESSAGE if is_pooled else _NEW_PROCESSES_MESSAGE, job.wire_name)
 
     def answer_permit(self, lease_id: UUID, window: CallWindow | None) -> None:
         """Tell an attempt when its function may be called, or ``None`` if it may not."""

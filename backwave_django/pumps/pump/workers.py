@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable
+from datetime import datetime
 from queue import Empty
 from typing import Final
 from uuid import UUID
@@ -10,6 +11,7 @@ from uuid import UUID
 from django.db import connections
 
 from backwave_django.core.driver.events import (
+    AttemptBegan,
     AttemptCrashed,
     AttemptEnded,
     AttemptLost,
@@ -93,6 +95,10 @@ class Worker:
         except BaseException as error:
             event = self._log_and_build_lost_event(assignment, error)
         self._finish_attempt(assignment, event)
+
+    def announce_start(self, lease_id: UUID, at: datetime) -> None:
+        """Tell the pump when a job began that had to wait for a process."""
+        self._pump.inbox.put(AttemptBegan(lease_id=lease_id, at=at))
 
     def ask_for_permit(self, lease_id: UUID, _answer: PermitAnswer) -> None:
         """Ask the pump when the function of a job under a strict rate may be called."""

@@ -24,10 +24,11 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.limitations import pool_capacity
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
 from backwave_django.pumps.sessions.cancelling import StatementGuard
 from backwave_django.pumps.sessions.churn import Obstacle
-from backwave_django.pumps.sessions.pool import SessionPools
+from backwave_django.pumps.sessions.pool import MAX_IDLE_SECONDS, SessionPools
 from backwave_django.pumps.sessions.session import Parameters, ServerSession
 from backwave_django.store.backends import backend_for_connection
 from backwave_django.store.pooled import has_pool
@@ -264,6 +265,18 @@ def set_default_network_timeouts() -> None:
         if database := backend_for_connection(wrapper):
             for name, value in database.timeouts.items():
                 wrapper.settings_dict["OPTIONS"].setdefault(name, value)
+
+
+def shrink_django_pools() -> None:
+    """Make Django's pools connect only on demand, for a process that runs one job at a time."""
+    for alias, database in connections.settings.items():
+        if capacity := pool_capacity(database):
+            wrapper: Any = connections[alias]
+            if wrapper.vendor == "postgresql":
+                wrapper.close_pool()
+                options = database["OPTIONS"]["pool"]
+                on_demand = {"min_size": 0, "max_size": capacity, "max_idle": MAX_IDLE_SECONDS / 2}
+                database["OPTIONS"]["pool"] = on_demand if options is True else options | on_demand
 
 
 def close_connections() -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 MODULES = {
     "backwave": "backwave",
+    "processes-on-backwave": "backwave",
     "limit": "limit",
     "procrastinate": "procrastinate",
     "pgqueuer": "pgqueuer",
@@ -16,6 +17,7 @@ MODULES = {
     "django-ox": "django_ox",
     "dramatiq": "dramatiq",
     "celery": "celery",
+    "celery-tuned": "celery_tuned",
     "celery-on-backwave": "celery_on_backwave",
     "celery-prefork-on-backwave": "celery_on_backwave",
 }
@@ -25,8 +27,8 @@ VARIANTS = {
     for peer in ("procrastinate", "pgqueuer", "oban", "awa")
     for suffix in ("pool", "async-orm")
 }
-PEERS = [name for name in (*MODULES, *VARIANTS) if name != "backwave"]
-ON_REDIS = ("celery", "dramatiq")
+PEERS = [*MODULES, *VARIANTS]
+ON_REDIS = ("celery", "celery-tuned", "dramatiq")
 
 
 def settings_of(name: str) -> dict[str, Any]:
@@ -86,9 +88,15 @@ def settings_of(name: str) -> dict[str, Any]:
     extra["celery-prefork-on-backwave"] = extra["celery-on-backwave"] | {
         "CELERY_BROKER_TRANSPORT_OPTIONS": {"pool": "prefork"}
     }
+    extra["processes-on-backwave"] = extra["backwave"]
+    extra["celery-tuned"] = extra["celery"] | {
+        "CELERY_TASK_IGNORE_RESULT": True,
+        "CELERY_TASK_TIME_LIMIT": 60,
+        "CELERY_WORKER_CONCURRENCY": int(os.environ.get("BENCH_CELERY_PROCESSES", "4")),
+    }
     if name.startswith("celery") and (count := os.environ.get("BENCH_MAX_TASKS")):
         extra[name]["CELERY_WORKER_MAX_TASKS_PER_CHILD"] = int(count)
-    if name == "celery" and int(os.environ.get("BENCH_CONN_MAX_AGE", "0")):
+    if name in {"celery", "celery-tuned"} and int(os.environ.get("BENCH_CONN_MAX_AGE", "0")):
         # Celery ignores CONN_MAX_AGE, and closes Django's connections around each task.
         extra[name]["CELERY_DB_REUSE_MAX"] = 1000
     return extra.get("backwave" if name == "limit" else VARIANTS.get(name, name), {})

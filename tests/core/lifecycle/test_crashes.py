@@ -3,7 +3,13 @@ import pytest
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.crashes import LostAttempt, NextState, next_state_after_loss
+from backwave_django.core.lifecycle.crashes import (
+    CrashSuspectTracker,
+    LostAttempt,
+    NextState,
+    ProcessKind,
+    next_state_after_loss,
+)
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
@@ -128,6 +134,33 @@ def test_type_that_ignored_its_timeout_is_suspected():
     advance_with_idle_store(driver, 3)
     assert driver.step(TICK, now=at(8))[0] == c.ReplaceSlot(lease_id=lease(1))
     assert begun(driver, job(2), now=at(8)) == {2}
+
+
+@pytest.mark.parametrize(
+    ("history", "fields", "on_threads", "in_processes"),
+    [
+        ((), {}, None, ProcessKind.POOLED),
+        ((), {"lost": 1}, ProcessKind.NEW, ProcessKind.NEW),
+        ((), {"crashed": 1}, ProcessKind.NEW, ProcessKind.NEW),
+        ((), {"wire_name": "apart"}, ProcessKind.NEW, ProcessKind.NEW),
+        (("crash",), {"wire_name": "async"}, None, None),
+        (("crash",), {}, ProcessKind.NEW, ProcessKind.POOLED),
+        (("hang",), {}, ProcessKind.POOLED, ProcessKind.POOLED),
+        (("crash", "hang"), {}, ProcessKind.NEW, ProcessKind.POOLED),
+    ],
+)
+def test_kind_of_process_follows_the_job_and_its_types_last_hour(
+    history, fields, on_threads, in_processes
+):
+    leased = job(1, **fields)
+    for uses_processes, expected in ((False, on_threads), (True, in_processes)):
+        tracker = CrashSuspectTracker(
+            frozenset({"apart"}), on_loop=frozenset({"async"}), uses_processes=uses_processes
+        )
+        for event in history:
+            note = tracker.note_crash if event == "crash" else tracker.note_ignored_timeout
+            note(leased.wire_name, now=T0)
+        assert tracker.choose_process(leased, now=at(3599)) is expected
 
 
 def test_timeout_runs_once_the_process_is_there():

@@ -87,7 +87,7 @@ class Command(BaseCommand):
         )
         parser.add_argument(
             "--ours",
-            choices=["backwave", "celery-on-backwave", "celery-prefork-on-backwave"],
+            choices=[name for name in PEERS if name.endswith("backwave")],
             default="backwave",
             help="whose figures the ratios compare with the peers' (default: backwave)",
         )

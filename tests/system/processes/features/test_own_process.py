@@ -122,12 +122,13 @@ def test_log_and_page_say_why_a_type_runs_in_separate_processes(runner, admin_cl
     url, note = "/admin/backwave/jobtype/field.overdue/change/", "separate processes for an hour"
     assert note not in admin_client.get(url).text
     jobs.overdue.options(timeout=1).enqueue(600)
-    _, last = (jobs.overdue.enqueue(0) for _ in range(2))
+    first, last = (jobs.overdue.enqueue(0) for _ in range(2))
     process = runner.runpumps(POOL_SIZE=1)
     runner.until(lambda: last.refresh().state == "succeeded")
-    assert last.output != process.pid
+    assert first.refresh().output == last.output != process.pid
+    assert "processes are reused" in process.log
     assert process.log.count(note) == 1
-    assert note in admin_client.get(url).text
+    assert f"{note}. These processes are reused" in admin_client.get(url).text
 
 
 def test_success_erases_the_progress_message_of_a_failed_attempt(runner):

@@ -47,7 +47,7 @@ REACTIONS = (
     ),
     Mutation(
         "a suspect shares a process",
-        "lifecycle.crashes:CrashSuspectTracker.needs_own_process",
+        "lifecycle.crashes:CrashSuspectTracker.choose_process",
         "if job.lost and self.needs_trial(job) and not may_share:",
         "if False:",
     ),

@@ -1,0 +1,108 @@
+"""How the processes of a pool start and end."""
+
+import pytest
+
+from backwave_django.models import Job, Lease, Outcome
+from tests.support.waiting import until
+from tests.system.processes.app import jobs as field_jobs
+from tests.system.processes.faults.pausing import sleep_for
+from tests.system.processes.faults.pool import jobs
+from tests.system.processes.faults.pool.test_stopping import await_hang
+from tests.system.processes.processes import await_death, descendants_of, is_alive
+
+pytestmark = pytest.mark.cost("long")
+
+
+@pytest.fixture
+def with_services(tmp_path):
+    top = {"SERVICES": f"{jobs.__name__}.register_services"}
+    return {"top": top, "environ": {"POOL_FOLDER": str(tmp_path)}}
+
+
+def test_waiting_jobs_take_the_first_process_that_has_started(runner, start_pool, finish, tmp_path):
+    handles = [jobs.pid.options(timeout=2).enqueue() for _ in range(20)]
+    start_pool(POOL_SIZE=20, environ={"POOL_SLOW_IMPORT": str(tmp_path)})
+    first = runner.until(lambda: next(tmp_path.glob("*.importing"), None))
+    sleep_for(3)
+    assert Lease.objects.count() == 20
+    assert len(list(tmp_path.glob("*.importing"))) <= 4
+    first.with_suffix(".go").touch()
+    assert {finish(handle).output for handle in handles} == {int(first.stem)}
+
+
+def test_job_is_put_back_while_no_process_starts(
+    *, runner, ledger, start_pool, finish, tmp_path, with_services
+):
+    (tmp_path / "broken").touch()
+    handle = jobs.once.enqueue()
+    start_pool(**with_services)
+    runner.until(Outcome.objects.exists)
+    assert (ledger.entries(), Job.objects.get().spent) == ([], 0)
+    (tmp_path / "broken").unlink()
+    assert finish(handle).state == "succeeded"
+
+
+@pytest.fixture
+def without_memory(namespace, tmp_path):
+    """The prefix of a command that sees a control group with no memory left."""
+    folder = tmp_path / "cgroup"
+    folder.mkdir()
+    for name, text in {"max": "1000", "current": "1000", "stat": ""}.items():
+        (folder / f"memory.{name}").write_text(text)
+    script = 'mount --bind "$0" /sys/fs/cgroup && exec "$@"'
+    return ("unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, str(folder))
+
+
+def test_jobs_wait_for_a_busy_process_while_memory_is_short(
+    *, runner, start_pool, finish, without_memory
+):
+    handles = [jobs.pid.enqueue(str(runner.gate)) for _ in range(4)]
+    Job.objects.filter(pk=handles[-1].id).update(lost=1)
+    worker = start_pool(POOL_SIZE=4, prefix=without_memory)
+    runner.until(lambda: "wait for a busy process" in worker.log)
+    runner.open_gate()
+    (pid,) = {finish(handle).output for handle in handles}
+    assert pid not in {None, worker.pid}
+    assert Outcome.objects.count() == 4
+
+
+def test_group_of_threads_falls_back_to_them_while_memory_is_short(
+    start_pool, finish, without_memory
+):
+    field_jobs.overdue.options(timeout=1).enqueue(600)
+    worker = start_pool(POOL_TYPE="threads", prefix=without_memory)
+    assert finish(field_jobs.overdue.enqueue(0)).output == worker.pid
+    assert "there is no memory for another" in worker.log
+
+
+def test_each_idle_pump_keeps_one_process(
+    *, runner, ledger, start_pool, finish, tmp_path, with_services
+):
+    handles = [jobs.pid.enqueue(str(runner.gate)) for _ in range(6)]
+    start_pool(POOL_SIZE=3, PUMPS=2, **with_services)
+    runner.until(lambda: len(ledger.entries()) == 6)
+    runner.open_gate()
+    pids = {finish(handle).output for handle in handles}
+    until(lambda: sum(map(is_alive, pids)) == 2, seconds=90)
+    sleep_for(2)
+    assert sum(map(is_alive, pids)) == 2
+    assert len(list(tmp_path.glob("*.closed"))) == 4
+    assert finish(jobs.pid.enqueue()).output in pids
+
+
+@pytest.mark.parametrize(
+    ("end", "options"), [("terminate", ()), ("kill", ()), ("terminate", ("--reload",))]
+)
+def test_no_process_outlives_its_worker(
+    *, runner, start_pool, finish, tmp_path, with_services, end, options
+):
+    jobs.hang.enqueue()
+    worker = start_pool(*options, POOL_SIZE=2, SHUTDOWN_TIMEOUT=2, **with_services)
+    await_hang(runner)
+    idle = finish(jobs.pid.enqueue()).output
+    descendants = descendants_of(worker.pid)
+    getattr(worker, end)()
+    worker.wait()
+    for pid in descendants:
+        await_death(pid)
+    assert end == "kill" or (tmp_path / f"{idle}.closed").exists()
