@@ -246,11 +246,16 @@ class JobLog:
         """Return the job's ID, type and other fields that structured logging adds to each line."""
         return job_log_fields(self._job, pump=self._pump)
 
-    def text(self) -> str | None:
-        """Return the log so far, or ``None`` if it is empty. Safe from any thread."""
+    def text(self, *, is_complete: bool = False) -> str | None:
+        """Return the log so far, or ``None`` if it is empty. Safe from any thread.
+
+        Unless the output ``is_complete``, it may have broken off in the middle of a secret.
+        """
         lines = self._lines.copy()
         if self._streams:
-            lines += self._format_output(self._streams[0].list_unfinished_lines())
+            lines += self._format_output(
+                self._streams[0].list_unfinished_lines(is_complete=is_complete)
+            )
         return join_start_and_end(lines, dropped=self._dropped_count) if lines else None
 
 

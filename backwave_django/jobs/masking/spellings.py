@@ -30,6 +30,8 @@ _MIN_CHARS_INSIDE_WORDS: Final = 6
 #: A part of a secret, such as the token in ``Bearer <token>``, counts from this length.
 MIN_PART_CHARS: Final = 12
 _MAX_ESCAPE_DEPTH: Final = 3
+#: Quoting a secret twice makes it up to this many times as long.
+_MAX_ENCODED_GROWTH: Final = 5
 _BASE64_RUN_PATTERN: Final = re.compile("[A-Za-z0-9+/]{8,}")
 #: Turns each character that is not a digit of Base64 into its zero.
 _TO_BASE64_DIGITS: Final = bytes(
@@ -110,6 +112,15 @@ class KnownSecrets:
             if end > locations[bisect_right(locations, (start, len(text))) - 1][1]
         )
         return replace_findings(text, findings)
+
+    def append_masked(self, masked: str, text: str) -> str:
+        """Mask ``text``, and append it to a text that is already masked.
+
+        An encoded secret may have begun in the last word, so that word is searched again.
+        """
+        start = max(len(masked) - _MAX_ENCODED_GROWTH * self._strings.longest, 0)
+        start = max(masked.rfind(" ", start) + 1, start)
+        return masked[:start] + self.mask(masked[start:] + text)
 
     def mask_unfinished(self, text: str) -> str:
         """Mask the secrets in ``text``, including one in the middle of which it breaks off."""

@@ -29,8 +29,9 @@ class StringSet:
         #: The sorted strings, by their first character. Only ``find_beginning`` fills this in.
         self._by_initial: dict[str, list[str]] = {}
         self._indexed_count = 0
-        #: The length of the shortest string.
+        #: The lengths of the shortest and of the longest string.
         self.shortest = sys.maxsize
+        self.longest = 0
 
     def __bool__(self) -> bool:
         return bool(self._strings)
@@ -48,6 +49,7 @@ class StringSet:
             new = strings if had_prefixes else tuple(self._strings)
             self._prefixes.update([string[: self._prefix_chars] for string in new])
         self.shortest = min(self._lengths, default=sys.maxsize)
+        self.longest = max(self._lengths, default=0)
 
     def find(self, text: str) -> Iterator[tuple[int, int]]:
         """Yield the start and the end of each of the strings in ``text``. They may overlap."""
@@ -63,7 +65,7 @@ class StringSet:
             ordered = sorted(self._strings)
             self._by_initial = {key: list(each) for key, each in groupby(ordered, itemgetter(0))}
             self._indexed_count = len(ordered)
-        for start in range(max(len(text) - max(self._lengths), 0), len(text)):
+        for start in range(max(len(text) - self.longest, 0), len(text)):
             if candidates := self._by_initial.get(text[start]):
                 beginning = text[start:]
                 index = bisect_right(candidates, beginning)

@@ -40,6 +40,7 @@ from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
 from backwave_django.pumps.sessions.cancelling import StatementCanceller, StatementGuard
 from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
+from backwave_django.pumps.sessions.other_threads import list_guards_of_other_threads
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -102,6 +103,8 @@ class Assignment(Struct, eq=False):
     renewed_until: datetime | None = None
     #: When other pumps may take the job over, because its stopping pump seems to have been killed.
     takeover_at: datetime | None = None
+    #: After a timeout, when a ``fenced_transaction`` is ended, by ``perf_counter``.
+    abort_at: float = math.inf
 
     # --- The slot. The pump writes it.
     #: Whether the pump has given up on the attempt before it began. Only the pump acts on it.
@@ -174,6 +177,11 @@ class Assignment(Struct, eq=False):
         expires_at = self.renewed_until or self.job.expires_at
         return min(expires_at, self.takeover_at or expires_at)
 
+    @property
+    def loses_transactions(self) -> bool:
+        """Whether the timeout is so long ago that any ``fenced_transaction`` is being ended."""
+        return time.perf_counter() >= self.abort_at
+
     def set_waited_until(self, at: datetime) -> None:
         """Note that an atomic job is ``STILL_WAITING`` for its transaction, or when it got it."""
         self.waited_until = at
@@ -199,10 +207,10 @@ class Assignment(Struct, eq=False):
         a payment.
         """
         grace_seconds = self.config.lease_duration.total_seconds() if self.config else math.inf
-        abort_at = time.perf_counter() + grace_seconds
+        self.abort_at = time.perf_counter() + grace_seconds
 
         def must_abort(guard: StatementGuard) -> bool:
-            return time.perf_counter() >= abort_at and any(
+            return self.loses_transactions and any(
                 borrowed.guard is guard and borrowed.wrapper in self.fenced_connections
                 for borrowed in tuple(self._list_connections())
             )
@@ -217,7 +225,7 @@ class Assignment(Struct, eq=False):
 
     def halt(self) -> None:
         """Stop the attempt's SQL for good, because its process is about to end. May block."""
-        guards = self._list_guards()
+        guards = self._list_guards() + list_guards_of_other_threads()
         # The error of a cancelled statement is no failure of the job, so its result must not count.
         # A job without connections gets no such error, and may still finish in time.
         if guards:
@@ -227,7 +235,8 @@ class Assignment(Struct, eq=False):
 
     def may_be_running_statement(self) -> bool:
         """Return whether ``halt`` would have to cancel a statement."""
-        return any(guard.may_be_running_statement() for guard in self._list_guards())
+        guards = self._list_guards() + list_guards_of_other_threads()
+        return any(guard.may_be_running_statement() for guard in guards)
 
     def find_own_transaction(self) -> str | None:
         """Return the alias of a database on which the job's own code has a transaction open."""

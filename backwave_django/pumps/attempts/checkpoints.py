@@ -64,13 +64,18 @@ class LeasedCheckpoints:
                 ),
             ):
                 yield
-        except BaseException:
+        except BaseException as error:
             # ``save`` may have reset the failure counts. If they stayed so after a rollback, a job
             # whose commit always fails would never run out of attempts.
             if self._uncommitted is not None:
                 checkpoint, earlier_counts = self._uncommitted
                 if not self._is_committed(checkpoint):
                     self._assignment.set_failure_counts(earlier_counts)
+            if isinstance(error, Exception) and self._assignment.loses_transactions:
+                # The job must not handle this as a failure, because its retry may have succeeded.
+                raise Released(
+                    "the transaction was ended, because the job has timed out"
+                ) from error
             raise
         finally:
             self._uncommitted = None

@@ -142,7 +142,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
             returned_at,
             self.context.stored_output if output is None else output,
             _encode_collected_tags(self.context),
-            self.log.text(),
+            self.log.text(is_complete=True),
         )
 
     def on_error(self, error: BaseException) -> e.ReportableAttemptEnd:

@@ -55,6 +55,7 @@ from backwave_django.pumps.sessions.connections import (
     set_default_network_timeouts,
     shrink_django_pools,
 )
+from backwave_django.pumps.sessions.other_threads import guard_connections_of_other_threads
 from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.pumps.sessions.threads import close_connections_on_thread_exit
 from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
@@ -181,6 +182,7 @@ class _ProcessWorker:
             services.registry()  # This must not count towards the first job's timeout.
         close_connections()  # The attempt would inherit them, and nothing could cancel their SQL.
         self._attempts.prepare_worker_thread()
+        guard_connections_of_other_threads()
 
     def run_jobs_until_dismissed(self) -> None:
         """Run the jobs of a pool until the pump closes the channel, and then clean up."""

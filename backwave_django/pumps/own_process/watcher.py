@@ -160,17 +160,21 @@ class AttemptWatcher:
     def _build_event_for_ended_process(self) -> e.AttemptEnded:
         """Return the event for an attempt whose process has ended without sending one."""
         job = self._assignment.job
+        traceback_text = self._evidence.read_dump()
         if self._assignment.committing:
+            sample = self._assignment.timeout_sample
             logger.warning(
                 "committed job %s (%s), but then its process was killed or crashed, so its "
-                "on_commit callbacks may not have finished",
+                "on_commit callbacks may not have finished; its stack follows\n%s",
                 job.job_id,
                 job.wire_name,
+                truncate_middle(
+                    sample.frames if sample else traceback_text, maximum=_MAX_LOGGED_TRACEBACK_CHARS
+                ),
                 extra=job_log_fields(job, pump=None),
             )
             return e.AttemptCommitted(lease_id=job.lease_id)
         self._evidence.read_log(is_final=True)
-        traceback_text = self._evidence.read_dump()
         now = self._clock.now()
         started_at = min(self._assignment.began_at or now, now)
         fields = job_log_fields(job, pump=None)

@@ -11,10 +11,11 @@ from backwave_django.jobs.masking.spellings import KnownSecrets
 
 #: Output that does not end with a line break is held back only up to this length.
 _MAX_PENDING_CHARS: Final = 100_000
-#: Only its end is shown early, which fits into a line of the log without being cut.
-_MAX_SHOWN_CHARS: Final = 950
+#: Only so much of it is shown early, because a job may flush after every character.
+_MAX_SHOWN_CHARS: Final = 2_000
 #: Django's commands colour their output if the worker has a terminal, whatever stream they get.
-_ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
+#: This leaves ``_CURSOR_UP`` in place, because it marks a nested bar.
+_ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[(?!A)[\d;?]*[A-Za-z]")
 #: A *redraw* is a carriage return that is not part of a line break. With it, a progress bar (a
 #: *bar*) replaces its previous text, or *state*. A line that begins with one counts as a bar.
 _REDRAW_IN_FIRST_LINE_PATTERN: Final = re.compile(r".*\r(?!\n)")
@@ -48,6 +49,7 @@ class LineStream(TextIOBase):
         #: The output that has not been passed on: the flushed part of the current line, which is
         #: already masked, and what follows it. Other threads read both without the lock.
         self._pending = ("", "")
+        self._shown = ""
         self._lock = threading.RLock()
 
     def writable(self) -> bool:
@@ -68,43 +70,49 @@ class LineStream(TextIOBase):
                 line = f"\r{line}"
             self._pending = (line, unflushed + text)
             if "\n" in text or "\r" in text or len(unflushed) > _MAX_PENDING_CHARS:
-                self.flush()
+                # Showing each line as it begins would slow down something like ``json.dump``.
+                self._pass_on_whole_lines(shows_rest="\r" in text or not (line or unflushed))
         return len(text)
 
     def flush(self) -> None:
         """Pass on the whole lines, and show the rest, up to where a secret may have begun."""
-        if os.getpid() != self._pid:
-            return
-        with self._lock:
-            shown, unflushed = self._pending
-            end = self._secrets.find_safe_end(unflushed)
-            text = shown + self._mask_unless_whole_line(unflushed[:end])
-            whole_lines, _, line = text.rpartition("\n")
-            if len(line) > _MAX_PENDING_CHARS:
-                whole_lines, line = text, ""
-            elif line.startswith("\r"):  # Drop the earlier states of the bar.
-                line = line[max(line.rstrip().rfind("\r"), 0) :]
-            self._pending = (line, unflushed[end:])
-            for whole_line in _split(whole_lines):
-                self._add_line(whole_line)
-            if line != shown:
-                self._show_lines(_split(line[-_MAX_SHOWN_CHARS:]))
+        if os.getpid() == self._pid:
+            with self._lock:
+                self._pass_on_whole_lines(shows_rest=True)
 
-    def list_unfinished_lines(self) -> list[str]:
+    def list_unfinished_lines(self, *, is_complete: bool) -> list[str]:
         """Return the lines that have not been passed on. This never waits for a writer."""
         line, unflushed = self._pending
-        return _split(line + self._secrets.mask_unfinished(unflushed))
+        mask = self._secrets.mask if is_complete else self._secrets.mask_unfinished
+        return _split(line + mask(unflushed))
 
-    def _mask_unless_whole_line(self, text: str) -> str:
-        """Mask ``text`` before it is split or cut. The log masks a whole line by its own rules."""
-        is_whole_line = text.endswith("\n") and len(text.splitlines()) == 1
-        return text if is_whole_line else self._secrets.mask(text)
+    def _pass_on_whole_lines(self, *, shows_rest: bool) -> None:
+        line, unflushed = self._pending
+        unflushed = _ESCAPE_SEQUENCE_PATTERN.sub("", unflushed)
+        ready = unflushed[: self._secrets.find_safe_end(unflushed)]
+        # Text is masked before it is split or cut. The log masks one whole line by its own rules.
+        is_whole_line = ready.endswith("\n") and len(ready.splitlines()) == 1
+        text = line + ready if is_whole_line else self._secrets.append_masked(line, ready)
+        whole_lines, _, line = text.rpartition("\n")
+        if len(line) > _MAX_PENDING_CHARS:
+            whole_lines, line = text, ""
+        elif line.startswith("\r"):  # Drop the earlier states of the bar.
+            line = line[max(line.rstrip().rfind("\r"), 0) :]
+        self._pending = (line, unflushed[len(ready) :])
+        for whole_line in _split(whole_lines):
+            self._add_line(whole_line)
+        shown = line[-_MAX_SHOWN_CHARS:] if shows_rest else ""
+        if shown != self._shown:
+            self._shown = shown
+            self._show_lines(_split(shown))
 
 
 def _split(text: str) -> list[str]:
     if not text:
         return []
-    states = map(_last_state, _ESCAPE_SEQUENCE_PATTERN.sub("", text).split("\n"))
+    states = map(
+        _last_state, _ESCAPE_SEQUENCE_PATTERN.sub("", text).replace(_CURSOR_UP, "").split("\n")
+    )
     return [line for state in states for line in state.splitlines() if line]
 
 

@@ -3,6 +3,7 @@
 import json
 import logging
 import re
+from base64 import b64encode
 from urllib.parse import quote
 
 import pytest
@@ -273,12 +274,50 @@ def test_flush_inside_a_secret_shows_no_part_of_it(secret, spell, start, width):
     assert stored.endswith("got ********- and more")
 
 
-@pytest.mark.parametrize(("text", "stored"), [("3 rows", "3 rows"), ("is sk_li", "is ********")])
-def test_output_that_ends_like_the_start_of_a_secret(text, stored):
+@pytest.mark.parametrize(
+    ("text", "fails", "stored"),
+    [("3 rows", True, "3 rows"), ("is sk_li", True, "is ********"), ("ask_li", False, "ask_li")],
+)
+def test_output_that_ends_like_the_start_of_a_secret(text, fails, stored):
     def job(key):
         print(text, end="", file=backwave.current().stdout, flush=True)
+        assert not fails
 
     assert messages(log_of(job, API_KEY, secret=["key"])) == [stored]
+
+
+def live_log_of(pieces, secret):
+    def run():
+        harness = AttemptHarness()
+
+        def job(phrase):
+            for text in pieces:
+                print(text, end="", file=backwave.current().stdout, flush=True)
+            return harness.progress.take_logs()[0][1]
+
+        with temporary_job_type(job, secret=["phrase"]) as job_type:
+            return json.loads(harness.run(job_type, secret).output)
+
+    return call_on_new_thread(run)
+
+
+@pytest.mark.parametrize(
+    "pieces",
+    [
+        b64encode("pä/ssword-12".encode()).decode().rstrip("="),
+        quote("pä/ssword-12"),
+        quote(quote("pä/ssword-12", safe="")),
+        ["\x1b[31mpä/s\x1b[0msword-12"],
+    ],
+)
+def test_encoded_secret_is_masked_once_all_of_it_is_flushed(pieces):
+    log = live_log_of(["got ", *pieces, " ok"], "pä/ssword-12")
+    assert messages(log) == ["got ******** ok"]
+
+
+def test_long_flushed_line_shows_its_start_and_its_end():
+    log = live_log_of(["START", " word" * 300, " END"], API_KEY)
+    assert re.search("(?s)START.*characters cut.*END", log)
 
 
 def test_record_that_is_handed_to_a_logger_reaches_its_handlers(caplog):

@@ -33,3 +33,4 @@ def test_callback_that_hangs_is_killed_and_the_success_stands(runner, mode, hear
     assert runner.stop(worker) == [0]
     assert handle.refresh().state == "succeeded"
     assert "exceeded its timeout" not in worker.log
+    assert "in <lambda>" in worker.log

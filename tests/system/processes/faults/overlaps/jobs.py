@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from contextlib import nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from unittest import mock
 
@@ -167,14 +168,25 @@ def killed_sql(name):
     sql(name)
 
 
+@contextmanager
+def _compensating():
+    try:
+        yield
+    except Exception:
+        ledger.write(backwave.current(), "compensated")
+    finally:
+        ledger.write(backwave.current(), "ended")
+
+
 @backwave.job("overlaps.step_hang", retry=ONCE)
 def step_hang(path):
-    backwave.current().remember_atomic("lock", _hang_and_clean_up, path)
+    with _compensating():
+        backwave.current().remember_atomic("lock", _hang_and_clean_up, path)
 
 
 @backwave.job("overlaps.checkpoint_hang", retry=ONCE)
 def checkpoint_hang(path):
-    with backwave.current().checkpoint(1):
+    with _compensating(), backwave.current().checkpoint(1):
         _hang_and_clean_up(path)
 
 
@@ -189,3 +201,9 @@ async def async_step_hang(path):
         asyncio.to_thread(write_in_own_transaction),
         backwave.current().aremember_atomic("lock", _hang_and_clean_up, path),
     )
+
+
+@backwave.job("overlaps.killed_thread_sql", retry=ONCE, timeout_mode="kill")
+def killed_thread_sql(name):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(_insert_slowly, name)

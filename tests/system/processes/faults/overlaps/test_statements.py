@@ -50,13 +50,13 @@ def _end_leftover_inserts(transactional_db):
 )
 def test_timeout_cancels_only_the_statements_of_its_attempt(runner, behind_pooler, pooler):
     kinds = (jobs.sql, jobs.late_sql, jobs.raising_sql, jobs.async_sql, jobs.isolated_sql)
-    kinds += (jobs.killed_sql,)
+    kinds += (jobs.killed_sql, jobs.killed_thread_sql)
     bystander = jobs.raising_sql.enqueue("bystander")
     for kind in kinds:  # With a unique key, the timeout is recorded once the function has ended.
         kind.options(timeout=2, unique=kind.wire_name).enqueue(kind.wire_name)
     jobs.threaded_sql.options(timeout=2).enqueue("outlives its attempt")
-    environ = pooler and behind_pooler(pooler, settings="default_pool_size = 10")
-    runner.runpumps(environ=environ, POOL_SIZE=8, LEASE_DURATION=600)
+    environ = pooler and behind_pooler(pooler, settings="default_pool_size = 11")
+    runner.runpumps(environ=environ, POOL_SIZE=9, LEASE_DURATION=600)
     runner.until(lambda: Job.objects.filter(cause="timed_out").count() == len(kinds) + 1)
     runner.until(lambda: len(find_inserts()) == 1)
     assert bystander.refresh().state == "leased"

@@ -34,7 +34,8 @@ def test_atomic_block_loses_its_locks_and_commits_nothing(runner, ledger, tmp_pa
     runner.until(lambda: ledger.of("cancelled") and handle.refresh().cause == "timed_out")
     runner.until(lambda: connection.vendor == "sqlite" or is_row_free())
     (tmp_path / "go").touch()
-    runner.until(lambda: ledger.of("cleanup"))
+    runner.until(lambda: ledger.of("cleanup" if job is jobs.atomic_hang else "ended"))
+    assert not ledger.of("compensated")  # The job's retry may have succeeded by now.
     assert names() == ["before"]
 
 
