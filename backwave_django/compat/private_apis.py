@@ -361,6 +361,17 @@ PROCESS_CHANGES: Final = {
             why="So that a job doesn't wait forever for a server that the network has cut off.",
         ),
         ProcessChange(
+            what="The connections of a job's own threads get an execute wrapper, and their "
+            "`commit` is wrapped.",
+            processes="Job processes",
+            why="To cancel their SQL too before the process is killed.",
+        ),
+        ProcessChange(
+            what="Django's connection pools get a `min_size` of 0, and a short `max_idle`.",
+            processes="Job processes that are reused",
+            why="Such a process runs one job at a time, so it needs no spare connections.",
+        ),
+        ProcessChange(
             what="`MigrationGraph.leaf_nodes` is wrapped.",
             processes="`migrate`, while it has migrations of Backwave to apply",
             why="To apply those first, because your data migrations may enqueue jobs.",

@@ -14,6 +14,7 @@ from backwave_django.core.lifecycle.crashes import SUSPECT_ISOLATION_PERIOD
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import FailureGroup
 from backwave_django.monitor.formats import format_instant
+from backwave_django.monitor.remedies import is_served_by_processes
 
 
 def describe_isolation(name: str, *, clock: datetime) -> Iterator[str]:
@@ -37,12 +38,6 @@ def describe_isolation(name: str, *, clock: datetime) -> Iterator[str]:
             "but need more memory than threads."
         )
         yield text % {"when": format_instant(timed_out_at, now=clock)}
-
-
-def is_served_by_processes(queue: str) -> bool:
-    """Return whether a queue has worker groups, and each of them has a pool of processes."""
-    groups = get_config().groups.values()
-    return {group.uses_processes for group in groups if queue in group.queues} == {True}
 
 
 def _find_recent_failure(name: str, error_class: str, *, clock: datetime) -> datetime | None:

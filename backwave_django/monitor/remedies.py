@@ -23,6 +23,12 @@ def find_group_for_queue(queue: str) -> str | None:
     return next((group.name for group in groups if queue in group.queues), None)
 
 
+def is_served_by_processes(queue: str) -> bool:
+    """Return whether a queue has worker groups, and each of them has a pool of processes."""
+    groups = get_config().groups.values()
+    return {group.uses_processes for group in groups if queue in group.queues} == {True}
+
+
 def start_pumps_command(group: str | None = None) -> str:
     """Return the command that starts the pumps of ``group``, by default of the first group."""
     return format_manage_command("runpumps", "--group", group or next(iter(get_config().groups)))
@@ -58,9 +64,11 @@ def hanging_job_advice(job: Job) -> str:
     """Return what happens if a cancelled job does not stop, and what to do about it."""
     job_type = registry.declared(job.wire_name)
     # After a crash, any job gets its own process.
-    if job.crashed or (job_type is not None and job_type.own_process):
+    has_process = job.crashed or (job_type is not None and job_type.own_process)
+    is_async = job_type is not None and job_type.is_async
+    if has_process or (is_served_by_processes(job.queue) and not is_async):
         return _("A job that has its own process is killed if it has not stopped within 5 s.")
-    if job_type is not None and job_type.is_async:
+    if is_async:
         return _(
             "An async job is cancelled at its current await. If it hangs in synchronous code or "
             "ignores the cancellation, restart its worker."

@@ -56,7 +56,7 @@ if os.environ.get("BENCH_SENTRY"):
         transport=Discarding,
         traces_sample_rate=float(os.environ["BENCH_SENTRY"]) or None,
     )
-BACKWAVE: dict[str, Any] = {
+BACKWAVE = {
     "HINTS": not os.environ.get("BENCH_NO_HINTS"),
     "GROUPS": {
         "bench": {

@@ -359,6 +359,13 @@ def test_job_type_that_cannot_get_its_own_process_is_warned_about(job_types, mon
     assert ids(declarations.check_own_process_support()) == ["backwave.W009"]
 
 
+def test_group_that_cannot_have_its_processes_is_warned_about(settings, monkeypatch):
+    settings.BACKWAVE = {"GROUPS": {"default": {"POOL_TYPE": " Processes"}}}
+    assert declarations.check_process_pool_support() == []
+    monkeypatch.setattr(declarations, "SUPPORTS_OWN_PROCESS", False)  # as on Windows
+    assert ids(declarations.check_process_pool_support()) == ["backwave.W009"]
+
+
 def test_job_type_that_is_named_like_another_queue_is_warned_about(
     job_types, monkeypatch, settings
 ):

@@ -236,6 +236,8 @@ def test_every_wrong_value_is_named_with_what_is_valid(values, check, words):
         ("QUEUES", {"a": 0}, "E006"),
         ("QUEUES", {"a": 1.5}, "E006"),
         ("ASYNC_THREADS", 0, "E005"),
+        ("POOL_TYPE", "prefork", "E101"),
+        ("POOL_TYPE", True, "E101"),
         ("POOL_SIZE", 0, "E007"),
         ("POOL_SIZE", True, "E007"),
         ("PUMPS", 0, "E008"),

@@ -46,6 +46,15 @@ def convert():
     logging.getLogger("converter").warning("opening bad.pdf")
     backwave.current().wait(60)
 """
+SLEEPER = """
+import os, time, backwave_django as backwave
+from keeper.settings import *
+
+@backwave.job("sleep", timeout=2, retry=backwave.Retry(max_attempts=1))
+def sleep(seconds):
+    time.sleep(seconds)
+    return os.getpid()
+"""
 
 
 @backwave.job("tests.old_pumps.remind")
@@ -228,3 +237,32 @@ def test_pump_of_1_6_gets_the_log_of_a_process_that_runs_this_tree(runner, tmp_p
     installed.symlink_to(ROOT)
     assert runner.start(*django, "backwave_enqueue", "convert", environ=environ).wait() == 0
     runner.until(Lease.objects.filter(log__endswith="opening bad.pdf").exists)
+
+
+@pytest.mark.cost("long")
+@pytest.mark.platform("posix")
+@pytest.mark.parametrize("is_rollback", [False, True])
+def test_process_of_another_version_than_its_pump_runs_only_one_job(runner, tmp_path, is_rollback):
+    call_command("migrate", verbosity=0)
+    connection.close()
+    (tmp_path / "sleeper.py").write_text(SLEEPER)
+    versions = [unpack("1.7.0", directory=tmp_path), ROOT]
+    first, second = reversed(versions) if is_rollback else versions
+    installed = tmp_path / "installed"
+    installed.symlink_to(first)
+    path = os.pathsep.join(map(str, (installed, tmp_path, HERE / "project")))
+    environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "sleeper"}
+    django = (sys.executable, "-P", "-m", "django")
+    enqueue = (*django, "backwave_enqueue", "sleep", "--args")
+
+    # A job that ignores its timeout moves its type to processes, in either version.
+    worker = runner.start(*django, "runpumps", environ=environ)
+    assert runner.start(*enqueue, "[600]", environ=environ).wait() == 0
+    runner.until(lambda: "a new worker takes its slot" in worker.log)
+    installed.unlink()
+    installed.symlink_to(second)
+    done = Job.objects.filter(wire_name="sleep", state="succeeded")
+    for count in (1, 2):
+        assert runner.start(*enqueue, "[0]", environ=environ).wait() == 0
+        runner.until(lambda count=count: done.count() == count)
+    assert len({backwave.JobHandle(job.pk).refresh().output for job in done} - {worker.pid}) == 2

@@ -1,4 +1,4 @@
-"""The guide to shards. ``tests/system/processes/clusters`` runs the guide to standbys."""
+"""The guide to pools and shards. ``tests/system/processes/clusters`` runs that to standbys."""
 
 import pytest
 
@@ -24,6 +24,14 @@ with transaction.atomic():
     book.enqueue("rolled back")
     transaction.set_rollback(True)
 """
+CRASH = """
+import os, backwave_django as backwave
+
+@backwave.job("crash", at_most_once=True)
+def crash() -> None:
+    os._exit(1)
+"""
+CAUSE = "from backwave_django.models import Job; print(Job.objects.get().cause)"
 BOOKED = "from django.contrib.auth.models import Group; print(*Group.objects.all())"
 
 
@@ -47,3 +55,16 @@ def test_each_shard_runs_its_own_jobs_and_has_its_own_keys(site, postgres_server
         assert site("shell -v0 -c", BOOKED, settings=settings, SHARD=shard).split() == []
         site(runpumps.line.partition(MANAGE)[2], "--drain", settings=settings, SHARD=shard)
         assert site("shell -v0 -c", BOOKED, settings=settings, SHARD=shard).split() == [shard]
+
+
+@pytest.mark.cost("long")
+@pytest.mark.platform("posix")
+def test_pool_of_processes_outlasts_a_job_that_crashes(site, tmp_path):
+    (tmp_path / "pooled").mkdir()
+    (tmp_path / "pooled/__init__.py").touch()
+    (tmp_path / "pooled/jobs.py").write_text(CRASH)
+    settings = "INSTALLED_APPS += ['pooled']\n" + GUIDE.block("POOL_TYPE")
+    site("migrate", settings=settings)
+    site("backwave_enqueue crash", settings=settings)
+    assert "8 slots, queues default, in processes" in site("runpumps --drain", settings=settings)
+    assert site("shell -v0 -c", CAUSE, settings=settings).split() == ["crashed"]

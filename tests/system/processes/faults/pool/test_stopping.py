@@ -25,13 +25,17 @@ def await_hang(runner):
 @pytest.mark.parametrize(
     "cause", ["timeout", pytest.param("cancel", marks=LONG), pytest.param("lease", marks=LONG)]
 )
-def test_stopped_job_takes_only_its_own_process_along(runner, start_pool, finish, cause, listens):
+def test_stopped_job_takes_only_its_own_process_along(
+    *, runner, start_pool, finish, settings, cause, listens
+):
     bystander = jobs.pid.enqueue(str(runner.gate))
     hung = jobs.hang.options(timeout=2 if cause == "timeout" else 600).enqueue(listens=listens)
     start_pool(POOL_SIZE=2)
     pids = await_hang(runner)
     if cause == "cancel":
         hung.cancel(actor="test")
+        settings.BACKWAVE = {"GROUPS": {"field": {"POOL_TYPE": "processes"}}}
+        assert listens or "is killed" in " ".join(reason.text for reason in hung.explain())
     elif cause == "lease":
         Lease.objects.filter(job=hung.id).delete()
     for pid in pids:
