@@ -251,8 +251,8 @@ def test_process_of_another_version_than_its_pump_runs_only_one_job(runner, tmp_
     installed = tmp_path / "installed"
     installed.symlink_to(first)
     path = os.pathsep.join(map(str, (installed, tmp_path, HERE / "project")))
-    environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "sleeper"}
-    django = (sys.executable, "-P", "-m", "django")
+    environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "sleeper", "PYTHONSAFEPATH": "1"}
+    django = (sys.executable, "-m", "django")
     enqueue = (*django, "backwave_enqueue", "sleep", "--args")
 
     # A job that ignores its timeout moves its type to processes, in either version.

@@ -63,7 +63,9 @@ def test_pool_of_processes_outlasts_a_job_that_crashes(site, tmp_path):
     (tmp_path / "pooled").mkdir()
     (tmp_path / "pooled/__init__.py").touch()
     (tmp_path / "pooled/jobs.py").write_text(CRASH)
-    settings = "INSTALLED_APPS += ['pooled']\n" + GUIDE.block("POOL_TYPE")
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
+    settings = f"INSTALLED_APPS += ['pooled']\nDATABASES = {{'default': {database}}}\n"
+    settings += "BACKWAVE = {}\n" + GUIDE.block("POOL_TYPE")
     site("migrate", settings=settings)
     site("backwave_enqueue crash", settings=settings)
     assert "8 slots, queues default, in processes" in site("runpumps --drain", settings=settings)

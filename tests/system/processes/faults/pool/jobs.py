@@ -31,7 +31,7 @@ def wait_for(path):
 
 if folder := os.environ.get("POOL_SLOW_IMPORT"):
     # The thread rules out forks. Each process then waits until the test lets it finish its import.
-    threading.Thread(target=threading.Event().wait, daemon=True).start()
+    threading.Thread(target=threading.Event().wait).start()
     if "--attempt-of" in sys.argv:
         Path(folder, f"{os.getpid()}.importing").touch()
         wait_for(Path(folder, f"{os.getpid()}.go"))

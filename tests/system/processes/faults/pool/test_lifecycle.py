@@ -21,13 +21,16 @@ def with_services(tmp_path):
 
 def test_waiting_jobs_take_the_first_process_that_has_started(runner, start_pool, finish, tmp_path):
     handles = [jobs.pid.options(timeout=2).enqueue() for _ in range(20)]
-    start_pool(POOL_SIZE=20, environ={"POOL_SLOW_IMPORT": str(tmp_path)})
+    worker = start_pool(POOL_SIZE=20, environ={"POOL_SLOW_IMPORT": str(tmp_path)})
     first = runner.until(lambda: next(tmp_path.glob("*.importing"), None))
     sleep_for(3)
     assert Lease.objects.count() == 20
     assert len(list(tmp_path.glob("*.importing"))) <= 4
     first.with_suffix(".go").touch()
     assert {finish(handle).output for handle in handles} == {int(first.stem)}
+    descendants = descendants_of(worker.pid)
+    assert runner.stop(worker) == [0]
+    until(lambda: not any(map(is_alive, descendants)), seconds=20)
 
 
 def test_job_is_put_back_while_no_process_starts(
