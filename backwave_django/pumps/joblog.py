@@ -8,8 +8,8 @@ To have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
     "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter", "default": "-"}}
 
-Nothing here adds handlers, changes levels or touches records. Where a project has set no level,
-its ``INFO`` lines are made for the attempt alone, and no handler sees them.
+The capture adds no handlers, and changes neither levels nor records. Where a project has set no
+level, its ``INFO`` lines are made for the attempt alone, and no handler sees them.
 
 A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code probably does
 not do what its author means.
@@ -71,6 +71,7 @@ _line_for_attempt: Final[ContextVar[tuple[logging.Logger, int] | None]] = Contex
 class ProcessLog:
     """In a job's own process, the log for threads that are outside the attempt's context."""
 
+    #: A ``JobLog`` with a journal sets this when it is created.
     current: ClassVar[JobLog | None] = None
     #: The threads that earlier jobs have left running. Their lines are not the current job's.
     _leftover_threads: ClassVar[list[threading.Thread]] = []
@@ -81,15 +82,14 @@ class ProcessLog:
         return None if threading.current_thread() in cls._leftover_threads else cls.current
 
     @classmethod
-    def detach(cls) -> None:
-        """End the capture for a job, so that the process can run another."""
-        cls.current = None
+    def exclude_running_threads(cls) -> None:
+        """Keep the lines of all other running threads out of the next job's log."""
         cls._leftover_threads = threading.enumerate()
         cls._leftover_threads.remove(threading.current_thread())
 
 
 class JobLog:
-    """The lines that one attempt has logged so far.
+    """The lines that one attempt has logged so far. Any of its threads may add to them.
 
     In the attempt's own process, the lines also go to ``journal``, from which the pump reads them.
     A process that the job forks leaves the log alone.
@@ -399,7 +399,6 @@ def _request_line_for_attempt(logger: logging.Logger, level: int) -> bool:
 
 def _store_line_for_attempt(logger: logging.Logger, record: logging.LogRecord) -> None:
     _line_for_attempt.set(None)
-    if (log := current_log.get() or ProcessLog.find()) and (
-        filtered := _apply_filters(logger, record)
-    ):
+    log = current_log.get() or (ProcessLog.current and ProcessLog.find())
+    if log and (filtered := _apply_filters(logger, record)):
         log.add(filtered)

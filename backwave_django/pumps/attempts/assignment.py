@@ -84,7 +84,8 @@ class Assignment(Struct, eq=False):
     #: Set only if the attempt needs its own process. Starting a process must not count towards the
     #: timeout, so the worker calls this with the time at which the job began.
     start_timeout: Callable[[datetime], object] | None = None
-    #: Whether that process is one of the pump's pool, rather than a new one.
+    #: Whether that process is one of the pump's pool, rather than a new one. The worker sets it
+    #: too, if there is no memory for a new one.
     is_pooled: bool = False
     #: In a job's own process, the result of the pump's ``AttemptReporter.hand_over``. For Sentry,
     #: that is the encoded context of the attempt's span.

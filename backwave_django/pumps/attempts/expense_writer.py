@@ -87,7 +87,7 @@ class ExpenseWriter:
 
     def __init__(self) -> None:
         self._state = _WriterState()
-        self._thread = _WriterThread(self._state)
+        self._serve_calls = _WriterThread(self._state).run
 
     def commit(self, expense: Expense, *, may_withdraw: bool) -> bool:
         """Return true once ``expense`` is committed. It still counts if the caller is interrupted.
@@ -100,7 +100,7 @@ class ExpenseWriter:
         while True:
             if not self._state.running.locked():
                 threading.Thread(
-                    target=self._thread.run, name="backwave-spend", daemon=True
+                    target=self._serve_calls, name="backwave-spend", daemon=True
                 ).start()
             is_late = time.perf_counter() > self._state.connection_due_at
             if may_withdraw and is_late and call.taken.acquire(blocking=False):
@@ -173,6 +173,7 @@ class _WriterThread:
         with suppress(Empty):
             while True:
                 call = self._state.calls.get(timeout=0 if calls or self._is_closing else timeout)
+                # After a request to close, do not wait for more. A later call cancels that request.
                 self._is_closing = call is None
                 if call is not None and call.taken.acquire(blocking=False):
                     calls.append(call)

@@ -99,6 +99,9 @@ logger = SafeLogger("backwave.job")
 class AttemptRunner:
     """Runs the attempts of claimed jobs, on any number of threads at the same time.
 
+    It keeps no state of an attempt. The pump's thread calls only ``runs_on_loop`` and
+    ``notify_timed_out``, so the observers of a timeout can run on that thread.
+
     ``own_process`` runs an attempt in a process of its own, and returns ``None`` if it cannot.
     ``new_sync_calls`` is set for pumps that run async functions on the event loop.
     """

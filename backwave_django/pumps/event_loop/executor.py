@@ -144,6 +144,9 @@ class SyncCallExecutor(Executor):
     """Runs the ``sync_to_async`` calls of one async attempt in order, on borrowed threads.
 
     The attempt keeps its thread while a transaction or a cursor is open.
+
+    This is the queue between two sides. The event loop calls ``submit`` and ``end``, and the
+    borrowed thread calls ``run`` and ``has_queued_calls``. The pump may replace that thread.
     """
 
     def __init__(self, threads: _ThreadProvider, connections: _MovableConnections) -> None:

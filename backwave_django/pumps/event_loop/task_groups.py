@@ -28,7 +28,10 @@ _LEFTOVER_TASKS_WAIT_SECONDS: Final = 2.0
 
 
 class AttemptTasks:
-    """Tracks the unfinished asyncio tasks of one attempt."""
+    """Tracks the unfinished asyncio tasks of one attempt.
+
+    It belongs to the event loop, but any thread may call ``all`` and ``log``.
+    """
 
     __slots__ = ("_pump", "_tasks", "around_call", "job", "thread_calls")
 

@@ -86,7 +86,8 @@ class Node:
     """The pumps of one process. Call ``run`` once, on the main thread so that it gets signals.
 
     Without ``own_processes``, all attempts run in this process. ``manager`` receives the status
-    reports instead of systemd. With ``main_thread``, one job runs at a time, on the main thread.
+    reports instead of systemd. With ``main_thread``, one job runs at a time, on the main thread,
+    and the node supervises its pumps from another. Any thread may ask it to stop or to retire.
     """
 
     def __init__(

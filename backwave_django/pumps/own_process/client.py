@@ -121,11 +121,15 @@ class OwnProcessRunner:
                 message = "job %s (%s) runs in the worker's process: there is no memory for another"
                 logger.warning(message, job.job_id, job.wire_name)
                 return None
+            # A group of processes never uses a thread, so the job makes do with a used process.
             assignment.is_pooled = True
             event = _run_in_pool(pool, signals, new_watcher)
-        may_use_thread = not (is_declared or pool.group.uses_processes)
-        if event or may_use_thread or signals.stopping or signals.cancel_reason:
+        if event is not None:
             return event
+        if signals.stopping or signals.cancel_reason:
+            return None  # The job has not begun, and the caller releases it.
+        if not (is_declared or pool.group.uses_processes):
+            return None  # No process has started, but it was only a precaution.
         return e.AttemptUnroutable(
             lease_id=job.lease_id,
             started_at=clock.now(),

@@ -56,7 +56,7 @@ class ProcessLauncher:
         *,
         checks_memory: bool,
         should_give_up: Callable[[], object],
-        pool: Mapping[str, object] | None = None,
+        pool_settings: Mapping[str, object] | None = None,
     ) -> JobProcess | None:
         """Return a process that is ready for a job, or ``None`` if none has started.
 
@@ -70,7 +70,9 @@ class ProcessLauncher:
             except OSError as error:
                 logger.warning("could not start a process for a job: %s", error)
                 return None
-            if process and process.wait_until_ready(pool=pool, should_give_up=should_give_up):
+            if process and process.wait_until_ready(
+                pool_settings=pool_settings, should_give_up=should_give_up
+            ):
                 files.pop_all()
                 return process
         return None

@@ -127,7 +127,7 @@ class ProcessPool:
             result = self._launcher.launch(
                 checks_memory=checks_memory,
                 should_give_up=lambda: self._is_closed,
-                pool=self._settings,
+                pool_settings=self._settings,
             )
         except MemoryIsShort as shortage:
             result = shortage

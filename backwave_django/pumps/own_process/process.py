@@ -54,11 +54,11 @@ class JobProcess:
         self.is_reusable = False
 
     def wait_until_ready(
-        self, *, pool: Mapping[str, object] | None, should_give_up: Callable[[], object]
+        self, *, pool_settings: Mapping[str, object] | None, should_give_up: Callable[[], object]
     ) -> bool:
         """Wait until the process can take a job, and return whether it can.
 
-        If the process is for a ``pool``, it gets these settings and prepares for many jobs.
+        With ``pool_settings``, the process is asked to prepare for many jobs.
         """
         ready = self._wait_for_message("ready", should_give_up)
         if ready is None:
@@ -70,9 +70,9 @@ class JobProcess:
             )
             return False
         self.pid = ready["ready"]
-        if pool is None or not ready.get("can_be_reused"):
+        if pool_settings is None or not ready.get("can_be_reused"):
             return True
-        self.channel.send(join_pool=pool)
+        self.channel.send(join_pool=pool_settings)
         self.is_reusable = self._wait_for_message("joined", should_give_up) is not None
         return self.is_reusable
 
@@ -98,14 +98,17 @@ class JobProcess:
         wait_until_readable(self.channel, self._control, seconds=seconds)
 
     def is_alive(self) -> bool:
-        """Return whether the process still runs. If it has ended, this stores its exit code."""
+        """Return whether the process still runs. If it has ended, this stores its exit code.
+
+        If the fork server has died, this kills the process's group in its place.
+        """
         if self._has_ended:
             return False
         for message in self._control.receive():
             self.exit_code = int(message["ended"])
         self._has_ended = self.exit_code is not None or self._control.closed
         if self._has_ended and self.exit_code is None:
-            kill_group(self.pid)  # The fork server has died, and cannot end the child's programs.
+            kill_group(self.pid)
         return not self._has_ended
 
     def prepare_for_next_job(self) -> bool:
@@ -143,6 +146,7 @@ class JobProcess:
 
     def kill(self) -> None:
         """Have the process killed, with its process group."""
+        self.is_reusable = False
         with suppress(OSError):  # It has ended.
             self._control_socket.send(KILL_REQUEST)
 

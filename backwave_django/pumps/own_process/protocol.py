@@ -5,7 +5,7 @@ The process sends        The pump answers
 =======================  ===========================================================================
 ``ready``                ``job``. Or ``join_pool``, if the process says that it ``can_be_reused``.
 ``joined``               ``job``, whenever it has one.
-``began``                Nothing. The process sends this before it runs any of the job's code.
+``began``                Nothing. A pool's process sends this before any of the job's code.
 Progress and other news  ``lease``, ``stop``, ``cancel``, ``halt`` or ``permit``, as they arise.
 ``event``                In a pool, the next ``job``, or the end of the stream to make it exit.
 =======================  ===========================================================================
@@ -60,7 +60,7 @@ _FIELD_DECODERS: Final[dict[str, Callable[[Any], object]]] = {
 
 
 class Channel:
-    """One end of the socket between two processes. Reading never blocks."""
+    """One end of a socket between two processes. Any thread may send, but one reads at a time."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -92,7 +92,7 @@ class Channel:
                 self.send(**message)
 
     def receive(self) -> Iterator[dict[str, Any]]:
-        """Yield the messages that have arrived, and skip invalid lines."""
+        """Yield the messages that have arrived, without waiting, and skip invalid lines."""
         try:
             while data := self._socket.recv(_RECV_BUFFER_BYTES, _DONT_WAIT):
                 self._unparsed_bytes += data

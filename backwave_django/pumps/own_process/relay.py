@@ -14,6 +14,8 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
+from msgspec import Struct
+
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.events import AttemptEnded
 from backwave_django.core.lifecycle.leases import Progress
@@ -84,7 +86,7 @@ class AttemptLink:
             self.assignment.has_ended = True
         if last_progress := self._progress.last(self.assignment.job.lease_id):
             self._send_progress(last_progress)
-        self._progress.keep_only(())
+        self._progress.keep_only(())  # Otherwise the buffer would grow with each job.
         self._send(event=encode_end_event(event), is_last=is_last)
 
     def apply(self, *messages: dict[str, Any]) -> None:
@@ -109,9 +111,8 @@ class AttemptLink:
     def _halt(self, *, is_at_hard_limit: bool) -> None:
         """Stop the attempt's SQL, because the pump is about to kill this process."""
         if is_at_hard_limit:
-            self.assignment.signals.timed_out = (
-                True  # A job that ends just now must not log a success.
-            )
+            # A job that ends just now must not log a success.
+            self.assignment.signals.timed_out = True
             self._send(timeout_stack=read_stacks(self.assignment, owns_process=True))
             if self.assignment.may_be_running_statement():
                 self._send(cancelling_sql=True)
@@ -139,31 +140,40 @@ class AttemptLink:
         )
 
 
+class _RelayState(Struct):
+    """The attempt to serve. The main thread writes this, and the relay's thread reads it."""
+
+    has_link: threading.Event
+    link: AttemptLink | None = None
+
+
 class Relay:
     """The main thread's handle on the thread that exchanges the messages of its attempts."""
 
     def __init__(self) -> None:
-        self._link: AttemptLink | None = None
-        self._has_link = threading.Event()
-        threading.Thread(target=self._run_thread, name="backwave-channel", daemon=True).start()
+        self._state = _RelayState(threading.Event())
+        threading.Thread(
+            target=_serve_attempts, args=[self._state], name="backwave-channel", daemon=True
+        ).start()
 
     @contextmanager
     def serving(self, link: AttemptLink) -> Iterator[None]:
         """Have the thread serve an attempt during the block."""
-        self._link = link
-        self._has_link.set()
+        self._state.link = link
+        self._state.has_link.set()
         try:
             yield
         finally:
-            self._has_link.clear()
-            self._link = None
+            self._state.has_link.clear()
+            self._state.link = None
 
-    def _run_thread(self) -> None:
-        while self._has_link.wait():
-            threading.Event().wait(_RELAY_INTERVAL_SECONDS)
-            if link := self._link:
-                try:
-                    link.exchange_messages()
-                except Exception:  # Later jobs need this thread too.
-                    logger.exception("could not exchange a job's messages with its pump")
-            del link  # An idle process must not keep its last job's objects alive.
+
+def _serve_attempts(state: _RelayState) -> None:
+    while state.has_link.wait():
+        threading.Event().wait(_RELAY_INTERVAL_SECONDS)
+        if link := state.link:
+            try:
+                link.exchange_messages()
+            except Exception:  # Later jobs need this thread too.
+                logger.exception("could not exchange a job's messages with its pump")
+        del link  # An idle process must not keep its last job's objects alive.

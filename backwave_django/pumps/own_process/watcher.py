@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-import signal
 import threading
 import time
 from contextlib import closing
@@ -13,21 +11,17 @@ from typing import Any, Final
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
-from backwave_django.core.lifecycle.crashes import next_state_after_crash
-from backwave_django.core.lifecycle.retries import plan_retry
 from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import STILL_WAITING, Assignment
 from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.own_process.deaths import ProcessDeath
 from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET, RelayedEvidence
 from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
 from backwave_django.pumps.own_process.protocol import decode_end_event
 from backwave_django.pumps.own_process.stopping import ProcessStopper
-from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
 from backwave_django.pumps.reporting.progress import ProgressBuffer
-from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
-from backwave_django.pumps.retries import is_final_timeout
 from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
 from backwave_django.store.hints import Hint, hub
 from backwave_django.telemetry import opentelemetry
@@ -40,7 +34,6 @@ _TIMEOUT_MARGIN_SECONDS: Final = 0.75
 _SHORT_JOB_SECONDS: Final = 0.05
 #: An idle process that takes longer to begin a job is frozen.
 _BEGIN_TIMEOUT_SECONDS: Final = 10.0
-_MAX_LOGGED_TRACEBACK_CHARS: Final = 8_000
 
 
 class AttemptWatcher:
@@ -85,7 +78,7 @@ class AttemptWatcher:
             if not self._send_job():
                 logger.warning("could not send a job to its process")
                 return None
-            if not self._process.is_reusable:  # An older version would not send "began".
+            if not self._process.is_reusable:  # Only a reusable process sends "began".
                 self._note_start()
             self._relay_messages()
             self._stopper.kill_programs()
@@ -159,58 +152,16 @@ class AttemptWatcher:
 
     def _build_event_for_ended_process(self) -> e.AttemptEnded:
         """Return the event for an attempt whose process has ended without sending one."""
-        job = self._assignment.job
-        traceback_text = self._evidence.read_dump()
+        death = ProcessDeath(self._assignment, self._evidence, now=self._clock.now())
         if self._assignment.committing:
-            sample = self._assignment.timeout_sample
-            logger.warning(
-                "committed job %s (%s), but then its process was killed or crashed, so its "
-                "on_commit callbacks may not have finished; its stack follows\n%s",
-                job.job_id,
-                job.wire_name,
-                truncate_middle(
-                    sample.frames if sample else traceback_text, maximum=_MAX_LOGGED_TRACEBACK_CHARS
-                ),
-                extra=job_log_fields(job, pump=None),
-            )
-            return e.AttemptCommitted(lease_id=job.lease_id)
-        self._evidence.read_log(is_final=True)
-        now = self._clock.now()
-        started_at = min(self._assignment.began_at or now, now)
-        fields = job_log_fields(job, pump=None)
-        if self._assignment.signals.timed_out:
-            is_final = is_final_timeout(job, started_at=started_at, now=now)
-            fields = failure_log_fields(job, pump=None, is_final=is_final)
+            return death.after_commit()
         if self._stopper.has_reached_hard_limit:
-            # This is an ordinary timeout, which the pump logs and records.
-            self._evidence.receive_dump(traceback_text, is_at_timeout=True)
-            return e.AttemptCancelled(lease_id=job.lease_id, started_at=started_at, finished_at=now)
+            return death.at_hard_limit()
         if self._stopper.has_used_force:
-            self._evidence.receive_dump(traceback_text, is_at_timeout=False)
-            logger.warning(
-                "job %s (%s) did not stop, and its process was killed; its stack follows\n%s",
-                job.job_id,
-                job.wire_name,
-                truncate_middle(traceback_text, maximum=_MAX_LOGGED_TRACEBACK_CHARS),
-                extra=fields,
-            )
-            return e.AttemptCancelled(lease_id=job.lease_id, started_at=started_at, finished_at=now)
+            return death.after_grace_period()
         if self._process.exit_code is None:
-            message = "lost the process of job %s (%s)"
-            logger.warning(message, job.job_id, job.wire_name, extra=fields)
-            return e.AttemptLost(lease_id=job.lease_id, started_at=started_at)
-        exit_description = _describe_exit(self._process.exit_code)
-        message = "job %s (%s) killed its process: %s"
-        due_at = plan_retry(job, started_at=started_at, failed_at=now).due_at(now)
-        is_final = next_state_after_crash(job, due_at=due_at).due_at is None
-        fields = failure_log_fields(job, pump=None, is_final=is_final)
-        level = logging.ERROR if is_final else logging.WARNING
-        logger.log(level, message, job.job_id, job.wire_name, exit_description, extra=fields)
-        return e.AttemptCrashed(
-            lease_id=job.lease_id,
-            started_at=started_at,
-            failure=failure_from_crash(exit_description, traceback_text),
-        )
+            return death.with_fork_server()
+        return death.by_crash(self._process.exit_code)
 
     def _should_report_before_exit(self) -> bool:
         """Return whether the job has ended, and its outcome must not wait for the process.
@@ -234,7 +185,7 @@ class AttemptWatcher:
                 self._pass_on_to_pump(message)
 
     def _follow_stage(self, message: dict[str, Any]) -> None:
-        if "began" in message and not self._has_begun:
+        if "began" in message:
             self._note_start()
         elif "waited_until" in message:
             self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))
@@ -242,12 +193,14 @@ class AttemptWatcher:
             self._assignment.committing = True
         elif "event" in message:
             self._event = decode_end_event(message["event"])
-            # A job that was stopped may have left its threads, programs or locks in any state.
-            was_stopped = (
-                self._assignment.signals.cancel_reason or self._stopper.has_reached_hard_limit
-            )
-            if self._process.is_reusable and (was_stopped or message["is_last"] or not self._event):
+            if self._process.is_reusable and (message["is_last"] or not self._has_ended_normally()):
                 self._process.ask_to_exit()
+
+    def _has_ended_normally(self) -> bool:
+        """Return false if the job may have left its threads, programs or locks in any state."""
+        was_stopped = self._assignment.signals.cancel_reason or self._stopper.has_reached_hard_limit
+        has_valid_event = self._event is not None
+        return has_valid_event and not was_stopped
 
     def _pass_on_to_pump(self, message: dict[str, Any]) -> None:
         if "progress" in message:
@@ -257,7 +210,9 @@ class AttemptWatcher:
         elif "setbacks" in message:  # the protocol's name for the job's failure counts
             self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
         elif "wants_permit" in message and self._assignment.permit:
-            self._announce_start()  # Later, it would end the pause of the timeout.
+            # The pump suspends the timeout while a job waits for a permit. If it heard of the start
+            # only afterwards, it would count that wait.
+            self._announce_start()
             self._job_channel.send(permit=self._assignment.permit.fetch())
             self._stopper.restart_timeout()
         elif "hint" in message:
@@ -289,13 +244,3 @@ class AttemptWatcher:
         for reason in reasons - self._sent_reasons:
             self._sent_reasons.add(reason)
             self._job_channel.send(cancel=reason)
-
-
-def _describe_exit(code: int) -> str:
-    """Describe how a process ended. A negative exit code stands for a signal."""
-    if code >= 0:
-        return f"the process ended with exit code {code}"
-    try:
-        return f"the process was ended by {signal.Signals(-code).name}"
-    except ValueError:
-        return f"the process was ended by signal {-code}"

@@ -79,8 +79,7 @@ class Dispatcher:
         )
         self._threads: list[threading.Thread] = []
         self._started_thread_count = 0
-        #: When we last logged that a job type runs in separate processes. The expiry of the job's
-        #: lease serves as the time, because this class has no clock.
+        #: When we last logged that a job type runs in separate processes.
         self._isolation_logged_at: dict[tuple[str, bool], datetime] = {}
         #: Held-back jobs with a timeout whose start the driver has not heard of.
         self._awaiting_timeout_start: list[UUID] = []
@@ -123,9 +122,10 @@ class Dispatcher:
         """Say, once per period, why a job gets a process that nobody has asked for."""
         if config.uses_processes or job.lost or job.crashed or job.wire_name in config.own_process:
             return
+        now = self._pump.clock.now()
         logged_at = self._isolation_logged_at.get((job.wire_name, is_pooled))
-        if logged_at is None or job.expires_at - logged_at >= SUSPECT_ISOLATION_PERIOD:
-            self._isolation_logged_at[job.wire_name, is_pooled] = job.expires_at
+        if logged_at is None or now - logged_at >= SUSPECT_ISOLATION_PERIOD:
+            self._isolation_logged_at[job.wire_name, is_pooled] = now
             logger.warning(_POOLED_MESSAGE if is_pooled else _NEW_PROCESSES_MESSAGE, job.wire_name)
 
     def answer_permit(self, lease_id: UUID, window: CallWindow | None) -> None:
@@ -247,7 +247,7 @@ class Dispatcher:
                 assignment.renewed_until = until
 
     def expect_takeover(self, at: datetime | None) -> None:
-        """Tell the jobs that other pumps may take over early when that can happen."""
+        """Tell the jobs when other pumps may take them over, before their leases expire."""
         for assignment in self._pump.assignments.list_all():
             if not (assignment.job.at_most_once or assignment.job.is_exclusive):
                 assignment.takeover_at = at
@@ -291,14 +291,14 @@ class Dispatcher:
 
         ``held_back`` has the leases of short jobs, each with how many threads may run such jobs.
         """
-        unrestricted = []
-        restricted = []
+        others = []
+        held_back_assignments = []
         for assignment in assignments:
             if thread_limit := held_back.get(assignment.job.lease_id):
-                restricted.append((assignment, thread_limit))
+                held_back_assignments.append((assignment, thread_limit))
             else:
-                unrestricted.append(assignment)
-        self._work_queue.put(unrestricted, restricted)
+                others.append(assignment)
+        self._work_queue.put(others, held_back_assignments)
         while self._needs_more_threads() and self._try_add_worker_thread():
             continue
 

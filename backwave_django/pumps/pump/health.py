@@ -34,6 +34,8 @@ _MAINTENANCE_STEP_DESCRIPTIONS: Final[Mapping[type[c.StoreCommand], str]] = {
 class HealthTracker:
     """The health of one pump. The pump's thread writes it, and other threads read it.
 
+    The exception is ``draining``, which the node sets too when its process retires.
+
     A pump is *degraded* after a database call fails. It recovers once each kind of call that failed
     has succeeded, or after two heartbeats with no failure between them.
 

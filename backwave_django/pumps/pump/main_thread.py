@@ -103,9 +103,9 @@ class MainThreadDispatcher(Dispatcher):
         """Ask the job to stop. After a timeout or a lost lease, stop the pump too."""
         assignment = self._running.get(lease_id)
         is_discarded = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
-        # Only a job in its own process has ``start_timeout``, and such a job does not occupy the
-        # main thread for good.
-        if is_discarded and assignment is not None and assignment.start_timeout is None:
+        # Only a job in its own process has ``start_timeout``. Such a job can be killed.
+        is_on_main_thread = assignment is not None and assignment.start_timeout is None
+        if is_discarded and is_on_main_thread:
             self._pump.inbox.put(FinishRequested(when_idle=False))
         super().cancel(lease_id, reason)
 

@@ -3,7 +3,7 @@
 Each class of a pump belongs to one kind of thread:
 
 ==========================  =====================================================================
-The node's threads          ``Pump`` starts the pump, asks it to stop, and reads its state.
+The node, on any thread     ``Pump`` starts the pump, asks it to stop, and reads its state.
 The pump's thread           ``PumpThread`` registers it, and ``PumpLoop`` runs the commands of its
                             driver, through ``StoreClient`` and ``Dispatcher``.
 Worker threads, and tasks   ``Worker`` runs the jobs.
@@ -43,7 +43,7 @@ from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 
 class Pump:
-    """A node's handle on one pump. None of its methods runs on the pump's own thread.
+    """A node's handle on one pump. It only sends requests and reads, so any thread may use it.
 
     ``on_first_connect`` is called once, with the pump's store, when the database first responds.
     ``ended`` is called with the pump, on the pump's thread, when it has stopped. ``exit_result``
@@ -140,7 +140,7 @@ class Pump:
 
     @property
     def may_hold_at_most_once_job(self) -> bool:
-        """Whether such a job runs, or may have an unrecorded outcome."""
+        """Whether an ``at_most_once`` job runs, or may have an unrecorded outcome."""
         return any(job.at_most_once for job in self._state.assignments.recent_jobs())
 
     def sample_stacks(self) -> None:

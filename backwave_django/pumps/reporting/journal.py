@@ -19,6 +19,8 @@ from typing import Final, NamedTuple
 MAX_LINES: Final = 500
 _FIRST_LINES: Final = MAX_LINES // 2
 _LAST_LINES: Final = MAX_LINES - _FIRST_LINES
+#: The slot, and the line number, of the output that has no line break yet.
+_UNFINISHED: Final = 0
 #: A slot begins with the line's number, which counts from 1, and its length in bytes.
 _HEADER: Final = struct.Struct("<QH")
 #: This fits the longest line that a log keeps, at four bytes per character.
@@ -47,7 +49,7 @@ class JournalWriter:
 
     def write_unfinished(self, lines: Sequence[str]) -> None:
         """Replace the output that follows the last line of the log."""
-        self._write(0, "\n".join(lines))
+        self._write(_UNFINISHED, "\n".join(lines))
 
     def _write(self, number: int, text: str) -> None:
         encoded = text.encode()[-_MAX_TEXT_BYTES:]
@@ -63,7 +65,7 @@ class JournalReader:
         self._descriptor = descriptor
         self._offset = offset
         #: The number and the text of the line in each slot.
-        self._slots = {0: (0, "")}
+        self._slots = {_UNFINISHED: (_UNFINISHED, "")}
         self._next_number = 1
 
     def read_if_changed(self, *, is_final: bool) -> JournalContents | None:
@@ -73,18 +75,27 @@ class JournalReader:
         because the writer may have been interrupted at that line.
         """
         known = self._slots.copy()
-        for slot in range(MAX_LINES + 1 if is_final else 1):
-            self._read_slot(slot)
+        if is_final:
+            for slot in range(MAX_LINES + 1):
+                self._read_slot(slot)
+        else:
+            self._read_slot(_UNFINISHED)
+            self._read_new_lines()
+        if self._slots == known:
+            return None
+        texts = dict(sorted(self._slots.values()))
+        unfinished = texts.pop(_UNFINISHED).splitlines()
+        dropped = max(texts, default=0) - len(texts)
+        return JournalContents([*texts.values(), *unfinished], dropped=dropped)
+
+    def _read_new_lines(self) -> None:
         for _ in range(MAX_LINES):  # The job may log faster than we can read.
             number = self._read_slot(_slot_of(self._next_number))
             if number < self._next_number:
                 break
             # If the slot has a later line already, skip the lines that have been overwritten.
-            self._next_number = max(self._next_number, number - _LAST_LINES) + 1
-        if self._slots == known:
-            return None
-        numbers, (unfinished, *lines) = zip(*sorted(self._slots.values()), strict=True)
-        return JournalContents(lines + unfinished.splitlines(), dropped=numbers[-1] - len(lines))
+            oldest_kept = number - _LAST_LINES + 1
+            self._next_number = max(self._next_number + 1, oldest_kept)
 
     def _read_slot(self, slot: int) -> int:
         """Keep the line in a slot, and return its number, or 0 if there is none."""

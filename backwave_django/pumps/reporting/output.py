@@ -46,9 +46,10 @@ class LineStream(TextIOBase):
         self._show_lines = show_lines
         self._secrets = secrets
         self._pid = pid
-        #: The output that has not been passed on: the flushed part of the current line, which is
-        #: already masked, and what follows it. Other threads read both without the lock.
-        self._pending = ("", "")
+        #: The part of the current line that has been flushed. It is already masked.
+        self._line = ""
+        #: What follows that part: newer output, or what may be the beginning of a secret.
+        self._unmasked = ""
         self._shown = ""
         self._lock = threading.RLock()
 
@@ -61,58 +62,64 @@ class LineStream(TextIOBase):
         if not text or os.getpid() != self._pid:
             return len(text)
         with self._lock:
-            line, unflushed = self._pending
-            if line.startswith("\r") and (line + unflushed).endswith(_CURSOR_UP):
-                # This is a nested bar, drawn on a lower line. It gives way to whatever comes next.
-                line = unflushed = ""
-            elif "\r" in line and _REDRAW_IN_FIRST_LINE_PATTERN.match(text):
-                # The carriage returns of one write may be data, but a second such write is a bar.
-                line = f"\r{line}"
-            self._pending = (line, unflushed + text)
-            if "\n" in text or "\r" in text or len(unflushed) > _MAX_PENDING_CHARS:
-                # Showing each line as it begins would slow down something like ``json.dump``.
-                self._pass_on_whole_lines(shows_rest="\r" in text or not (line or unflushed))
+            self._recognize_bar(text)
+            # Showing each line as it begins would slow down something like ``json.dump``.
+            shows_rest = "\r" in text or not (self._line or self._unmasked)
+            self._unmasked += text
+            if "\n" in text or "\r" in text or len(self._unmasked) > _MAX_PENDING_CHARS:
+                self._pass_on_whole_lines()
+                self._show(self._line if shows_rest else "")
         return len(text)
 
     def flush(self) -> None:
         """Pass on the whole lines, and show the rest, up to where a secret may have begun."""
         if os.getpid() == self._pid:
             with self._lock:
-                self._pass_on_whole_lines(shows_rest=True)
+                self._pass_on_whole_lines()
+                self._show(self._line)
 
     def list_unfinished_lines(self, *, is_complete: bool) -> list[str]:
         """Return the lines that have not been passed on. This never waits for a writer."""
-        line, unflushed = self._pending
         mask = self._secrets.mask if is_complete else self._secrets.mask_unfinished
-        return _split(line + mask(unflushed))
+        return _split(self._line + mask(self._unmasked))
 
-    def _pass_on_whole_lines(self, *, shows_rest: bool) -> None:
-        line, unflushed = self._pending
-        unflushed = _ESCAPE_SEQUENCE_PATTERN.sub("", unflushed)
-        ready = unflushed[: self._secrets.find_safe_end(unflushed)]
-        # Text is masked before it is split or cut. The log masks one whole line by its own rules.
-        is_whole_line = ready.endswith("\n") and len(ready.splitlines()) == 1
-        text = line + ready if is_whole_line else self._secrets.append_masked(line, ready)
-        whole_lines, _, line = text.rpartition("\n")
-        if len(line) > _MAX_PENDING_CHARS:
-            whole_lines, line = text, ""
-        elif line.startswith("\r"):  # Drop the earlier states of the bar.
-            line = line[max(line.rstrip().rfind("\r"), 0) :]
-        self._pending = (line, unflushed[len(ready) :])
-        for whole_line in _split(whole_lines):
-            self._add_line(whole_line)
-        shown = line[-_MAX_SHOWN_CHARS:] if shows_rest else ""
-        if shown != self._shown:
-            self._shown = shown
-            self._show_lines(_split(shown))
+    def _recognize_bar(self, next_text: str) -> None:
+        if self._line.startswith("\r") and (self._line + self._unmasked).endswith(_CURSOR_UP):
+            # This is a nested bar, drawn on a lower line. It gives way to whatever comes next.
+            self._line = self._unmasked = ""
+        elif "\r" in self._line and _REDRAW_IN_FIRST_LINE_PATTERN.match(next_text):
+            # The carriage returns of one write may be data, but a second such write is a bar.
+            self._line = f"\r{self._line}"
+
+    def _pass_on_whole_lines(self) -> None:
+        self._mask_new_output()
+        if len(self._line) > _MAX_PENDING_CHARS:
+            self._line += "\n"
+        whole_lines, _, self._line = self._line.rpartition("\n")
+        if self._line.startswith("\r"):  # Drop the earlier states of the bar.
+            self._line = self._line[max(self._line.rstrip().rfind("\r"), 0) :]
+        for line in _split(whole_lines):
+            self._add_line(line)
+
+    def _mask_new_output(self) -> None:
+        """Move output to ``_line``. It is masked first, because splitting may cut a secret."""
+        text = _ESCAPE_SEQUENCE_PATTERN.sub("", self._unmasked)
+        end = self._secrets.find_safe_end(text)
+        text, self._unmasked = text[:end], text[end:]
+        if text.endswith("\n") and len(text.splitlines()) == 1:
+            self._line += text  # This stays one line, which the log masks by its own rules.
+        else:
+            self._line = self._secrets.append_masked(self._line, text)
+
+    def _show(self, line: str) -> None:
+        if line != self._shown:
+            self._shown = line
+            self._show_lines(_split(line[-_MAX_SHOWN_CHARS:]))
 
 
 def _split(text: str) -> list[str]:
-    if not text:
-        return []
-    states = map(
-        _last_state, _ESCAPE_SEQUENCE_PATTERN.sub("", text).replace(_CURSOR_UP, "").split("\n")
-    )
+    text = _ESCAPE_SEQUENCE_PATTERN.sub("", text).replace(_CURSOR_UP, "")
+    states = map(_last_state, text.split("\n"))
     return [line for state in states for line in state.splitlines() if line]
 
 

@@ -47,7 +47,8 @@ class ChildProcess:
     With ``shares_terminal``, the child keeps this process's group and standard input instead. It
     needs both to read from the terminal. If this process is in the background, it gets no input.
 
-    While the child sends no reports, the parent calls ``is_busy`` every 2 s. A true result resets
+    The same thread reads the child's reports, and is the only one that writes the public fields.
+    While no reports come, it calls ``is_busy`` every 2 s. A true result resets
     ``silent_seconds``.
     """
 
@@ -245,6 +246,8 @@ class ParentProcess:
         dies_with_parent: bool = False,
     ) -> None:
         """Call the function that the parent asks for, and ``drain`` if the parent dies.
+
+        This returns at once, and a new thread makes the calls.
 
         The parent's wake-up notifications go to this process's pumps.
 

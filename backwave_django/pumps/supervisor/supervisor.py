@@ -247,7 +247,10 @@ class Supervisor:
             slot.child.end_when_idle()
 
     def _try_renew_busy_child_leases(self, child: ChildProcess) -> bool:
-        """Renew the lease of a silent child's job, and return whether it is running a job."""
+        """Renew the lease of a silent child's job, and return whether it is running a job.
+
+        This runs on the thread that waits for ``child``.
+        """
         may_wait = self._plan.prefork is not None and self._clock.monotonic() < self._kill_at
         if not (may_wait and child.has_reported):
             return False
