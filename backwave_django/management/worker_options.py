@@ -61,7 +61,7 @@ def add_arguments(parser: CommandParser) -> None:
     exit_modes.add_argument(
         "--drain",
         action="store_true",
-        help="run until idle: exit when no job is due or running",
+        help="run until idle: exit when no job is running, and none can start now",
     )
     parser.add_argument(
         "--max-jobs",
