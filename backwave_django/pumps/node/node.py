@@ -152,8 +152,7 @@ class Node:
             self._environment.capture(SentryTracker())
             self._start_hint_and_alert_threads(stack)
             self._manager.report_alive()  # The first job may freeze this process.
-            for pump in self.pumps:
-                pump.start()
+            self._start_pools_and_pumps()
             remaining = set(self.pumps)
             supervise = partial(
                 self._supervise_pumps,
@@ -177,6 +176,13 @@ class Node:
             if self._own_processes is not None:
                 self._own_processes.close()
         return self._exit_code(has_stuck_pumps=bool(remaining))
+
+    def _start_pools_and_pumps(self) -> None:
+        # A worker that runs only briefly may never need a process.
+        if self._own_processes and not (self._plan.stop.once or self._plan.stop.when_idle):
+            self._own_processes.start_pools()
+        for pump in self.pumps:
+            pump.start()
 
     def _supervise_pumps(
         self,

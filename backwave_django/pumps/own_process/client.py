@@ -7,9 +7,11 @@ the other side, and ``protocol`` for what the two say to each other.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import partial
+from logging.handlers import RotatingFileHandler, TimedRotatingFileHandler
 from typing import Final, TypeAlias
 from uuid import UUID
 
@@ -50,6 +52,8 @@ def create_own_process_runner(
     # A new process would lack the test database, and would send real mail.
     is_test = not started_by_runpumps and hasattr(mail, "outbox")
     if SUPPORTS_OWN_PROCESS and not is_test:
+        if any(group.uses_processes for group in groups):
+            _warn_of_rotating_log_files()
         return OwnProcessRunner(started_by_runpumps=started_by_runpumps)
     names = sorted(registry.own_process_job_names())
     names += [f"all of group {group.name}" for group in groups if group.uses_processes]
@@ -57,6 +61,19 @@ def create_own_process_runner(
         where = "in a test" if is_test else "on Windows"
         logger.warning("%s, these jobs do not get their own process: %s", where, ", ".join(names))
     return None
+
+
+def _warn_of_rotating_log_files() -> None:
+    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
+    handlers = {handler for each in loggers for handler in getattr(each, "handlers", ())}
+    for handler in handlers:
+        # A subclass may have been written for several processes.
+        if type(handler) in {RotatingFileHandler, TimedRotatingFileHandler}:
+            logger.warning(
+                "each process of a pool rotates the log file %s by itself, which loses lines: log "
+                "to standard error instead, or use WatchedFileHandler with logrotate",
+                handler.baseFilename,
+            )
 
 
 class OwnProcessRunner:
@@ -80,6 +97,12 @@ class OwnProcessRunner:
         pool = ProcessPool(self._launcher, group, pump_id=pump_id, max_memory=max_memory)
         self._pools.append((pump_name, pool))
         return pool
+
+    def start_pools(self) -> None:
+        """Give each pump in a group of processes its first process."""
+        for _name, pool in self._pools:
+            if pool.group.uses_processes:
+                pool.start_first_process()
 
     def tend_pools(self) -> None:
         """Let the spare processes of all pools exit. Call it every second."""

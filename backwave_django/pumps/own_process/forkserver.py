@@ -59,8 +59,9 @@ def serve(descriptor: int) -> None:
     if fork_unsafe:
         logger.info(
             "each new process for jobs imports the project again, because a fork would "
-            "share what the project has opened when it was imported: %s. To start such processes "
-            "faster, open these when they are first used",
+            "share what the project has opened when it was imported: %s. Such a process starts "
+            "slowly, and runs whatever code is on the disk by then. To avoid that, open these when "
+            "they are first used",
             ", ".join(fork_unsafe),
         )
     gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.

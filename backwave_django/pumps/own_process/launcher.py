@@ -41,7 +41,7 @@ class ProcessLauncher:
     def __init__(self, *, started_by_runpumps: bool) -> None:
         self._by_command_line = started_by_runpumps
         self._lock = threading.Lock()
-        self._is_closed = False
+        self._is_closed = self._has_launched = False
         self._memory_lock = threading.Lock()
         self._project_bytes = memory_bytes()
         self._fork_server: subprocess.Popen[bytes] | None = None
@@ -74,6 +74,7 @@ class ProcessLauncher:
                 pool_settings=pool_settings, should_give_up=should_give_up
             ):
                 files.pop_all()
+                self._has_launched = True
                 return process
         return None
 
@@ -95,7 +96,10 @@ class ProcessLauncher:
             if self._fork_server is not None:
                 try:
                     self._fork_server.wait(1.0)
-                except subprocess.TimeoutExpired:  # It must not stay a zombie in a web server.
+                except subprocess.TimeoutExpired:
+                    if not self._has_launched:  # It is still importing the project.
+                        self._fork_server.kill()
+                    # It must not stay a zombie in a web server.
                     with suppress(RuntimeError):  # The interpreter is exiting.
                         threading.Thread(target=self._fork_server.wait, daemon=True).start()
 

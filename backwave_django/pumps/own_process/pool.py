@@ -57,6 +57,11 @@ class ProcessPool:
         self._size = self._starting = 0
         self._is_memory_short = self._is_closed = False
 
+    def start_first_process(self) -> None:
+        """Load the project now, before a deploy can replace its files. Does not block."""
+        with self._lock:
+            self._begin_start()
+
     def acquire(self, signals: AttemptSignals) -> JobProcess | None:
         """Wait for a process, which the caller must ``release``. It may have died unnoticed.
 
@@ -142,19 +147,22 @@ class ProcessPool:
         """Start processes for the waiting jobs, as far as the limits allow."""
         room = 0 if self._is_closed or self._is_memory_short else self.group.pool_size - self._size
         while self._starting < min(len(self._requests), _MAX_STARTING, room):
-            # Without its first process, a group of processes could run no job at all.
-            is_essential = self.group.uses_processes and not (self._size or self._starting)
-            self._starting += 1
-            try:
-                threading.Thread(
-                    target=self._start_process,
-                    kwargs={"checks_memory": not is_essential},
-                    name="backwave-launch",
-                    daemon=True,
-                ).start()
-            except RuntimeError as error:  # The system has no thread left.
-                logger.warning("could not start a process for a job: %s", error)
-                self._finish_start(None)
+            self._begin_start()
+
+    def _begin_start(self) -> None:
+        # Without its first process, a group of processes could run no job at all.
+        is_essential = self.group.uses_processes and not (self._size or self._starting)
+        self._starting += 1
+        try:
+            threading.Thread(
+                target=self._start_process,
+                kwargs={"checks_memory": not is_essential},
+                name="backwave-launch",
+                daemon=True,
+            ).start()
+        except RuntimeError as error:  # The system has no thread left.
+            logger.warning("could not start a process for a job: %s", error)
+            self._finish_start(None)
 
     def _finish_start(self, result: JobProcess | MemoryIsShort | None) -> None:
         self._starting -= 1

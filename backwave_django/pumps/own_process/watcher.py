@@ -75,6 +75,10 @@ class AttemptWatcher:
     def run(self) -> e.AttemptEnded | None:
         """Run the job, and return how it ended, or ``None`` if it is certain not to have begun."""
         with closing(self._evidence):
+            if self._assignment.is_pooled and self._has_missed_deadline():
+                # Back in the queue, the job expires like any other.
+                job = self._assignment.job
+                return e.AttemptReleased(lease_id=job.lease_id, started_at=self._clock.now())
             if not self._send_job():
                 logger.warning("could not send a job to its process")
                 return None
@@ -91,6 +95,11 @@ class AttemptWatcher:
             if self._stopper.has_reached_hard_limit:
                 self._wait_until_pump_knows_of_timeout()
             return self._build_event_for_ended_process()
+
+    def _has_missed_deadline(self) -> bool:
+        job = self._assignment.job
+        deadline = None if job.has_progressed else job.deadline
+        return deadline is not None and deadline <= self._clock.now()
 
     def _send_job(self) -> bool:
         assignment = self._assignment

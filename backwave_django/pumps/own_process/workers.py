@@ -86,6 +86,7 @@ class ProcessWorker:
         attempt_logger = _PooledAttemptLogger(replace(pump, id=UUID(settings["pump_id"])))
         attempts = self._set_up(group, sessions, attempt_logger=attempt_logger)
         run_job = partial(self._run_job, attempts, max_memory=settings["max_memory"])
+        stop_handlers = {each: signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGINT)}
         self._channel.send(joined=True)
         while not self._channel.closed:
             messages = self._channel.wait_for_messages(seconds=_IDLE_CHECK_SECONDS)
@@ -94,6 +95,9 @@ class ProcessWorker:
             if messages and self._channel.send(began=True):
                 ProcessLog.exclude_running_threads()
                 copy_context().run(run_job, *messages)
+                # If the job has changed these, a deploy's signal might kill the next job.
+                for number, handler in stop_handlers.items():
+                    signal.signal(number, handler or signal.SIG_DFL)
             sessions.close_idle()
             attempt_logger.log_suppressed_count()
         services.close_registry()

@@ -89,6 +89,7 @@ def end(how):
     STATE.append(how)
     sys.stdout.write(f"<{how}>")
     signal.alarm(600)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     translation.activate("de")
     logger.warning("ending with %s", how)
     if how == "raise":
@@ -102,6 +103,7 @@ def end(how):
 @backwave.job("pool.look_around", retry=ONCE)
 def look_around():
     logger.warning("looking around")
+    signal.raise_signal(signal.SIGTERM)  # Some platforms signal every process at a deploy.
     return [STATE, signal.alarm(0), translation.get_language()]
 
 

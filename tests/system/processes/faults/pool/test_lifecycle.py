@@ -1,8 +1,11 @@
 """How the processes of a pool start and end."""
 
+import os
+from datetime import timedelta
+
 import pytest
 
-from backwave_django.models import Job, Lease, Outcome
+from backwave_django.models import Job, Lease, Outcome, Pump
 from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.faults.pausing import sleep_for
@@ -109,3 +112,27 @@ def test_no_process_outlives_its_worker(
     for pid in descendants:
         await_death(pid)
     assert end == "kill" or (tmp_path / f"{idle}.closed").exists()
+
+
+def test_job_expires_if_its_deadline_passes_while_it_waits_for_a_process(
+    runner, ledger, start_pool, finish, tmp_path
+):
+    start_pool(environ={"POOL_SLOW_IMPORT": str(tmp_path)})
+    runner.until(Pump.objects.exists)
+    handle = jobs.pid.options(deadline=timedelta(seconds=3)).enqueue()
+    first = runner.until(lambda: next(tmp_path.glob("*.importing"), None))
+    sleep_for(3)
+    assert Lease.objects.exists()
+    first.with_suffix(".go").touch()
+    assert (finish(handle).cause, ledger.entries()) == ("expired", [])
+
+
+def test_pool_keeps_the_code_that_its_worker_started_with(runner, start_pool, finish, tmp_path):
+    source = tmp_path / "release" / "jobs.py"
+    source.parent.mkdir()
+    source.write_text("from tests.system.processes.faults.pool import jobs; jobs.STATE += ['old']")
+    path = os.pathsep.join([runner.environ["PYTHONPATH"], str(tmp_path)])
+    worker = start_pool(environ={"PYTHONPATH": path, "FIELD_APPS": f"{__package__},release"})
+    until(lambda: len(descendants_of(worker.pid)) == 2, seconds=30)
+    source.write_text(source.read_text().replace("old", "newer"))
+    assert finish(jobs.look_around.enqueue()).output[0] == ["old"]
