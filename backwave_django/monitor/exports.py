@@ -12,15 +12,17 @@ from backwave_django.monitor.at_most_once import (
 )
 from backwave_django.monitor.blockers import BlockerFinder, BlockerKind, describe_pause
 from backwave_django.monitor.database import database_clock
-from backwave_django.monitor.failures import (
+from backwave_django.monitor.failure_messages import (
     MAX_MESSAGES,
-    FailureGroupSummary,
     FailureMessageGroup,
     FailureSample,
-    read_error_classes,
-    read_failure_groups,
     read_failure_messages,
     read_failure_samples,
+)
+from backwave_django.monitor.failures import (
+    FailureGroupSummary,
+    read_error_classes,
+    read_failure_groups,
 )
 from backwave_django.monitor.formats import (
     format_duration,

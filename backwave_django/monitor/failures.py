@@ -5,7 +5,7 @@ failure. So their cost does not depend on the number of successful jobs.
 
 A *failure*, or failure group, is a job type together with a fingerprint.
 
-In the SQL, ``f`` is a failure, ``j`` is one of its jobs, ``n`` and ``l`` are its newest jobs, and
+In the SQL, ``f`` is a failure, ``j`` is one of its jobs, ``n`` is its newest jobs, and
 ``%(print)s`` is a fingerprint. See ``Statement`` for the variants ``without_lateral`` and
 ``stepwise``.
 """
@@ -21,18 +21,9 @@ from django.db.models.expressions import RawSQL
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.jobs.masking.text import mask_text, mask_traceback
-from backwave_django.jobs.runtime.carried import tenant_tags
-from backwave_django.models import FailureGroup, Job, Outcome
+from backwave_django.models import FailureGroup, Job
 from backwave_django.models.choices import FAILING_STATES
-from backwave_django.monitor.error_texts import ErrorText, are_tracebacks_cached, mask_error_texts
 from backwave_django.monitor.labels import outcome_kind_label
-from backwave_django.monitor.messages import (
-    extract_exception_lines,
-    group_similar_errors,
-    hash_error_message,
-)
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, ZERO, CappedCount
 from backwave_django.store import default_store
 from backwave_django.store.sql.executor import Executor
@@ -42,10 +33,6 @@ from backwave_django.store.sql.steps import select_for_each_item
 #: The maximum number of groups that a list shows, most recent first.
 MAX_GROUPS: Final = 200
 _NO_LIMIT: Final = 2**31 - 1
-#: The maximum number of messages that are shown of one failure.
-MAX_MESSAGES: Final = 5
-#: The maximum number of tracebacks that are read for one message.
-_MAX_SAMPLE_TRACEBACKS: Final = 10
 #: How far back ``FailureGroupSummary.hours`` goes.
 FAILURE_HISTORY_HOURS: Final = 24
 
@@ -100,49 +87,6 @@ class FailureGroupSummary(NamedTuple):
         return acknowledged_at is not None and (back_at is None or back_at <= acknowledged_at)
 
 
-class FailureSample(NamedTuple):
-    """One failed attempt, as an example of a failure.
-
-    Its message and traceback are sensitive.
-    """
-
-    id: int
-    job_id: UUID
-    message: str | None
-    traceback: str | None
-    #: The classes of the root causes, among a few attempts with the same message.
-    causes: tuple[str, ...] = ()
-
-
-class FailureMessageGroup(NamedTuple):
-    """The jobs of a failure that have the same error message. ``text`` is sensitive.
-
-    ``code`` selects these jobs, and ``attempts`` has the IDs of a few of their attempts, the last
-    one first.
-    """
-
-    code: str
-    text: str
-    dead: int
-    retrying: int
-    attempts: tuple[int, ...]
-
-    @property
-    def number(self) -> int:
-        """The number of jobs with this message."""
-        return self.dead + self.retrying
-
-
-class _JobErrorMessage(NamedTuple):
-    """The error message of one job's last failed attempt."""
-
-    failure: int
-    state: JobState
-    outcome: int
-    job_id: UUID
-    message: str | None
-
-
 class _HourlyFailureCounts(NamedTuple):
     """Counts of the jobs of one failure group that last failed in the same hour.
 
@@ -168,24 +112,25 @@ def _same_failure_sql(
     )
 
 
-def _newest_failing_jobs_sql(columns: str, condition: str, *, limit: int | str) -> str:
+def newest_failing_jobs_sql(columns: str, condition: str, *, limit: int | str) -> str:
+    """Return SQL that reads the jobs ``j`` of one failure, the most recently failed first."""
     return f"""
 SELECT {columns} FROM {_JOB_TABLE_WITH_FAILING_INDEX} WHERE {condition}
 ORDER BY j.failed_at DESC LIMIT {limit}"""  # noqa: S608 - constants
 
 
-_SAME_FAILURE_CONDITION: Final = _same_failure_sql("j")
-_GIVEN_FAILURE_CONDITION: Final = _same_failure_sql(
+SAME_FAILURE_CONDITION: Final = _same_failure_sql("j")
+GIVEN_FAILURE_CONDITION: Final = _same_failure_sql(
     "j", name="%(wire_name)s", fingerprint="%(print)s"
 )
 _JOB_TABLE_WITH_FAILING_INDEX: Final = "{job} j{index:backwave_job_failing}"
 # A subquery and not EXISTS, which the planner would answer by reading the whole index.
 _FROM_RECENT_FAILURE_GROUPS: Final = f"""
 FROM {{failure}} f WHERE (SELECT j.id FROM {_JOB_TABLE_WITH_FAILING_INDEX} \
-WHERE {_SAME_FAILURE_CONDITION} LIMIT 1) IS NOT NULL
+WHERE {SAME_FAILURE_CONDITION} LIMIT 1) IS NOT NULL
 ORDER BY f.last_at DESC LIMIT %(limit)s"""  # noqa: S608 - constants
-_SELECT_NEWEST_FAILING_JOBS: Final = _newest_failing_jobs_sql(
-    "j.state, j.failed_at", _SAME_FAILURE_CONDITION, limit=COUNT_LIMIT + 1
+_SELECT_NEWEST_FAILING_JOBS: Final = newest_failing_jobs_sql(
+    "j.state, j.failed_at", SAME_FAILURE_CONDITION, limit=COUNT_LIMIT + 1
 )
 _COUNT_COLUMNS: Final = """count(*) AS number,
   sum(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN 1 ELSE 0 END) AS dead,
@@ -196,8 +141,8 @@ _COUNT_COLUMNS: Final = """count(*) AS number,
 _SELECT_FAILURE_GROUP_KEYS: Final = Statement(
     "SELECT f.id, f.wire_name, f.fingerprint" + _FROM_RECENT_FAILURE_GROUPS
 )
-_SELECT_NEWEST_JOBS_OF_GROUP: Final = _newest_failing_jobs_sql(
-    "j.state, j.failed_at", _GIVEN_FAILURE_CONDITION, limit=COUNT_LIMIT + 1
+_SELECT_NEWEST_JOBS_OF_GROUP: Final = newest_failing_jobs_sql(
+    "j.state, j.failed_at", GIVEN_FAILURE_CONDITION, limit=COUNT_LIMIT + 1
 )
 _SELECT_HOURLY_COUNTS_PER_GROUP: Final = select_for_each_item(
     "groups",
@@ -235,40 +180,6 @@ FROM f JOIN {{job}} n ON {_same_failure_sql("n")} AND n.failed_at >= f.since
 GROUP BY f.id, {{hours_since:n.failed_at}}
 """,  # noqa: S608 - constants
     stepwise=_fetch_hourly_counts_stepwise,
-)
-_SELECT_LAST_FAILED_JOB_IDS: Final = _newest_failing_jobs_sql(
-    "j.id", _SAME_FAILURE_CONDITION, limit="%(most)s"
-)
-_MESSAGE_COLUMNS: Final = "l.state, o.id AS outcome, o.job_id, o.message"
-_JOIN_LAST_FAILED_ATTEMPT: Final = """JOIN {outcome} o ON o.id = (
-  SELECT p.id FROM {outcome} p WHERE p.job_id = l.id AND p.run <= l.run
-    AND (p.kind IN {failing} OR p.fingerprint IS NOT NULL)
-  ORDER BY p.run DESC LIMIT 1)"""
-_SELECT_LAST_FAILED_RUNS: Final = _newest_failing_jobs_sql(
-    "j.id, j.run, j.state", _SAME_FAILURE_CONDITION, limit="%(most)s"
-)
-_SELECT_LAST_RUNS_OF_GROUP: Final = _newest_failing_jobs_sql(
-    "j.id, j.run, j.state", _GIVEN_FAILURE_CONDITION, limit="%(most)s"
-)
-SELECT_FAILURE_MESSAGES: Final = Statement(
-    f"""
-SELECT f.id AS failure, {_MESSAGE_COLUMNS} FROM {{failure}} f \
-CROSS JOIN LATERAL ({_SELECT_LAST_FAILED_RUNS}) l
-{_JOIN_LAST_FAILED_ATTEMPT} WHERE f.id {{any:failures}}
-""",  # noqa: S608 - constants
-    _JobErrorMessage,
-    without_lateral=f"""
-SELECT f.id AS failure, {_MESSAGE_COLUMNS} FROM {{failure}} f \
-CROSS JOIN {{job}} l ON l.id IN ({_SELECT_LAST_FAILED_JOB_IDS})
-{_JOIN_LAST_FAILED_ATTEMPT} WHERE f.id {{any:failures}}
-""",  # noqa: S608 - constants
-    stepwise=select_for_each_item(
-        "groups",
-        f"SELECT %(id)s AS failure, {_MESSAGE_COLUMNS} FROM ({_SELECT_LAST_RUNS_OF_GROUP}) l "  # noqa: S608 - constants
-        f"{_JOIN_LAST_FAILED_ATTEMPT}",
-        _JobErrorMessage,
-        fields=("id", "wire_name", "print"),
-    ),
 )
 
 
@@ -325,98 +236,6 @@ def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:
     )
     errors = {(group.wire_name, group.fingerprint): group.error_class for group in groups}
     return {job.pk: errors.get((job.wire_name, job.fingerprint or ""), "") for job in failing}
-
-
-def read_failure_messages(
-    rows: Sequence[FailureGroupSummary], *, max_jobs_per_group: int = COUNT_LIMIT
-) -> dict[str, list[FailureMessageGroup]]:
-    """Map each failure's key to its error messages, the commonest first.
-
-    This reads up to ``COUNT_LIMIT`` jobs in all, so of a large failure only the newest ones. A
-    tenant gets no messages, because failures belong to all tenants together.
-    """
-    if tenant_tags():
-        return {row.key: [] for row in rows}
-    # Lower the number for each failure until all of them together fit into the limit.
-    while sum(min(row.total.number, max_jobs_per_group) for row in rows) > COUNT_LIMIT:
-        max_jobs_per_group = max_jobs_per_group * 3 // 4
-    groups = [(int(row.key), row.wire_name, row.fingerprint) for row in rows]
-    parameters = {
-        "groups": groups,
-        "failures": [int(row.key) for row in rows],
-        "most": max_jobs_per_group,
-    }
-    fetched = default_store().executor.fetch(SELECT_FAILURE_MESSAGES, parameters)
-    jobs_by_id = {job.job_id: job for job in fetched}
-    similar = group_similar_errors(
-        {
-            job.job_id: (str(job.failure), ErrorText(job.job_id, job.outcome, job.message or ""))
-            for job in fetched
-        }
-    )
-    messages: dict[str, list[FailureMessageGroup]] = {row.key: [] for row in rows}
-    for (key, normalized), (job_ids, text) in sorted(
-        similar.items(), key=lambda item: (-len(item[1].job_ids), item[0])
-    ):
-        jobs = [jobs_by_id[job_id] for job_id in job_ids]
-        dead = sum(job.state in FAILED_STATES for job in jobs)
-        attempts = sorted((job.outcome for job in jobs), reverse=True)
-        # Take a few attempts at even distances, starting with the newest.
-        sample_attempts = tuple(attempts[:: len(attempts) // _MAX_SAMPLE_TRACEBACKS + 1])
-        messages[key].append(
-            FailureMessageGroup(
-                hash_error_message(normalized), text, dead, len(jobs) - dead, sample_attempts
-            )
-        )
-    return messages
-
-
-def read_failure_samples(
-    messages: Mapping[str, Sequence[FailureMessageGroup]],
-) -> dict[str, FailureSample]:
-    """Return a sample attempt for each failure, by the failure's key.
-
-    The sample is the last attempt with the failure's most common message. It is sensitive data.
-    """
-    keys = {
-        pk: key
-        for key, group_messages in messages.items()
-        if group_messages
-        for pk in group_messages[0].attempts
-    }
-    attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
-    columns = ["pk", "job_id", "message", "traceback"]
-    # Masking a traceback needs its job's payload, so read that in the same query.
-    if not are_tracebacks_cached(groups[0].attempts[0] for groups in messages.values() if groups):
-        columns += ["job__wire_name", "job__payload"]
-    last_texts = {}
-    payloads = {}
-    causes: defaultdict[str, set[str]] = defaultdict(set)
-    for pk, job_id, message, traceback, *name_and_payload in attempts.values_list(*columns):
-        key = keys[pk]
-        last_texts[key] = (
-            ErrorText(job_id, pk, message or ""),
-            ErrorText(job_id, pk, traceback or "", is_traceback=True),
-        )
-        if name_and_payload:
-            payloads[key] = (job_id, *name_and_payload)
-        # The first exception line of a traceback starts with the class of the root cause.
-        causes[key].update(
-            line.partition(":")[0] for line in extract_exception_lines(traceback)[:1]
-        )
-    masked = mask_error_texts(
-        (text for texts in last_texts.values() for text in texts), payloads=list(payloads.values())
-    )
-    return {
-        key: FailureSample(
-            message.outcome_id,
-            message.job_id,
-            mask_text(masked.get(message, "")),
-            mask_traceback(masked.get(traceback, "")),
-            tuple(sorted(causes[key])),
-        )
-        for key, (message, traceback) in last_texts.items()
-    }
 
 
 def _build_failure_row(

@@ -23,7 +23,8 @@ from hypothesis import strategies as st
 
 import backwave_django as backwave
 from backwave_django.models import Job, Outcome
-from backwave_django.monitor.failures import read_failure_groups, read_failure_messages
+from backwave_django.monitor.failure_messages import read_failure_messages
+from backwave_django.monitor.failures import read_failure_groups
 from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.testing import Harness
 from tests.mail.conftest import send_through_jobs

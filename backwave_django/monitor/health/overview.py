@@ -15,7 +15,8 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Job, Lease, OperatorAction
-from backwave_django.monitor.failures import FailureGroupSummary, read_failure_messages
+from backwave_django.monitor.failure_messages import read_failure_messages
+from backwave_django.monitor.failures import FailureGroupSummary
 from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
 from backwave_django.monitor.health.alerts import compute_alerts, read_alert_inputs
 from backwave_django.monitor.jobs.records import get_job_progress

@@ -12,7 +12,8 @@ from django.db import connection
 from backwave_django import store as store_package
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.jobs.ids import new_id
-from backwave_django.monitor.failures import SELECT_FAILURE_MESSAGES, SELECT_HOURLY_FAILURE_COUNTS
+from backwave_django.monitor.failure_messages import SELECT_FAILURE_MESSAGES
+from backwave_django.monitor.failures import SELECT_HOURLY_FAILURE_COUNTS
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim.fast_path import FastPathCache
 from backwave_django.store.claim.lease import LOCK_FIRST_KEYED_JOBS, LOCK_FIRST_PLAIN_JOBS
