@@ -24,28 +24,25 @@ class EndedJob(NamedTuple):
 # leaves out a key that has a later success with the same tags, so that a busy key need not be
 # searched. IS TRUE hides the indexes of ended jobs, which look empty to a planner with old
 # statistics.
-_SUCCEEDED_KEYS_SQL: Final = """
-SELECT j.id FROM (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
+_SUCCEEDED_KEYS_SQL: Final = """\
+(SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
   WHERE s.id {any:jobs} AND (s.state = 'succeeded' AND s.unique_key IS NOT NULL) IS TRUE
     AND COALESCE(s.if_duplicate, '') <> 'wait' AND (SELECT n.tags = s.tags
     FROM {job} n{index:backwave_job_unique_last} WHERE n.unique_key {is_key:s.unique_key}
       AND (n.state = 'succeeded' AND n.terminal_at > s.terminal_at) IS TRUE
       AND COALESCE(n.if_duplicate, '') <> 'wait'
-    ORDER BY n.unique_key DESC, n.id DESC LIMIT 1) IS NOT TRUE) k
-"""
+    ORDER BY n.unique_key DESC, n.id DESC LIMIT 1) IS NOT TRUE)"""
 _UNMARKED_SQL: Final = (
     "j.unique_key = k.unique_key AND j.state <> 'succeeded' AND j.key_has_succeeded IS NULL"
 )
-_LATERAL_JOBS_OF_KEY_SQL: Final = (
-    f"CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNMARKED_SQL} OFFSET 0) j"  # noqa: S608 - constants
-)
-_JOIN_JOBS_OF_KEY_SQL: Final = (
-    "{join_in_order} {job} j{index:backwave_job_unique_last} ON " + _UNMARKED_SQL
-)
 _SELECT_JOBS_SHARING_SUCCEEDED_KEYS: Final = Statement(
-    _SUCCEEDED_KEYS_SQL + _LATERAL_JOBS_OF_KEY_SQL,
+    f"""
+SELECT j.id FROM {_SUCCEEDED_KEYS_SQL} k
+CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNMARKED_SQL} OFFSET 0) j""",  # noqa: S608 - constants
     IdRow,
-    without_lateral=_SUCCEEDED_KEYS_SQL + _JOIN_JOBS_OF_KEY_SQL,
+    without_lateral=f"""
+SELECT j.id FROM {_SUCCEEDED_KEYS_SQL} k
+{{join_in_order}} {{job}} j{{index:backwave_job_unique_last}} ON {_UNMARKED_SQL}""",  # noqa: S608 - constants
 )
 _TRY_LOCK_JOBS: Final = Statement(
     "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", IdRow
@@ -113,9 +110,16 @@ def _mark_succeeded_keys(session: Session, ids: list[UUID], *, may_wait: bool) -
     if repeats and not may_wait:
         locked = {row.id for row in fetch(_TRY_LOCK_JOBS, {"jobs": repeats})}
         if busy := sorted(set(repeats) - locked):
-            rows = fetch(_SELECT_JOBS_WITH_SAME_KEYS, {"jobs": ids, "ids": busy})
-            staying = {row.id for row in rows}
+            staying = _find_jobs_sharing_keys(session, among=ids, with_jobs=busy)
         repeats = sorted(locked)
     if repeats:
         session.executor.execute(_MARK_KEY_SUCCEEDED, {"jobs": repeats})
     return staying
+
+
+def _find_jobs_sharing_keys(
+    session: Session, *, among: list[UUID], with_jobs: list[UUID]
+) -> set[UUID]:
+    """Return the jobs in ``among`` that have the unique key of one of ``with_jobs``."""
+    rows = session.executor.fetch(_SELECT_JOBS_WITH_SAME_KEYS, {"jobs": among, "ids": with_jobs})
+    return {row.id for row in rows}

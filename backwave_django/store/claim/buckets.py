@@ -16,7 +16,8 @@ from backwave_django.core.limits.buckets import RateBucket, encode_starts
 from backwave_django.store.sql.session import ClockRow, Session
 from backwave_django.store.sql.statements import Statement
 
-#: The buckets ``b`` of the parameter ``all_keys``, as what follows FROM.
+#: The buckets ``b`` of the parameter ``all_keys``, as what follows FROM. ``{texts:all_keys}`` is a
+#: table ``s`` with one key per row, in ``s.value``.
 BUCKETS_SQL: Final = """{texts:all_keys} CROSS JOIN LATERAL (
   SELECT * FROM {bucket} n WHERE n.key >= s.value AND n.key <= s.value
   ORDER BY n.key DESC LIMIT 1) b"""

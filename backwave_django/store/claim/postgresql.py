@@ -108,6 +108,10 @@ WITH pick AS MATERIALIZED (
   WHERE {is_own}
   LIMIT %(size)s),
 """
+# The first of three policies applies: the single job's, its job type's, or the group's default.
+_RETRY_POLICY_SQL: Final = (
+    "COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s)"
+)
 # The update is not joined with ``pick``, or a plan could look up the whole batch for each job.
 #
 # A retry policy is stored as "attempts;initial;multiplier;...". ``split_part`` reads the attempts,
@@ -121,13 +125,13 @@ batch AS MATERIALIZED (SELECT array_agg(p.id) AS ids, array_agg(p.ord) AS ords F
 claimed AS (  -- the numbers that govern an attempt are the job's own, its type's, or the group's
   UPDATE {job} j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1, shelf = NULL,
     max_attempts = COALESCE(j.own_attempts, split_part(
-      COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
+      {retry_policy}, ';', 1)::int),
     at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
   WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
   RETURNING {new_lease_id} AS lease_id, j.id,
     ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
     {leased_columns}, j.max_attempts || ltrim(
-      COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
+      {retry_policy}, '0123456789'
     ) AS retry),
 leased AS (
   INSERT INTO {lease} (id, job_id, queue, limit_key, pump_id, run, acquired_at, expires_at,
@@ -137,6 +141,7 @@ leased AS (
 SELECT {leased_job}, j.ord, clock_timestamp() AS clock
 FROM claimed j ORDER BY j.ord, j.due_at, j.id
 """,
+    retry_policy=_RETRY_POLICY_SQL,
     new_lease_id=NEW_LEASE_ID_SQL,
     leased_columns=LEASED_COLUMNS_SQL,
     leased_job=leased_job_sql(expires_at="%(expires)s::timestamptz"),
@@ -291,10 +296,10 @@ def _lease_parameters(
     Empty ones are NULL, which needs no parsing.
     """
     policies = request.retries.own
-    policies_json = None
+    policies_by_job_type_json = None
     if policies:
         encoded = tuple((name, policies[name].encode()) for name in policies)
-        policies_json = _retry_policies_to_json(encoded)
+        policies_by_job_type_json = _retry_policies_to_json(encoded)
     skipped_types = session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now)
     return {
         **environment_sql_parameters(session),
@@ -306,9 +311,7 @@ def _lease_parameters(
         "expires": now + request.lease_duration,
         "pump": request.pump_id,
         "retry": request.retries.default.encode(),
-        # The retry policies that job types declare, by job name. ``retry`` is the default for the
-        # other types, and a single job's ``own_retry`` column takes precedence over both.
-        "own": policies_json,
+        "own": policies_by_job_type_json,
         "once": list(request.retries.at_most_once) or None,
     }
 

@@ -56,6 +56,11 @@ class PendingSweeps(NamedTuple):
     first_run: datetime | None
     clock: datetime
 
+    @property
+    def has_expired_leases(self) -> bool:
+        """Whether a lease has expired, which the SQL calls ``lapsed``."""
+        return self.lapsed
+
 
 _MAY_START: Final = may_any_job_start_sql("COALESCE({instant:now}, {now})")
 # ``PendingSweeps`` explains each column. A schedule with an empty ``shape`` was not saved at run

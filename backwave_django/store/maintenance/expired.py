@@ -65,7 +65,7 @@ def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepResult
 def _expire_leases_if_pending(session: Session, *, limit: int, now: datetime) -> SweepResult:
     pending = get_cached_pending_sweeps(session, Sweep.EXPIRE, now=now)
     deleted = delete_jobless_leases(session, limit=limit) if pending.jobless else 0
-    if not (pending.lapsed or pending.orphaned):
+    if not (pending.has_expired_leases or pending.orphaned):
         return SweepResult(count=deleted, full=deleted >= limit, clock=pending.clock)
     expired = _find_expired_leases(session, SELECT_EXPIRED_LEASES, limit=limit, now=now)
     count, clock = end_leases_as_expired(
@@ -73,7 +73,11 @@ def _expire_leases_if_pending(session: Session, *, limit: int, now: datetime) ->
     )
     if pending.orphaned and len(expired) < limit:
         count += reschedule_orphaned_jobs(session, limit=limit - len(expired), now=now)
-    return SweepResult(count=count + deleted, full=limit in {count, deleted}, clock=clock)
+    has_ended_full_batch = count == limit
+    has_deleted_full_batch = deleted == limit
+    return SweepResult(
+        count=count + deleted, full=has_ended_full_batch or has_deleted_full_batch, clock=clock
+    )
 
 
 def _find_expired_leases(

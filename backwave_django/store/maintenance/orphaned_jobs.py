@@ -112,16 +112,17 @@ def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> 
     """Return the column values for a job without a lease, and for its outcome."""
     # The job's retry policy was lost with its lease, so the default policy applies.
     interruption = Interruption(
-        job.id,
-        now,
-        job.interrupted,
-        job.blamed,
-        job.at_most_once,
-        Retry(),
-        LEASE_GONE_FAILURE,
+        job_id=job.id,
+        due_at=now,
+        earlier=job.interrupted,
+        earlier_blamed=job.blamed,
+        must_not_restart=job.at_most_once,
+        retry=Retry(),
+        failure=LEASE_GONE_FAILURE,
         deadline=job.deadline,
     )
     next_state, failure = decide_after_interruption(interruption, now=now)
+    blamed_in_current_series = min(job.blamed, job.interrupted)
     return build_outcome_row(
         job=job.id,
         spent=spent,
@@ -134,9 +135,8 @@ def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> 
     ) | {
         "due": next_state.due_at or now,
         "interrupted": min(job.interrupted + 1, MAX_INTERRUPTIONS + MAX_BLAMELESS_INTERRUPTIONS),
-        # This interruption counts as blamed. Earlier blame counts only up to the number of
-        # interruptions in the current series.
-        "blamed": min(min(job.blamed, job.interrupted) + 1, MAX_INTERRUPTIONS),
+        # This interruption counts as blamed.
+        "blamed": min(blamed_in_current_series + 1, MAX_INTERRUPTIONS),
         "terminal_at": None if next_state.due_at else now,
         "is_over": next_state.due_at is None,
         "failed_at": failure and now,

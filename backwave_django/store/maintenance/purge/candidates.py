@@ -83,6 +83,11 @@ class PurgeScanPosition(Struct):
     targets: list[PurgeTarget] = field(default_factory=list)
     findings: _PurgeDependencyCache = field(default_factory=_PurgeDependencyCache)
 
+    def can_continue(self, *, now: datetime) -> bool:
+        """Return whether the last batch was full, and its findings have not expired."""
+        until = self.findings.until
+        return bool(self.starts) and until is not None and now < until
+
 
 def choose_jobs_to_purge(
     session: Session,
@@ -93,9 +98,26 @@ def choose_jobs_to_purge(
     now: datetime,
 ) -> list[UUID]:
     """Return the oldest ``limit`` jobs whose children and workflows have ended."""
-    starts, scan.starts = scan.starts, {}
-    if not starts or now >= (scan.findings.until or now):
+    has_skipped_older_jobs = bool(scan.starts)
+    chosen = _choose_from_scan_position(session, targets, scan, limit=limit, now=now)
+    if has_skipped_older_jobs and len(chosen) < limit:
+        # The backlog ends here, unless older jobs that had to stay are free by now.
+        chosen = _choose_from_scan_position(session, targets, scan, limit=limit, now=now)
+    return chosen
+
+
+def _choose_from_scan_position(
+    session: Session,
+    targets: list[PurgeTarget],
+    scan: PurgeScanPosition,
+    *,
+    limit: int,
+    now: datetime,
+) -> list[UUID]:
+    """Choose a batch. A full one advances ``scan``, and any other resets it to the oldest jobs."""
+    if not scan.can_continue(now=now):
         scan.findings = _PurgeDependencyCache(until=now + PURGE_INTERVAL)
+    starts, scan.starts = scan.starts, {}
     finished = scan.findings.finished_workflows
     candidates: dict[tuple[str, str], list[_PurgeCandidateRow]] = {}
     for target in targets:
@@ -112,8 +134,6 @@ def choose_jobs_to_purge(
         scan.starts = {
             key: jobs[0].terminal_at if jobs else None for key, jobs in candidates.items()
         }
-    elif starts:  # The backlog ends here, unless jobs that had to stay are free by now.
-        return choose_jobs_to_purge(session, targets, scan, limit=limit, now=now)
     return chosen
 
 
@@ -130,7 +150,7 @@ def find_purge_candidates(
 
     The workflows in ``finished`` are not read again, and newly found ones are added to it.
     """
-    parameters = {"state": target.kind, "queue": target.queue, "horizon": target.horizon}
+    parameters = {"state": target.kind, "queue": target.queue, "horizon": target.cutoff}
     parameters |= {"limit": limit, "now": now}
     candidates: list[_PurgeCandidateRow] = []
     unfinished = set[UUID]()
@@ -162,7 +182,7 @@ def _find_last_successes(
     failing. It is skipped rather than postponed, so that it goes as soon as a later run succeeds.
     """
     names = sorted({job.schedule for job in jobs if job.schedule is not None})
-    is_retention_zero = target.horizon >= now
+    is_retention_zero = target.cutoff >= now
     if target.kind != "succeeded" or is_retention_zero or not names:
         return set()
     return {row.id for row in session.executor.fetch(SELECT_LAST_SUCCESSES, {"names": names})}

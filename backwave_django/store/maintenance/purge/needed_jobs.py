@@ -44,12 +44,14 @@ def _build_keep_reasons_query(
     )
 
 
+# A dependency of the kind ``line`` only makes jobs with the same unique key take turns.
+_IS_NOT_WAIT_FOR_UNIQUE_KEY: Final = "COALESCE(d.kind, '') <> 'line'"
 # A job needs its parents and parts, the dependents that it cancelled, and its workflow.
 _KEEP_REASON_QUERIES: Final = (
     _build_keep_reasons_query(
         "d.parent_id AS needed FROM {dependency} d",
         job="d.child_id",
-        where="d.parent_id {any:ids} AND COALESCE(d.kind, '') <> 'line'",
+        where="d.parent_id {any:ids} AND " + _IS_NOT_WAIT_FOR_UNIQUE_KEY,
         column="d.parent_id",
         index="backwave_dependency_edge",
     ),
@@ -92,7 +94,7 @@ def find_jobs_still_needed(
     batch_ids = {job.id for job in jobs}
     # First follow the reasons outwards, from the IDs of the jobs and their workflows to the jobs
     # that need them, one generation at a time.
-    frontier = {key for job in jobs for key in job if key}
+    frontier = {key for job in jobs for key in (job.id, job.workflow) if key}
     retention = session.settings.retention
     for _ in range(MAX_DEPENDENCY_DEPTH):
         visited |= frontier
@@ -110,8 +112,7 @@ def find_jobs_still_needed(
         needed |= {row.needed for row in rows if row.id in needed}
     if not frontier:  # A search that was cut short says nothing about its last generations.
         known.update({key: key in needed for key in visited - batch_ids})
-    # A job is a pair of its ID and its workflow's, and stays if either is needed.
-    return {job.id for job in jobs if not needed.isdisjoint(job)}
+    return {job.id for job in jobs if job.id in needed or job.workflow in needed}
 
 
 def _read_keep_reasons(session: Session, ids: set[UUID]) -> list[_KeepReasonRow]:

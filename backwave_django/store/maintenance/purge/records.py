@@ -57,8 +57,8 @@ def is_record_target(target: PurgeTarget) -> bool:
 def purge_records(session: Session, target: PurgeTarget, *, now: datetime) -> None:
     """Delete old audit entries or dead pumps, whichever ``target`` names."""
     if target.kind == "dead_pumps":
-        _archive_pump_names(session, before=target.horizon, now=now)
-    session.executor.execute(_DELETE_RECORDS_BY_KIND[target.kind], {"horizon": target.horizon})
+        _archive_pump_names(session, before=target.cutoff, now=now)
+    session.executor.execute(_DELETE_RECORDS_BY_KIND[target.kind], {"horizon": target.cutoff})
 
 
 def _archive_pump_names(session: Session, *, before: datetime, now: datetime) -> None:

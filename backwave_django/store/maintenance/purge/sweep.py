@@ -44,9 +44,7 @@ def _find_or_reuse_targets(
 ) -> tuple[list[PurgeTarget], datetime]:
     """Keep a backlog's targets while the search for them would read past all purged jobs."""
     scan = session.get_state(PurgeScanPosition)
-    # The last batch was full, and what it found out has not expired yet.
-    is_continued = scan.targets and scan.starts and now < (scan.findings.until or now)
-    if is_continued and are_reads_slow(session):
+    if scan.targets and scan.can_continue(now=now) and are_reads_slow(session):
         return scan.targets, now
     scan.targets, clock = find_purge_targets(session.executor, session.settings.retention, now=now)
     return scan.targets, clock
@@ -75,14 +73,17 @@ def _purge_batch_halving_on_fk_error(
         except database_errors() as error:
             if is_referenced or not is_foreign_key_violation(error):
                 raise
-            # If a batch of one job is refused, that job is the referenced one. The next try keeps
-            # it.
-            size, is_referenced = max(size // 2, 1), size == 1
+            if size == 1:
+                is_referenced = True  # The next try keeps this job.
+            size = max(size // 2, 1)
         else:
             full = count + kept == size
-            # While reduced batches are full, their size doubles again, except right after a
-            # referenced job was found. Otherwise the next batch has the caller's limit.
-            batch.reduced = (size if is_referenced else 2 * size) if full and size < limit else None
+            if not full or size >= limit:
+                batch.reduced = None
+            elif is_referenced:
+                batch.reduced = size
+            else:
+                batch.reduced = 2 * size
             return count, full
 
 

@@ -1,11 +1,12 @@
 """Finds out which kinds of rows have anything to purge.
 
 Each such kind is a *target*: the jobs of one state and queue, the audit log, or the dead pumps. Its
-*horizon* is the time before which its rows are past their retention.
+*cutoff*, ``%(horizon)s`` in the SQL, is the time before which its rows are past their retention.
 """
 
+from collections.abc import Mapping
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
@@ -48,6 +49,17 @@ UNION ALL SELECT 'dead_pumps', '', min(p.seen_at), {clock} FROM {pump} p
 )
 
 
+def _fetch_oldest_row_times_stepwise(
+    executor: Executor, parameters: Mapping[str, Any]
+) -> list[_OldestRecordRow]:
+    oldest_jobs = [
+        _OldestRecordRow(*row)
+        for state in TERMINAL_STATES
+        for row in _OLDEST_JOB_PER_QUEUE_SCAN(executor, {"state": state})
+    ]
+    return [*oldest_jobs, *executor.fetch(_SELECT_OLDEST_RECORDS, parameters)]
+
+
 # The oldest ended job of each state and queue. Mostly nothing is past its retention, and this shows
 # it without a transaction. It skips from queue to queue in the index. >= and <= stand for "=", with
 # which the planner might choose another index while there are few queues.
@@ -70,26 +82,19 @@ UNION ALL SELECT 'operator_actions', '', (SELECT min(a.at) FROM {{action}} a), {
 UNION ALL SELECT 'dead_pumps', '', (SELECT min(p.seen_at) FROM {{pump}} p), {{clock}}
 """,  # noqa: S608 - constants
     _OldestRecordRow,
-    stepwise=lambda executor, none: [
-        *(
-            _OldestRecordRow(*row)
-            for one in TERMINAL_STATES
-            for row in _OLDEST_JOB_PER_QUEUE_SCAN(executor, {"state": one})
-        ),
-        *executor.fetch(_SELECT_OLDEST_RECORDS, none),
-    ],
+    stepwise=_fetch_oldest_row_times_stepwise,
 )
 
 
 class PurgeTarget(NamedTuple):
     """A kind of row that has rows older than its retention allows.
 
-    ``kind`` is the name of the retention setting, and ``horizon`` is the cutoff time.
+    ``kind`` is the name of the retention setting.
     """
 
     kind: str
     queue: str
-    horizon: datetime
+    cutoff: datetime
 
 
 def find_purge_targets(
