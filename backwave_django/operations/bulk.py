@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.db.models import F
@@ -63,6 +63,11 @@ if TYPE_CHECKING:
 
 
 logger = SafeLogger("backwave.job")
+
+# Values of the store's ``may_repeat``: the jobs that it requeues even if that repeats work, because
+# another job with their unique key has succeeded since.
+_ALL_JOBS: Final = None
+_NO_JOBS: Final = ()
 
 
 def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
@@ -204,13 +209,10 @@ def _run_in_batches(
 ) -> Iterator[ActionAnswer]:
     from backwave_django.operations.batches import BulkAction  # noqa: PLC0415
 
-    # Requeuing a job repeats work if another job with its unique key has succeeded since. The
-    # caller can allow that (true), forbid it (false), or leave it to the default (``None``).
     repeat_succeeded = None
     if action == "requeue":
         repeat_succeeded = options.pop("repeat_succeeded", None)
-        # The store wants the IDs of the jobs that may repeat work, or ``None`` for all jobs.
-        options["may_repeat"] = None if repeat_succeeded else ()
+        options["may_repeat"] = _ALL_JOBS if repeat_succeeded else _NO_JOBS
     bulk = BulkAction(
         name=action,
         apply_action=apply_action,
@@ -223,13 +225,20 @@ def _run_in_batches(
         if bulk.summary is None and chosen is None and len(batch) == 1:
             # A single job that was chosen by its ID needs no summary in the audit log.
             if action == "requeue":
-                # By default, such a job is requeued even if it repeats work or is outdated.
-                if repeat_succeeded is None:
-                    options["may_repeat"] = batch
-                options["allows_outdated"] = repeat_succeeded is not False
+                options |= _options_for_single_requeue(batch, repeat_succeeded=repeat_succeeded)
             yield from apply_action(batch, actor=actor, now=now, **options)
         else:
             yield from bulk.run_batch(batch, **options)
+
+
+def _options_for_single_requeue(
+    batch: Sequence[UUID], *, repeat_succeeded: bool | None
+) -> dict[str, Any]:
+    """Let a job that was chosen by its ID repeat work or be outdated, unless that is forbidden."""
+    has_caller_decided = repeat_succeeded is not None
+    if has_caller_decided:
+        return {"allows_outdated": repeat_succeeded is not False}
+    return {"allows_outdated": True, "may_repeat": batch}
 
 
 def _cancel_and_log_skipped_steps(

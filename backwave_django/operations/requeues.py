@@ -207,16 +207,21 @@ def requeue_without_duplicates(
         for job_answer in dependents_of(answers)
         if job_answer.result.changed
     }
-    for job_answer in (*answers, *dependents_of(answers)):
-        if list_warnings(job_answer.detail) and options["actor"].source in {"code", "trial"}:
-            verb_phrase = (
-                "was requeued, although"
-                if job_answer.result.changed
-                else "was not requeued, because"
-            )
-            logger.warning("job %s %s %s", job_answer.job_id, verb_phrase, job_answer.detail)
+    _log_warnings_for_code((*answers, *dependents_of(answers)), actor=options["actor"])
     by_id = {answer.job_id: answer for answer in answers}
     return tuple(by_id.get(job_id) or requeued_dependents[job_id] for job_id in batch)
+
+
+def _log_warnings_for_code(answers: Iterable[ActionAnswer], *, actor: Actor) -> None:
+    """Log the warnings of a requeue by code or by a trial, where nobody sees a confirmation."""
+    if actor.source not in {"code", "trial"}:
+        return
+    for answer in answers:
+        if list_warnings(answer.detail):
+            verb_phrase = (
+                "was requeued, although" if answer.result.changed else "was not requeued, because"
+            )
+            logger.warning("job %s %s %s", answer.job_id, verb_phrase, answer.detail)
 
 
 def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:

@@ -71,10 +71,12 @@ def describe_results(
     counts = operations.tally(results)
     changed = counts.pop(ActionResult.DONE, 0)
     dependents = operations.tally(operations.dependents_of(results))
-    parts = [(success_text, changed)] if changed else []
-    parts += [(_RESULT_MESSAGES[result], number) for result, number in counts.items()]
-    parts += [(_DEPENDENT_RESULT_MESSAGES[result], number) for result, number in dependents.items()]
-    texts = [format_count(plural(number), number) for plural, number in parts]
+    counted_texts = [(success_text, changed)] if changed else []
+    counted_texts += [(_RESULT_MESSAGES[result], number) for result, number in counts.items()]
+    counted_texts += [
+        (_DEPENDENT_RESULT_MESSAGES[result], number) for result, number in dependents.items()
+    ]
+    texts = [format_count(plural(number), number) for plural, number in counted_texts]
     if duplicate_count := len(operations.left_out(results)):
         texts.append(
             format_count(_("Unique keys that have succeeded since: %(count)s."), duplicate_count)

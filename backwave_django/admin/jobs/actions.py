@@ -117,6 +117,13 @@ def _build_form(action: str, *args: Any, **kwargs: Any) -> ActionForm:
     return FORM_BY_ACTION[action](*args, **kwargs)
 
 
+def _read_operation_options(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the form's values that the operation takes, with ``None`` for an empty field."""
+    return {
+        key: None if values[key] == "" else values[key] for key in _OPERATION_FIELDS & {*values}
+    }
+
+
 def _make_job_action(
     name: str,
     success_text: PluralText,
@@ -132,15 +139,12 @@ def _make_job_action(
     def run(target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
         from backwave_django.operations import reruns  # noqa: PLC0415
 
-        # An empty field is passed as ``None``.
-        options: Any = {
-            key: None if values[key] == "" else values[key] for key in _OPERATION_FIELDS & {*values}
-        }
-        conditions = None if target.selection is None else target.filter_values
+        options = _read_operation_options(values)
+        filters_for_audit_log = None if target.selection is None else target.filter_values
         is_applied = _already_applied_condition(name, target, options, actor_and_now["now"])
         job_ids = target.ids_to_requeue() if name == "requeue" else target.ids(without=is_applied)
-        # The form has a number if the user chose a trial requeue.
-        if name == "requeue" and values.get("number"):
+        is_trial_requeue = name == "requeue" and values.get("number")
+        if is_trial_requeue:
             trial_results, waiting = trial_requeues.start_trial_requeue(
                 list(job_ids), chosen=target.filter_values, **options, **actor_and_now
             )
@@ -149,7 +153,9 @@ def _make_job_action(
             )
         planned_ids = reruns.plan_rerun(job_ids).job_ids if name == "rerun" else job_ids
         results = tuple(
-            operations.on_jobs(name, planned_ids, chosen=conditions, **options, **actor_and_now)
+            operations.on_jobs(
+                name, planned_ids, chosen=filters_for_audit_log, **options, **actor_and_now
+            )
         )
         message = describe_results(success_text, results, has_more=job_ids.has_more)
         if name == "run_now":
@@ -193,7 +199,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         label=gettext_lazy("Requeue job"),
         plural=gettext_lazy("Requeue jobs"),
         effect=gettext_lazy("Requeued jobs run again with all attempts available."),
-        command=lambda chosen: _equivalent_management_command("backwave_requeue", chosen),
+        command=lambda target: _equivalent_management_command("backwave_requeue", target),
     ),
     _make_job_action(
         "rerun",
@@ -209,10 +215,10 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
             "A rerun is a new job with the same arguments. It repeats the work, including any "
             "emails and payments. The old job and its dependent jobs do not change."
         ),
-        command=lambda chosen: _equivalent_management_command(
+        command=lambda target: _equivalent_management_command(
             "backwave_rerun",
-            chosen,
-            *([f"--number={len(chosen.rerun_plan.job_ids)}"] if chosen.selection else []),
+            target,
+            *([f"--number={len(target.rerun_plan.job_ids)}"] if target.selection else []),
         ),
     ),
     _make_job_action(
@@ -226,7 +232,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         effect=gettext_lazy(
             "Waiting jobs will not start. Running jobs are asked to stop, but may still finish."
         ),
-        command=lambda chosen: _equivalent_management_command("backwave_cancel", chosen),
+        command=lambda target: _equivalent_management_command("backwave_cancel", target),
         destructive=True,
     ),
     _make_job_action(
@@ -265,8 +271,8 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
             "You cannot undo this. The jobs are deleted with their arguments, outputs, attempts "
             "and log lines. The audit log records who deleted them, when and why."
         ),
-        command=lambda chosen: _equivalent_management_command(
-            "backwave_delete", chosen, *([f"--number={chosen.total}"] if chosen.selection else [])
+        command=lambda target: _equivalent_management_command(
+            "backwave_delete", target, *([f"--number={target.total}"] if target.selection else [])
         ),
         reason_required=True,
         destructive=True,

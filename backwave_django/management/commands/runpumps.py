@@ -1,4 +1,8 @@
-"""``manage.py runpumps``: run the pumps of one or more worker groups until a stop signal."""
+"""``manage.py runpumps``: run the pumps of one or more worker groups until a stop signal.
+
+This module preloads ``steps`` and ``monitor.exports``, which are otherwise imported at their first
+use. By then, a deploy may have replaced their files, and the worker would mix two releases.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ from backwave_django.conf.reference import format_settings_help
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
+from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - Preloaded; see above.
 from backwave_django.logs import FALLBACK_HANDLER, SafeLogger
 from backwave_django.management.worker_checks import (
     check_environment_and_other_pumps,
@@ -43,7 +47,7 @@ from backwave_django.management.worker_options import (
     build_plan_from_options,
     parse_duration,
 )
-from backwave_django.monitor import exports as queries  # noqa: F401 - A deploy may replace the files.
+from backwave_django.monitor import exports  # noqa: F401 - Preloaded; see above.
 from backwave_django.pumps.attempts.setup import import_urlconf
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.descendants import find_descendants
@@ -228,12 +232,10 @@ class Command(BaseCommand):
                 from backwave_django.pumps.supervisor import probes  # noqa: PLC0415
 
                 pump_count = options["processes"] * sum(group.pumps for group in plan.groups)
-                # Only a supervisor replaces children. ``bool()`` returns false for the others.
-                is_replacing_child = (
-                    runner.is_replacing_child if isinstance(runner, Supervisor) else bool
-                )
                 health_probes = probes.HealthProbes(
-                    pids=runner.pids, pumps=pump_count, is_replacing_child=is_replacing_child
+                    pids=runner.pids,
+                    pumps=pump_count,
+                    is_replacing_child=partial(_is_replacing_child, runner),
                 )
                 stack.enter_context(probes.serving_probes(health_probes, options["http_bind"]))
             _start_supervisor_threads(runner, plan, config, stack)
@@ -301,8 +303,9 @@ class Command(BaseCommand):
         if plan.prefork is not None:
             plan = replace(plan, stop=PumpStopConditions(max_jobs=plan.prefork.max_jobs))
             main_thread = MainThread(exit_now=partial(self._exit_abandoning_job, parent))
+        is_parent_supervisor = not options["reload"]
         # A supervisor checks for alerts itself, because its children may not live for a minute.
-        plan = replace(plan, checks_alerts=options["reload"])
+        plan = replace(plan, checks_alerts=not is_parent_supervisor)
         node = self._create_node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
             watch_files(parent.report_file_changed)
@@ -380,6 +383,10 @@ class Command(BaseCommand):
             os._exit(code)
         if code:
             raise SystemExit(code)
+
+
+def _is_replacing_child(runner: Reloader | Supervisor | Node) -> bool:
+    return isinstance(runner, Supervisor) and runner.is_replacing_child()
 
 
 def _start_supervisor_threads(
