@@ -65,13 +65,13 @@ def parse_loop_position(position: object, expected_key: str) -> Any:
     return position[expected_key]
 
 
-def checksum_queryset_filters(rows: QuerySet[Any]) -> int:
+def digest_queryset_filters(rows: QuerySet[Any]) -> int:
     """Return a checksum of a queryset's model and its ``exact`` and ``isnull`` filters.
 
     Other filters, such as "older than now", may differ in each attempt.
     """
     filters = sorted(_iter_stable_filters(rows.query.where, is_negated=False))
-    return add_row_to_checksum(0, " ".join((rows.model._meta.label, *filters)))  # noqa: SLF001 - Django's API
+    return add_row_to_digest(0, " ".join((rows.model._meta.label, *filters)))  # noqa: SLF001 - Django's API
 
 
 def _iter_stable_filters(node: object, *, is_negated: bool) -> Iterator[str]:
@@ -83,7 +83,7 @@ def _iter_stable_filters(node: object, *, is_negated: bool) -> Iterator[str]:
         yield f"{'not ' if is_negated else ''}{column} {node.lookup_name} {value}"
 
 
-def add_row_to_checksum(digest: int, row: object) -> int:
+def add_row_to_digest(digest: int, row: object) -> int:
     """Return the checksum of the rows in ``digest``, followed by ``row``."""
     return crc32(f"{get_row_identity(row)}\0".encode(errors="replace"), digest)
 

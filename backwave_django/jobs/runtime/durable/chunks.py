@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sized
 from contextlib import AbstractContextManager
 from functools import cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from django.db.models import QuerySet
 
@@ -35,7 +35,7 @@ from backwave_django.jobs.runtime.durable.chunk_positions import (
     ROW_COUNT_KEY,
     ROWS_CHANGED_MESSAGE,
     ChunksWithPositions,
-    checksum_queryset_filters,
+    digest_queryset_filters,
     parse_loop_position,
 )
 from backwave_django.jobs.runtime.durable.chunks_by_offset import (
@@ -121,45 +121,25 @@ class ResumableChunkLoops:
         # Only if the job has several loops without names is the source needed, to tell them apart.
         is_unambiguous = is_named or f"{LOOP_PREFIX}2" not in saved
         if isinstance(rows, QuerySet):
-            ordered = order_by_primary_key(rows)
-            last_pk = parse_loop_position(position, LAST_PK_KEY)
-            queryset_digest = checksum_queryset_filters(rows)
-            if not is_named and digest not in {None, queryset_digest}:
-                raise UsageError(ROWS_CHANGED_MESSAGE)
-            rows_yielded = 0 if last_pk is None else getattr(digest, "note", {}).get(ROW_COUNT_KEY)
-            chunks = iter_chunks_by_primary_key(
-                ordered, size, last_pk=last_pk, digest=queryset_digest, rows_yielded=rows_yielded
+            loop = _resume_by_primary_key(
+                rows, size, position=position, digest=digest, is_named=is_named
             )
-            done = rows_yielded or 0
-            remaining = ordered if last_pk is None else ordered.filter(pk__gt=last_pk)
-            total: Callable[[], int | None] = cache(lambda: done + remaining.count())
         elif is_finished and is_unambiguous:
             done = position.get(ROW_COUNT_KEY, 0) if isinstance(position, dict) else 0
             return _skip_finished_loop(report, done=done)
         else:
-            done = parse_loop_position(position, ROW_COUNT_KEY) or 0
-            if isinstance(rows, set | frozenset):
-                rows = sort_set_items(rows, lacks_saved_digest=bool(done) and digest is None)
-            iter_chunks: Callable[..., ChunksWithPositions] = (
-                iter_unpageable_chunks
-                if isinstance(rows, UnpageableRows)
-                else iter_chunks_by_offset
-            )
-            offset_chunks = iter_chunks(rows, size, done=done, saved_digest=digest, key=key)
-            chunks = close_source_on_usage_error(rows, offset_chunks)
-            total = cache(lambda: len(rows) if isinstance(rows, Sized) else None)
+            loop = _resume_by_offset(rows, size, position=position, digest=digest, key=key)
             if is_finished:
-                next(chunks, None)  # This compares the source with the digest.
+                next(loop.chunks, None)  # This compares the source with the digest.
         if is_finished:
-            return _skip_finished_loop(report, done=done)
-        return self._iter_checkpoint_blocks(
-            _iter_with_progress(chunks, report, done=done, total=total), name=position_key
-        )
+            return _skip_finished_loop(report, done=loop.done)
+        return self._iter_checkpoint_blocks(_iter_with_progress(loop, report), name=position_key)
 
     def _next_unnamed_loop_key(self) -> str:
         """Return the position key of the next unnamed loop.
 
-        This passes over the numbers of loops that this replay skips.
+        A replay skips a remembered call that is saved, and with it the loops that ran inside it.
+        This passes over the numbers of those loops.
         """
         checkpoints = self._checkpoints
         call = current_remembered_call.get()
@@ -170,19 +150,19 @@ class ResumableChunkLoops:
                 if self._unnamed_count == 1
                 else f"{LOOP_PREFIX}{self._unnamed_count}"
             )
-            # A marker names the remembered call inside which this number's loop ran. If that is
-            # another call, and it is saved, the replay skips it with its loop, so the number is
-            # passed over.
-            enclosing_call_marker = checkpoints.take(key := ReplayMarker.WITHIN.key(name))
+            marker_key = ReplayMarker.WITHIN.key(name)
+            enclosing_call_marker = checkpoints.take(marker_key)
             if enclosing_call_marker is None:
                 if call is not None:
-                    checkpoints.queue_markers([Checkpoint(key, encode(call, where="name"))])
+                    checkpoints.queue_markers([Checkpoint(marker_key, encode(call, where="name"))])
                 return name
             enclosing_call = str(decode(enclosing_call_marker.value))
-            if enclosing_call == call or checkpoints.saved.rows.keys().isdisjoint(
-                checkpoint_names_for_step(enclosing_call)
-            ):
+            is_loop_skipped = enclosing_call != call and self._is_call_saved(enclosing_call)
+            if not is_loop_skipped:
                 return name
+
+    def _is_call_saved(self, call: str) -> bool:
+        return any(name in self._checkpoints.saved.rows for name in checkpoint_names_for_step(call))
 
     def _reserve_named_loop_key(self, name: object) -> str:
         if type(name) is not str or not 0 < len(name) <= _MAX_NAME_CHARS or not is_storable(name):
@@ -217,16 +197,50 @@ class ResumableChunkLoops:
         checkpoints.queue_markers([Checkpoint(ReplayMarker.FINISHED.key(name), "null")])
 
 
-def _iter_with_progress(
-    chunks: ChunksWithPositions,
-    report: _ProgressCallback,
-    *,
-    done: int,
-    total: Callable[[], int | None],
-) -> ChunksWithPositions:
-    """Yield ``chunks``, and report progress before each one and at the end."""
-    for chunk, position in chunks:
-        report(done, total)
+class _ResumedLoop(NamedTuple):
+    """The remaining chunks of a loop, which has finished ``done`` rows out of ``total()``."""
+
+    chunks: ChunksWithPositions
+    done: int
+    total: Callable[[], int | None]
+
+
+def _resume_by_primary_key(
+    rows: QuerySet[Any], size: int, *, position: Any, digest: int | None, is_named: bool
+) -> _ResumedLoop:
+    ordered = order_by_primary_key(rows)
+    last_pk = parse_loop_position(position, LAST_PK_KEY)
+    queryset_digest = digest_queryset_filters(rows)
+    if not is_named and digest not in {None, queryset_digest}:
+        raise UsageError(ROWS_CHANGED_MESSAGE)
+    rows_yielded = 0 if last_pk is None else getattr(digest, "note", {}).get(ROW_COUNT_KEY)
+    chunks = iter_chunks_by_primary_key(
+        ordered, size, last_pk=last_pk, digest=queryset_digest, rows_yielded=rows_yielded
+    )
+    done = rows_yielded or 0
+    remaining = ordered if last_pk is None else ordered.filter(pk__gt=last_pk)
+    return _ResumedLoop(chunks=chunks, done=done, total=cache(lambda: done + remaining.count()))
+
+
+def _resume_by_offset(
+    rows: Iterable[Any], size: int, *, position: Any, digest: int | None, key: RowKey | None
+) -> _ResumedLoop:
+    done = parse_loop_position(position, ROW_COUNT_KEY) or 0
+    if isinstance(rows, set | frozenset):
+        rows = sort_set_items(rows, lacks_saved_digest=bool(done) and digest is None)
+    if isinstance(rows, UnpageableRows):
+        chunks = iter_unpageable_chunks(rows, size, done=done, saved_digest=digest, key=key)
+    else:
+        chunks = iter_chunks_by_offset(rows, size, done=done, saved_digest=digest, key=key)
+    total = cache(lambda: len(rows) if isinstance(rows, Sized) else None)
+    return _ResumedLoop(chunks=close_source_on_usage_error(rows, chunks), done=done, total=total)
+
+
+def _iter_with_progress(loop: _ResumedLoop, report: _ProgressCallback) -> ChunksWithPositions:
+    """Yield the loop's chunks, and report progress before each one and at the end."""
+    done = loop.done
+    for chunk, position in loop.chunks:
+        report(done, loop.total)
         done += len(chunk)
         yield chunk, position
     report(done, lambda: done)

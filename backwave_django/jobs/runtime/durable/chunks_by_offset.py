@@ -20,11 +20,11 @@ from backwave_django.jobs.runtime.durable.chunk_positions import (
     ROWS_CHANGED_MESSAGE,
     STABLE_SCALAR_TYPES,
     ChunksWithPositions,
-    add_row_to_checksum,
-    checksum_queryset_filters,
+    add_row_to_digest,
+    digest_queryset_filters,
     get_row_identity,
 )
-from backwave_django.jobs.runtime.durable.fingerprints import RowFingerprint
+from backwave_django.jobs.runtime.durable.fingerprints import FieldDigests, RowComparison
 from backwave_django.jobs.runtime.durable.remaining import RemainingRows, UnpageableRows
 from backwave_django.logs import warn_in_job as warn
 
@@ -109,7 +109,7 @@ def iter_chunks_by_offset(
     compound rows such as tuples are not compared.
     """
     iterator = iter(rows)
-    fingerprint = RowFingerprint(rows)
+    field_digests = FieldDigests(rows)
     count = digest = 0
     are_rows_scalar = True
 
@@ -117,11 +117,11 @@ def iter_chunks_by_offset(
         nonlocal count, digest, are_rows_scalar
         row = row if key is None else _compute_row_key(row, key)
         count = count + 1
-        digest = add_row_to_checksum(digest, row)
+        digest = add_row_to_digest(digest, row)
         are_rows_scalar = are_rows_scalar and (
             isinstance(row, STABLE_SCALAR_TYPES) or bool(get_row_identity(row))
         )
-        fingerprint.add(None if are_rows_scalar else row)
+        field_digests.add(None if are_rows_scalar else row)
 
     for row in islice(iterator, done):
         add_to_digests(row)
@@ -134,11 +134,13 @@ def iter_chunks_by_offset(
         raise UsageError(ROWS_CHANGED_MESSAGE)
     chunk = list(islice(iterator, size))
     if not are_rows_scalar and is_checked:
-        _verify_compound_rows(fingerprint, saved_digest, next_rows=chunk, done=done)
+        _verify_compound_rows(field_digests, saved_digest, next_rows=chunk, done=done)
     while chunk:
         for row in chunk:
             add_to_digests(row)
-        stored_digest = digest if are_rows_scalar else IntWithMetadata(digest, fingerprint.state())
+        stored_digest = (
+            digest if are_rows_scalar else IntWithMetadata(digest, field_digests.state())
+        )
         yield chunk, {ROW_COUNT_KEY: count, CHUNKS_DIGEST_KEY: stored_digest}
         chunk = list(islice(iterator, size))
 
@@ -153,53 +155,65 @@ def iter_unpageable_chunks(
             (get_row_identity(row) or repr(row)) if key is None else _compute_row_key(row, key)
             for row in rows
         ],
-        query_digest=checksum_queryset_filters(source.queryset),
+        query_digest=digest_queryset_filters(source.queryset),
     )
-    found = remaining.find(getattr(saved_digest, "note", {}).get(_REMAINING_KEY), expected_at=done)
+    saved_description = getattr(saved_digest, "note", {}).get(_REMAINING_KEY)
+    unfinished = remaining.find(saved_description, expected_at=done)
     chunks = iter_chunks_by_offset(iter(rows), size, done=done, saved_digest=saved_digest, key=key)
-    # The unfinished rows have moved if there are some, and they no longer start at the saved
-    # offset.
-    has_moved = found is not None and found.start not in {done, found.stop}
-    try:
-        first = [] if has_moved else list(islice(chunks, 1))  # This checks the finished rows.
-    except UsageError:
-        if found is None:
-            raise
-        first = []
-        has_moved = True
-    if found is not None and has_moved:
-        # Any later rows may be finished ones that have moved to the end.
-        rows = rows[: found.stop]
-        remaining = remaining.only(slice(found.stop))
-        chunks = iter_chunks_by_offset(
-            iter(rows), size, done=found.start, saved_digest=None, key=key, is_checked=False
-        )
-    for chunk, position in chain(first, chunks):
+    if unfinished is not None:
+        resumed = _resume_unless_rows_moved(chunks, unfinished=unfinished, done=done)
+        if resumed is None:
+            # Any later rows may be finished ones that have moved to the end.
+            rows = rows[: unfinished.stop]
+            remaining = remaining.only(slice(unfinished.stop))
+            resumed = iter_chunks_by_offset(
+                iter(rows),
+                size,
+                done=unfinished.start,
+                saved_digest=None,
+                key=key,
+                is_checked=False,
+            )
+        chunks = resumed
+    for chunk, position in chunks:
         digest = position[CHUNKS_DIGEST_KEY]
         note = {_REMAINING_KEY: remaining.after(position[ROW_COUNT_KEY])}
         digest = IntWithMetadata(digest, getattr(digest, "note", {}) | note)
         yield chunk, position | {CHUNKS_DIGEST_KEY: digest}
 
 
+def _resume_unless_rows_moved(
+    chunks: ChunksWithPositions, *, unfinished: slice, done: int
+) -> ChunksWithPositions | None:
+    """Return the ``chunks`` after the offset ``done``, or ``None`` if that offset is outdated."""
+    has_unfinished_rows = unfinished.start != unfinished.stop
+    if has_unfinished_rows and unfinished.start != done:
+        return None
+    try:
+        first = list(islice(chunks, 1))  # This checks the finished rows.
+    except UsageError:
+        return None
+    return chain(first, chunks)
+
+
 def _verify_compound_rows(
-    fingerprint: RowFingerprint, saved_digest: int | None, *, next_rows: list[Any], done: int
+    field_digests: FieldDigests, saved_digest: int | None, *, next_rows: list[Any], done: int
 ) -> None:
-    """Compare the compound rows of a resumed loop with the saved checksum.
+    """Compare the compound rows of a resumed loop with the saved digest.
 
     Compound rows are tuples, dicts and the like. This raises if they differ, and warns if it cannot
     tell.
     """
-    uncertainty: str | None = "the position has no digest of these rows"
     if isinstance(saved_digest, IntWithMetadata) and "fields" in saved_digest.note:
-        uncertainty = fingerprint.compare_with_saved(saved_digest.note, next_rows)
-    # ``None`` means that the rows differ, ``""`` that they are the same, and any other text says
-    # why that is uncertain.
-    if uncertainty is None:
+        comparison = field_digests.compare_with_saved(saved_digest.note, next_rows)
+    else:
+        comparison = RowComparison(uncertainty="the position has no digest of these rows")
+    if comparison.rows_differ:
         raise UsageError(
             f"{ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}"
         )
-    if uncertainty:
+    if comparison.uncertainty:
         message = (
             "chunks() continued after row %d, but %s: if rows have moved, some are skipped; %s"
         )
-        warn(message, done, uncertainty, _ROW_KEY_HINT)
+        warn(message, done, comparison.uncertainty, _ROW_KEY_HINT)

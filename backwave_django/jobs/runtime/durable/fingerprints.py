@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, MappingView, Sequence, Set, Sized
 from contextlib import suppress
 from itertools import pairwise, zip_longest
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from django.db.models import Model
@@ -29,8 +29,15 @@ _CSV_READER_NAMES: Final = frozenset({"DictReader", "reader"})
 _SOURCES_WITHOUT_COUNTER: Final = _CSV_READER_NAMES | {"QuerySet._iterator"}
 
 
-class RowFingerprint:
-    """Checksums of the rows that ``ctx.chunks`` has read.
+class RowComparison(NamedTuple):
+    """Whether a resumed loop has other rows than before, or else why that cannot be ruled out."""
+
+    rows_differ: bool = False
+    uncertainty: str | None = None
+
+
+class FieldDigests:
+    """A digest for each field of the rows that ``ctx.chunks`` has read.
 
     A later attempt uses them to recognize the same rows.
     """
@@ -46,7 +53,7 @@ class RowFingerprint:
         self._recent_rows: deque[list[str]] = deque(maxlen=_KEY_SEARCH_SAMPLE_ROWS)
 
     def add(self, row: object) -> None:
-        """Add the next row of the loop to the checksums."""
+        """Add the next row of the loop to the digests."""
         fields = _row_to_field_strings(row)
         pairs = zip_longest(fields, self._field_digests)
         self._field_digests = [
@@ -56,7 +63,7 @@ class RowFingerprint:
         self._count += 1
 
     def state(self) -> dict[str, Any]:
-        """Return the checksums of the rows read so far.
+        """Return the digests of the rows read so far.
 
         They are saved with the loop's position.
         """
@@ -74,11 +81,12 @@ class RowFingerprint:
             "length": self._length,
         }
 
-    def compare_with_saved(self, saved: Mapping[str, Any], next_rows: Sequence[Any]) -> str | None:
-        """Compare the rows read so far with the checksums that an earlier attempt has ``saved``.
+    def compare_with_saved(
+        self, saved: Mapping[str, Any], next_rows: Sequence[Any]
+    ) -> RowComparison:
+        """Compare the rows read so far with the digests that an earlier attempt has ``saved``.
 
-        Returns ``""`` if they are the same rows, ``None`` if they are not, and otherwise the reason
-        why that is uncertain. ``next_rows`` are the rows with which the loop would continue.
+        ``next_rows`` are the rows with which the loop would continue.
         """
         current = self.state()
         rows = [
@@ -86,7 +94,7 @@ class RowFingerprint:
             *map(_row_to_field_strings, next_rows[:_KEY_SEARCH_SAMPLE_ROWS]),
         ]
         columns = list(zip_longest(*rows, fillvalue=""))
-        # A key is a field whose checksum is unchanged, and whose values all differ.
+        # A key is a field whose digest is unchanged, and whose values all differ.
         key_columns = [
             column
             for column, old, new in zip(columns, saved["fields"], current["fields"], strict=False)
@@ -97,15 +105,17 @@ class RowFingerprint:
         has_own_key = not all(map(_is_counter_column, key_columns))
         has_shrunk = self._length is not None and self._length < (saved["length"] or 0)
         if current["fields"] == saved["fields"]:
-            # Equal checksums prove nothing if the rows have no key, and either all look alike or
+            # Equal digests prove nothing if the rows have no key, and either all look alike or
             # have values that cannot be compared.
             are_rows_identical = len(rows) > 1 and all(row == rows[0] for row in rows)
             if has_own_key or not (
                 are_rows_identical
                 or any(_UNSTABLE_VALUE_PLACEHOLDER in "".join(row) for row in rows)
             ):
-                return ""
-            return None if has_shrunk else "these rows cannot be compared"
+                return RowComparison(rows_differ=False)
+            if has_shrunk:
+                return RowComparison(rows_differ=True)
+            return RowComparison(uncertainty="these rows cannot be compared")
         # Some values have changed. The loop continues only if the source has not shrunk, and a key
         # or the rows around the position show that the rows are still in their places.
         has_same_neighbors = (
@@ -120,8 +130,8 @@ class RowFingerprint:
         if not has_shrunk and (
             has_unchanged_key or (has_same_neighbors and source_name in _CSV_READER_NAMES)
         ):
-            return "values in the processed rows have changed"
-        return None
+            return RowComparison(uncertainty="values in the processed rows have changed")
+        return RowComparison(rows_differ=True)
 
 
 def _crc32_of_string(text: str, previous_digest: int = 0) -> int:
