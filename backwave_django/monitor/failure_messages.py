@@ -168,32 +168,30 @@ def read_failure_samples(
 
     The sample is the last attempt with the failure's most common message. It is sensitive data.
     """
-    keys = {
-        pk: key
-        for key, group_messages in messages.items()
-        if group_messages
-        for pk in group_messages[0].attempts
-    }
-    attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
+    commonest = {key: groups[0] for key, groups in messages.items() if groups}
+    failure_key_by_attempt = {pk: key for key, group in commonest.items() for pk in group.attempts}
+    attempts = (
+        Outcome.objects.using(get_config().database)
+        .filter(pk__in=failure_key_by_attempt)
+        .order_by("pk")
+    )
     columns = ["pk", "job_id", "message", "traceback"]
     # Masking a traceback needs its job's payload, so read that in the same query.
-    if not are_tracebacks_cached(groups[0].attempts[0] for groups in messages.values() if groups):
+    if not are_tracebacks_cached(group.attempts[0] for group in commonest.values()):
         columns += ["job__wire_name", "job__payload"]
     last_texts = {}
     payloads = {}
     causes: defaultdict[str, set[str]] = defaultdict(set)
     for pk, job_id, message, traceback, *name_and_payload in attempts.values_list(*columns):
-        key = keys[pk]
+        key = failure_key_by_attempt[pk]
         last_texts[key] = (
             ErrorText(job_id, pk, message or ""),
             ErrorText(job_id, pk, traceback or "", is_traceback=True),
         )
         if name_and_payload:
             payloads[key] = (job_id, *name_and_payload)
-        # The first exception line of a traceback starts with the class of the root cause.
-        causes[key].update(
-            line.partition(":")[0] for line in extract_exception_lines(traceback)[:1]
-        )
+        if (cause := _find_root_cause_class(traceback)) is not None:
+            causes[key].add(cause)
     masked = mask_error_texts(
         (text for texts in last_texts.values() for text in texts), payloads=list(payloads.values())
     )
@@ -207,3 +205,9 @@ def read_failure_samples(
         )
         for key, (message, traceback) in last_texts.items()
     }
+
+
+def _find_root_cause_class(traceback: str | None) -> str | None:
+    """Return the class of the first exception in a traceback, or ``None`` if there is none."""
+    lines = extract_exception_lines(traceback)
+    return lines[0].partition(":")[0] if lines else None

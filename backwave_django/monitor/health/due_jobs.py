@@ -43,7 +43,7 @@ class DueJobGroup(NamedTuple):
     jobs: int
 
 
-class DueJobs(NamedTuple):
+class GroupWithLimits(NamedTuple):
     """A group of due jobs, with the limits of its keys, and its blockers other than its queue's."""
 
     group: DueJobGroup
@@ -66,20 +66,26 @@ class DueJobs(NamedTuple):
 def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> str:
     """Return SQL that groups up to ``COUNT_LIMIT`` due jobs of queue ``number`` by limit key."""
     # Each order is that of an index, which keeps the planner from scanning the table.
-    index, null, order = (
-        ("backwave_job_claim_keyed", "NOT NULL", "limit_key, ")
-        if is_keyed
-        else ("backwave_job_claim", "NULL", "")
+    if is_keyed:
+        index = "backwave_job_claim_keyed"
+        key_condition = "limit_key IS NOT NULL"
+        order = "limit_key, priority, due_at"
+    else:
+        index = "backwave_job_claim"
+        key_condition = "limit_key IS NULL"
+        order = "priority, due_at"
+    due_jobs = (
+        "SELECT id, run, queue, limit_key, wire_name, due_at, created_at"  # noqa: S608 - constants
+        f" FROM {{job}}{{index:{index}}}"
+        f" WHERE state = 'scheduled' AND {key_condition} AND queue = %(queue{number})s"
+        f" AND due_at <= %(now)s AND (wire_name {{any:paused{number}}}) IS NOT TRUE {condition}"
+        f" ORDER BY {order} LIMIT {COUNT_LIMIT}"
     )
     return (
         "SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
         f" min(CASE WHEN run = 0 THEN due_at ELSE {WAITING_SINCE} END) AS due_at,"
-        " min(created_at) AS created_at, count(*) AS jobs FROM"
-        " (SELECT id, run, queue, limit_key, wire_name, due_at, created_at"
-        f" FROM {{job}}{{index:{index}}}"
-        f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
-        f" AND due_at <= %(now)s AND (wire_name {{any:paused{number}}}) IS NOT TRUE {condition}"
-        f" ORDER BY {order}priority, due_at LIMIT {COUNT_LIMIT}) AS due GROUP BY queue, limit_key"
+        " min(created_at) AS created_at, count(*) AS jobs"
+        f" FROM ({due_jobs}) AS due GROUP BY queue, limit_key"
     )
 
 
@@ -126,7 +132,7 @@ class DueJobReader:
 
     def read_first_groups(
         self, views: Sequence[QueueView], *, include_resumed: bool = False
-    ) -> Iterator[tuple[QueueView, Sequence[DueJobs]]]:
+    ) -> Iterator[tuple[QueueView, Sequence[GroupWithLimits]]]:
         """Yield each queue with its first due jobs, grouped by limit key.
 
         The jobs of paused types are left out, and by default those of recently resumed ones.
@@ -138,21 +144,21 @@ class DueJobReader:
 
     def _read_first_groups_of_batch(
         self, views: Sequence[QueueView], *, include_resumed: bool
-    ) -> Iterator[tuple[QueueView, Sequence[DueJobs]]]:
+    ) -> Iterator[tuple[QueueView, Sequence[GroupWithLimits]]]:
         parameters = self._build_parameters(views, include_resumed=include_resumed)
         groups = default_store().executor.fetch(_build_due_job_groups_query(len(views)), parameters)
-        all_due_jobs = self._add_limits_and_blockers(groups)
+        groups_with_limits = self._add_limits_and_blockers(groups)
         for view in views:
-            yield view, [each for each in all_due_jobs if each.group.queue == view.name]
+            yield view, [each for each in groups_with_limits if each.group.queue == view.name]
 
     def iter_all_groups(
         self,
         view: QueueView,
-        first_groups: Sequence[DueJobs],
+        first_groups: Sequence[GroupWithLimits],
         *,
         due_by: datetime,
         include_resumed: bool = False,
-    ) -> Iterator[DueJobs]:
+    ) -> Iterator[GroupWithLimits]:
         """Yield a queue's groups, without missing any key that has a job due by ``due_by``.
 
         If ``first_groups`` may lack some, this reads up to ``COUNT_LIMIT`` such jobs of each key.
@@ -187,7 +193,7 @@ class DueJobReader:
             parameters[f"paused{number}"] = self._find_types_paused_after(since)
         return parameters
 
-    def _add_limits_and_blockers(self, job_groups: Sequence[DueJobGroup]) -> list[DueJobs]:
+    def _add_limits_and_blockers(self, job_groups: Sequence[DueJobGroup]) -> list[GroupWithLimits]:
         job_type_by_key = {
             key: group.wire_name for group in job_groups for key in job_limit_keys(group.limit_key)
         }
@@ -203,12 +209,14 @@ class DueJobReader:
             limits = {key: view._replace(running=running[key]) for key, view in stored.items()}
         # The query has left out the jobs of paused types.
         finder = BlockerFinder(clock=self._clock, limits=limits, paused={})
-        due_jobs = []
+        groups_with_limits = []
         for group in job_groups:
             keys = job_limit_keys(group.limit_key)
             blockers = list(finder.find(wire_name=group.wire_name, keys=keys))
-            due_jobs.append(DueJobs(group, [limits[key] for key in keys], blockers))
-        return due_jobs
+            groups_with_limits.append(
+                GroupWithLimits(group, [limits[key] for key in keys], blockers)
+            )
+        return groups_with_limits
 
     def _find_types_paused_after(self, since: datetime) -> list[str]:
         pauses = self._job_type_pauses.items()
@@ -219,17 +227,17 @@ class DueJobReader:
         return paused_types(clock=get_lookback_start(self._clock))
 
 
-def _take_up_to_count_limit(job_groups: Iterable[DueJobs]) -> Iterator[DueJobs]:
+def _take_up_to_count_limit(job_groups: Iterable[GroupWithLimits]) -> Iterator[GroupWithLimits]:
     """Yield groups until they have ``COUNT_LIMIT`` jobs, besides those under a limit of 0."""
     jobs_left = COUNT_LIMIT
-    for due_jobs in job_groups:
-        yield due_jobs
-        jobs_left -= 0 if due_jobs.has_zero_limit else due_jobs.group.jobs
+    for each in job_groups:
+        yield each
+        jobs_left -= 0 if each.has_zero_limit else each.group.jobs
         if jobs_left <= 0:
             return
 
 
-def _count_jobs_within_limits(job_groups: Iterable[DueJobs]) -> int:
+def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
     """Return how many of the due jobs could start together under the holds and limits."""
     taken: Counter[str] = Counter()
     total = 0

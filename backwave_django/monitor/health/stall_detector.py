@@ -24,7 +24,7 @@ from backwave_django.core.limits.keys import is_pattern, job_limit_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, parse_stored_window
 from backwave_django.models import AttemptCount, OperatorAction
-from backwave_django.monitor.health.due_jobs import DueJobGroup, DueJobReader, DueJobs
+from backwave_django.monitor.health.due_jobs import DueJobGroup, DueJobReader, GroupWithLimits
 from backwave_django.monitor.health.running_jobs import RunningJob, RunningJobReader
 from backwave_django.monitor.health.stall_thresholds import (
     DEFAULT_STALL_THRESHOLD,
@@ -106,14 +106,13 @@ class StallDetector:
         oldest = view.counts.oldest_due
         if oldest is None or not view.pumps or view.is_blocked_from_starting:
             return False
-        threshold = min(
-            get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD
-        )
+        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+        worth_checking_after = min(max_wait, DEFAULT_STALL_THRESHOLD)
         # The jobs that were not counted may be older.
-        return self._clock - oldest > threshold or view.counts.due.more
+        return self._clock - oldest > worth_checking_after or view.counts.due.more
 
     def _find_stall_from_hung_jobs(
-        self, view: QueueView, job_groups: Sequence[DueJobs]
+        self, view: QueueView, job_groups: Sequence[GroupWithLimits]
     ) -> QueueStall | None:
         """Return the queue's stall if hung jobs cause it, or ``None``.
 
@@ -155,7 +154,7 @@ class StallDetector:
         return None
 
     def _find_stall_from_other_causes(
-        self, view: QueueView, job_groups: Sequence[DueJobs]
+        self, view: QueueView, job_groups: Sequence[GroupWithLimits]
     ) -> QueueStall | None:
         """Return the queue's stall if its due jobs have waited too long, or ``None``.
 
@@ -164,43 +163,48 @@ class StallDetector:
         slots_by_pump = {pump_view.pump.pk: pump_view.pump.pool_size for pump_view in view.pumps}
         holders = [job for job in self.running_jobs if job.pump_id in slots_by_pump]
         is_full = len(holders) >= sum(slots_by_pump.values())
-        max_wait = get_queue_max_wait(view.name)
-        threshold = max(max_wait or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD)
-        is_idle = not self._has_run_jobs_recently(view, within=threshold)
-        # A group counts if nothing blocks it now, no hold or changed limit has blocked it recently,
-        # and its limits do not explain the wait.
-        unblocked_groups = (
-            group
+        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+        idle_after = max(max_wait, DEFAULT_STALL_THRESHOLD)
+        is_idle = not self._has_run_jobs_recently(view, within=idle_after)
+        unexplained_waits = (
+            self._wait_duration(group)
             for group, limits, blockers in job_groups
             if not (blockers or view.blockers)
-            and not any(
-                self._was_key_recently_held_or_changed(
-                    key_limit, within=max_wait or DEFAULT_STALL_THRESHOLD
-                )
-                for key_limit in limits
-            )
-            and _limits_allow_start(
-                view.limit,
-                *limits,
-                is_full=is_full,
-                is_unused=is_idle
-                and not any(
-                    key_limit.key in self._limit_keys_of_active_queues for key_limit in limits
-                ),
+            and not self._limits_explain_wait(
+                view, limits, max_wait=max_wait, is_full=is_full, is_idle=is_idle
             )
         )
-        waited = max(map(self._wait_duration, unblocked_groups), default=timedelta(0))
-        if waited <= (max_wait or DEFAULT_STALL_THRESHOLD) or self._was_queue_recently_blocked(
-            view, within=max_wait or DEFAULT_STALL_THRESHOLD
-        ):
+        waited = max(unexplained_waits, default=timedelta(0))
+        if waited <= max_wait or self._was_queue_recently_blocked(view, within=max_wait):
             return None
         # The wait is only a backlog if it is still short, or if the queue does run jobs.
-        if waited <= threshold or not is_idle:
+        if waited <= idle_after or not is_idle:
             return QueueStall(view, StallCause.BACKLOG, waited, holders)
         if is_full or self._is_higher_priority_queue_busy(view):
             return QueueStall(view, StallCause.STARVED, waited, holders)
         has_polled = any(pump_view.pump.call_rate for pump_view in view.pumps)
         return QueueStall(view, StallCause.UNCLAIMED, waited, holders) if has_polled else None
+
+    def _limits_explain_wait(
+        self,
+        view: QueueView,
+        key_limits: Sequence[LimitView],
+        *,
+        max_wait: timedelta,
+        is_full: bool,
+        is_idle: bool,
+    ) -> bool:
+        """Return whether limits that block nothing now may have kept a group's jobs waiting."""
+        if any(
+            self._was_key_recently_held_or_changed(limit, within=max_wait) for limit in key_limits
+        ):
+            return True
+        is_unused = is_idle and not any(
+            limit.key in self._limit_keys_of_active_queues for limit in key_limits
+        )
+        return not _limits_allow_start(
+            view.limit, *key_limits, is_full=is_full, is_unused=is_unused
+        )
 
     def find_jobs_on_exiting_pumps(self, queue: str) -> Sequence[RunningJob]:
         """Return the jobs running on those pumps of ``queue`` that exit once their jobs end."""
@@ -303,8 +307,8 @@ class StallDetector:
         return frozenset(
             limit.key
             for view, first_groups in active_queues
-            for due_jobs in self._due.iter_all_groups(view, first_groups, due_by=self._clock)
-            for limit in due_jobs.limits
+            for each in self._due.iter_all_groups(view, first_groups, due_by=self._clock)
+            for limit in each.limits
         )
 
     @cached_property

@@ -151,11 +151,15 @@ class JobConditions:
         # These select few enough jobs that only a search for a text or a message needs a scan.
         if self.texts.keys() & _INDEXED_FILTERS or state in {JobState.LEASED, JobState.AWAITING}:
             return self.to_q_for_state(state) if self.search_filter() else None
-        exact_type_filter = set() if self.texts.get("type", "").endswith("*") else {"type"}
-        indexed_filters = exact_type_filter if state is None else _indexed_filters_for_state(state)
-        unindexed_filters = {*self.texts, *(["type"] if by_name else [])} - indexed_filters
+        is_type_prefix = self.texts.get("type", "").endswith("*")
+        served_by_type_index = set() if is_type_prefix else {"type"}
+        indexed_filters = (
+            served_by_type_index if state is None else _indexed_filters_for_state(state)
+        )
+        used_filters = {*self.texts, "type"} if by_name else set(self.texts)
         # The database takes the index of types for a rare type, and otherwise that of the state.
-        if unindexed_filters <= exact_type_filter:
+        needs_scan = bool(used_filters - indexed_filters - served_by_type_index)
+        if not needs_scan:
             return None
         condition = self._condition_for_filters(indexed_filters, state)
         if state is None and (until := self._parse_time_filter(UNTIL)):

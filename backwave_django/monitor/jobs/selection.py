@@ -139,6 +139,19 @@ class JobCountKey(NamedTuple):
     has_at_most_once: bool = False
 
 
+def _build_count_annotations(*, messages: bool) -> dict[str, Any]:
+    """Return the computed fields of ``JobCountKey``, and the payload for masking its message."""
+    return {
+        "is_parent": has_rows_condition(Dependency.objects.filter(parent_id=OuterRef("pk"))),
+        "has_key": Q(unique_key__isnull=False),
+        "message": last_error_expression("message") if messages else Value(""),
+        "quoted_payload": secret_payload_expression() if messages else Value(""),
+        "has_saved": has_rows_condition(saved_progress_queryset().filter(job_id=OuterRef("pk"))),
+        "has_schedule": Q(schedule__isnull=False),
+        "has_at_most_once": F("at_most_once"),
+    }
+
+
 #: The order in which jobs pass through the states, so that no job slips past an action.
 _STATES_IN_ORDER: Final = sorted(JobState, key=lambda state: state is not JobState.AWAITING)
 
@@ -158,8 +171,8 @@ class MatchingJobs:
     """The jobs that meet the conditions ``wanted`` and are in one of ``states``.
 
     ``jobs`` limits them to the rows that the user may see, by default those of the current tenant.
-    Jobs that were enqueued or ended after ``wanted.now`` are left out, so that the selection does
-    not grow during an action.
+    ``ids`` and ``count_and_sample`` leave out jobs that were enqueued or ended after
+    ``wanted.now``, so that the selection does not grow during an action.
 
     Jobs that wait for others come first, the newest first, so that cancelling a parent neither
     releases nor ends a selected job before its turn. Ended jobs come oldest first, so that parents
@@ -230,19 +243,8 @@ class MatchingJobs:
         """
         kinds: Counter[JobCountKey] = Counter()
         jobs: list[Job] = []
-        has_child = has_rows_condition(Dependency.objects.filter(parent_id=OuterRef("pk")))
-        annotations: dict[str, Any] = {
-            "is_parent": has_child,
-            "has_key": Q(unique_key__isnull=False),
-        }
-        annotations["message"] = last_error_expression("message") if messages else Value("")
-        annotations["quoted_payload"] = secret_payload_expression() if messages else Value("")
+        annotations = _build_count_annotations(messages=messages)
         columns = ("pk", "quoted_payload", *JobCountKey._fields)
-        annotations["has_saved"] = has_rows_condition(
-            saved_progress_queryset().filter(job_id=OuterRef("pk"))
-        )
-        annotations["has_schedule"] = Q(schedule__isnull=False)
-        annotations["has_at_most_once"] = F("at_most_once")
         deadline = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         for rows, segment in self._querysets_with_segments:
             remaining = count - kinds.total()
@@ -364,7 +366,8 @@ class MatchingJobs:
         """
         assert self._search_filter is not None
         candidates = self._search_filter.prefilter_in_sql(rows).annotate(**annotations)
-        # Without this condition on ``rows``, the index alone tells where each range ends.
+        # Only the candidates get this condition. The scan finds the end of each range in ``rows``,
+        # and with the condition, it could not do that from the index alone.
         candidates = candidates.filter(self._is_not_newer)
         reach = self._search_batch_size
         for _cursor, job in scan_in_bounded_ranges(
