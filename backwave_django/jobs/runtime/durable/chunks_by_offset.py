@@ -24,7 +24,7 @@ from backwave_django.jobs.runtime.durable.chunk_positions import (
     digest_queryset_filters,
     get_row_identity,
 )
-from backwave_django.jobs.runtime.durable.fingerprints import FieldDigests, RowComparison
+from backwave_django.jobs.runtime.durable.field_digests import FieldDigests, RowComparison
 from backwave_django.jobs.runtime.durable.remaining import RemainingRows, UnpageableRows
 from backwave_django.logs import warn_in_job as warn
 
