@@ -74,18 +74,13 @@ class ProcessLog:
     #: A ``JobLog`` with a journal sets this when it is created.
     current: ClassVar[JobLog | None] = None
     #: The threads that earlier jobs have left running. Their lines are not the current job's.
-    _leftover_threads: ClassVar[list[threading.Thread]] = []
-
-    @classmethod
-    def find(cls) -> JobLog | None:
-        """Return the log that gets the calling thread's lines, if any."""
-        return None if threading.current_thread() in cls._leftover_threads else cls.current
+    leftover_threads: ClassVar[list[threading.Thread]] = []
 
     @classmethod
     def exclude_running_threads(cls) -> None:
         """Keep the lines of all other running threads out of the next job's log."""
-        cls._leftover_threads = threading.enumerate()
-        cls._leftover_threads.remove(threading.current_thread())
+        cls.leftover_threads = threading.enumerate()
+        cls.leftover_threads.remove(threading.current_thread())
 
 
 class JobLog:
@@ -348,7 +343,7 @@ class JobFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""
-        log = current_log.get() or (ProcessLog.current and ProcessLog.find())
+        log = _find_log()
         for name, value in (self._no_job_fields if log is None else log.fields()).items():
             if not hasattr(record, name):
                 setattr(record, name, value)
@@ -368,7 +363,11 @@ def install_job_log_capture() -> None:
     def is_enabled_or_captured(self: logging.Logger, level: int) -> bool:
         if is_enabled(self, level):
             return True
-        return logging.INFO <= level < logging.WARNING and _request_line_for_attempt(self, level)
+        log = _find_log() if logging.INFO <= level < logging.WARNING else None
+        if log is None or not log.should_capture_info_from(self):
+            return False
+        _line_for_attempt.set((self, level))
+        return True
 
     def handle_or_only_store(self: logging.Logger, record: logging.LogRecord) -> None:
         is_requested = _line_for_attempt.get() == (self, record.levelno)
@@ -379,7 +378,7 @@ def install_job_log_capture() -> None:
 
     def store_and_call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
         # ``handle`` calls this once the record has passed the logger's filters.
-        if log := current_log.get() or (ProcessLog.current and ProcessLog.find()):
+        if log := _find_log():
             log.add(record)
         call_handlers(self, record)
 
@@ -388,17 +387,15 @@ def install_job_log_capture() -> None:
     logging.Logger.callHandlers = store_and_call_handlers  # type: ignore[method-assign]
 
 
-def _request_line_for_attempt(logger: logging.Logger, level: int) -> bool:
-    """Return whether the attempt wants a line that ``logger`` would drop, and if so, note that."""
-    log = current_log.get() or (ProcessLog.current and ProcessLog.find())
-    is_wanted = log is not None and log.should_capture_info_from(logger)
-    if is_wanted:
-        _line_for_attempt.set((logger, level))
-    return is_wanted
+def _find_log() -> JobLog | None:
+    """Return the log that gets the caller's lines, if any."""
+    if (log := current_log.get()) or ProcessLog.current is None:
+        return log
+    return None if threading.current_thread() in ProcessLog.leftover_threads else ProcessLog.current
 
 
 def _store_line_for_attempt(logger: logging.Logger, record: logging.LogRecord) -> None:
     _line_for_attempt.set(None)
-    log = current_log.get() or (ProcessLog.current and ProcessLog.find())
+    log = _find_log()
     if log and (filtered := _apply_filters(logger, record)):
         log.add(filtered)

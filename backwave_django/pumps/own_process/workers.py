@@ -62,11 +62,12 @@ class ProcessWorker:
         self._clock = SystemClock()
         self._progress = ProgressBuffer()
         self._relay = Relay()
+        #: A fork sends no hints, as it may have inherited the channel's lock while it was held.
+        self._pid = os.getpid()
 
     def run_one_job(self, request: dict[str, Any], *later_messages: dict[str, Any]) -> None:
         """Run the only job of a new process."""
-        # If the job asks for an early settle sweep, pass that hint on to the pump's process.
-        hub.subscribe(lambda hint: hint.settle and self._channel.send(settle=hint.settle))
+        hub.subscribe(self._forward_settle_hint)
         attempts = self._set_up(
             get_config().group(request["group"]),
             SessionPools("new_session"),
@@ -77,7 +78,7 @@ class ProcessWorker:
 
     def run_jobs_of_pool(self, settings: dict[str, Any]) -> None:
         """Run one job after another until the pump closes the channel, and then clean up."""
-        hub.subscribe(partial(_forward_hint, self._channel, pid=os.getpid()))
+        hub.subscribe(self._forward_hint)
         if get_config().services is not None:
             services.registry()  # This must not count towards the first job's timeout.
         group = get_config().group(settings["group"])
@@ -102,6 +103,16 @@ class ProcessWorker:
             attempt_logger.log_suppressed_count()
         services.close_registry()
         sessions.close()
+
+    def _forward_hint(self, hint: Hint) -> None:
+        """Wake the pumps of the worker's process, as a job on one of its threads would."""
+        if os.getpid() == self._pid:
+            self._channel.try_send(hint=hint)  # Nobody reads between jobs, so it must not block.
+
+    def _forward_settle_hint(self, hint: Hint) -> None:
+        """Pass on a request for an early settle sweep, the only hint that older pumps know."""
+        if hint.settle and os.getpid() == self._pid:
+            self._channel.send(settle=hint.settle)
 
     def _set_up(
         self,
@@ -169,12 +180,6 @@ def _has_outgrown(max_memory: int | None) -> bool:
         return False
     logger.warning("a process of the pool has grown to %d MB, replacing it", size // 2**20)
     return True
-
-
-def _forward_hint(channel: Channel, hint: Hint, *, pid: int) -> None:
-    """Wake the pumps of the worker's process, as a job on one of its threads would."""
-    if os.getpid() == pid:  # A fork may have inherited the channel's lock while it was held.
-        channel.try_send(hint=hint)  # This must not block, because nobody reads between jobs.
 
 
 def flush_output() -> None:

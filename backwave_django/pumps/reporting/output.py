@@ -92,24 +92,24 @@ class LineStream(TextIOBase):
             self._line = f"\r{self._line}"
 
     def _pass_on_whole_lines(self) -> None:
-        self._mask_new_output()
-        if len(self._line) > _MAX_PENDING_CHARS:
-            self._line += "\n"
-        whole_lines, _, self._line = self._line.rpartition("\n")
-        if self._line.startswith("\r"):  # Drop the earlier states of the bar.
-            self._line = self._line[max(self._line.rstrip().rfind("\r"), 0) :]
+        text, held_back = self._mask_up_to_safe_end()
+        whole_lines, _, rest = text.rpartition("\n")
+        if len(rest) > _MAX_PENDING_CHARS:
+            whole_lines, rest = text, ""
+        elif rest.startswith("\r"):  # Drop the earlier states of the bar.
+            rest = rest[max(rest.rstrip().rfind("\r"), 0) :]
+        self._line, self._unmasked = rest, held_back
         for line in _split(whole_lines):
             self._add_line(line)
 
-    def _mask_new_output(self) -> None:
-        """Move output to ``_line``. It is masked first, because splitting may cut a secret."""
-        text = _ESCAPE_SEQUENCE_PATTERN.sub("", self._unmasked)
-        end = self._secrets.find_safe_end(text)
-        text, self._unmasked = text[:end], text[end:]
-        if text.endswith("\n") and len(text.splitlines()) == 1:
-            self._line += text  # This stays one line, which the log masks by its own rules.
-        else:
-            self._line = self._secrets.append_masked(self._line, text)
+    def _mask_up_to_safe_end(self) -> tuple[str, str]:
+        """Return the output that can be split without cutting a secret, and what follows it."""
+        unmasked = _ESCAPE_SEQUENCE_PATTERN.sub("", self._unmasked)
+        end = self._secrets.find_safe_end(unmasked)
+        new, held_back = unmasked[:end], unmasked[end:]
+        if new.endswith("\n") and len(new.splitlines()) == 1:
+            return self._line + new, held_back  # The log masks a whole line by its own rules.
+        return self._secrets.append_masked(self._line, new), held_back
 
     def _show(self, line: str) -> None:
         if line != self._shown:

@@ -340,3 +340,23 @@ def test_record_that_a_handler_forwards_to_another_logger_is_stored_once(monkeyp
 
     monkeypatch.setattr(logger, "handlers", [Forwarder()])
     assert messages(log_of(job)) == ["refunded", "refunded"]
+
+
+def test_large_write_leaves_its_last_line_open():
+    def job():
+        backwave.current().stdout.writelines([f"{'x' * 200}\n" * 600 + "total: ", "7\n"])
+
+    assert messages(log_of(job))[-1] == "total: 7"
+
+
+def test_soft_time_limit_that_lands_in_the_masking_loses_no_output(monkeypatch):
+    def interrupt_once(*_):
+        monkeypatch.undo()
+        raise interrupts.SoftTimeLimitExceeded
+
+    def job():
+        monkeypatch.setattr(KnownSecrets, "mask", interrupt_once)
+        with pytest.raises(interrupts.SoftTimeLimitExceeded):
+            backwave.current().stdout.write("one\ntwo\n")
+
+    assert messages(log_of(job) or "") == ["one", "two"]
