@@ -1,7 +1,9 @@
 """Long measurements for people to read: ``python -m tests.system.processes.faults``.
 
 ``soak --minutes N`` runs pumps under load while others start, stop and are killed, and reports what
-grows. ``mixed`` measures what a long job costs the short ones beside it. ``hints`` measures what
+grows or gets lost. With ``--pool-type processes``, it also kills the processes of a pool.
+
+``mixed`` measures what a long job costs the short ones beside it. ``hints`` measures what
 wake-up hints cost an enqueue. ``failing``, ``flood`` and ``large`` measure the cost of failures, of
 forged notifications and of large tables. ``deploy`` measures how soon a job resumes after its
 worker was killed during the shutdown.
@@ -29,6 +31,9 @@ def main(arguments: Sequence[str]) -> int:
         "--database", choices=["postgresql", "mariadb", "mysql", "sqlite"], default="postgresql"
     )
     parser.add_argument("--pgbouncer", action="store_true", help="for deploy")
+    parser.add_argument(
+        "--pool-type", choices=["threads", "processes"], default="threads", help="for soak"
+    )
     options = parser.parse_args(arguments)
     with private_django_database(
         options.database, settings={"track_commit_timestamp": "on"}
@@ -42,7 +47,9 @@ def main(arguments: Sequence[str]) -> int:
         )
 
         return {
-            "soak": lambda: soak.run(directory, seconds=options.minutes * 60),
+            "soak": lambda: soak.run(
+                directory, seconds=options.minutes * 60, pool_type=options.pool_type
+            ),
             "mixed": lambda: benchmarks.measure_mixed_durations(directory),
             "failing": lambda: benchmarks.measure_failure_cost(directory),
             "flood": lambda: benchmarks.measure_notification_flood(directory),

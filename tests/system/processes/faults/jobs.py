@@ -75,6 +75,14 @@ def work(seconds: float, ctx: backwave.JobContext = _CONTEXT) -> None:
     ledger.write(ctx, "finish")
 
 
+@backwave.job("ground.work_once", at_most_once=True)
+def work_once(seconds: float, ctx: backwave.JobContext = _CONTEXT) -> None:
+    """Take a while, and never start again."""
+    ledger.write(ctx, "start")
+    _NEVER.wait(seconds)
+    ledger.write(ctx, "finish")
+
+
 @backwave.job("ground.query", retry=QUICK)
 def query() -> int:
     """Run one query."""

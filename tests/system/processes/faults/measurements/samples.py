@@ -1,6 +1,8 @@
 """Samples the resources that grow when something leaks, and checks their growth."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, fields
 from pathlib import Path
 from statistics import median
@@ -9,6 +11,7 @@ import psutil  # type: ignore[import-untyped]  # it ships no types
 from django.db import connection
 
 from tests.system.processes.faults.servers import count_sessions, fetch
+from tests.system.processes.job_processes import find_job_processes
 from tests.system.processes.processes import Process
 
 MEBIBYTE = 2**20
@@ -29,6 +32,12 @@ class Sample:
     tables_mib: float
     indexes_mib: float
     jobs: int
+    #: All that the workers have started, including any zombies.
+    processes: int
+    #: The median process in the first worker's pool. A sum would follow the size of the pool.
+    pool_mib: float = 0
+    pool_threads: float = 0
+    pool_files: float = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,7 +75,19 @@ def take_sample(processes: Iterable[Process], *, at: float) -> Sample:
         tables_mib=tables / MEBIBYTE,
         indexes_mib=indexes / MEBIBYTE,
         jobs=jobs[0],
+        processes=sum(len(process.children(recursive=True)) for process in handles),
+        **_measure_pool(handles[0].pid),
     )
+
+
+def _measure_pool(worker_pid: int) -> dict[str, float]:
+    figures = defaultdict(list)
+    for process in find_job_processes(worker_pid):
+        with suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # It has just exited.
+            figures["pool_mib"].append(process.memory_info().rss / MEBIBYTE)
+            figures["pool_threads"].append(process.num_threads())
+            figures["pool_files"].append(process.num_fds())
+    return {name: median(values) for name, values in figures.items()}
 
 
 def _read_table_and_index_sizes() -> tuple[float, float]:
@@ -95,6 +116,10 @@ def measure_growth(samples: Sequence[Sample]) -> list[Growth]:
             "threads": 1.0,
             "files": 4.0,
             "sessions": 4.0,
+            "processes": 2.0,
+            "pool_mib": 1.0 + 0.02 * early,
+            "pool_threads": 0.5,
+            "pool_files": 1.0,
             "jobs": early,  # purges remove them only once a minute
         }.get(name, 1.0 + 0.2 * early)
         growths.append(Growth(name=name, early=early, late=late, allowed=allowed))
@@ -104,7 +129,7 @@ def measure_growth(samples: Sequence[Sample]) -> list[Growth]:
 def format_samples(samples: Sequence[Sample], *, rows: int = 20) -> Iterable[str]:
     """Show some of the samples, evenly spread."""
     names = [column.name for column in fields(Sample)]
-    yield " ".join(f"{name:>11}" for name in names)
+    yield " ".join(f"{name:>12}" for name in names)
     step = max(1, len(samples) // rows)
     for sample in (*samples[::step], samples[-1]):
-        yield " ".join(f"{getattr(sample, name):11.1f}" for name in names)
+        yield " ".join(f"{getattr(sample, name):12.1f}" for name in names)

@@ -12,7 +12,15 @@ from tests.support.paths import ROOT
 
 @pytest.mark.cost("long")
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("command", [("soak", "--minutes", "5"), ("mixed",), ("hints",)])
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("soak", "--minutes", "5"),
+        ("mixed",),
+        ("hints",),
+        ("soak", "--minutes", "5", "--pool-type", "processes"),
+    ],
+)
 def test_what_people_run_by_hand_runs(command):
     environ = {name: value for name, value in os.environ.items() if name != "DATABASE_URL"}
     done = subprocess.run(
