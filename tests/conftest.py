@@ -36,6 +36,7 @@ from tests.support.paths import ROOT
 
 pytest_plugins = [
     "tests.support.plugins.platforms",
+    "tests.support.plugins.pools",
     "tests.support.plugins.replays",
     "tests.support.plugins.tiers",
 ]

@@ -15,6 +15,7 @@ no mark           SQLite         everyday if in ``EVERYDAY``, or else ci
   repeats are in the long tier.
 - ``database(each=True)`` moves the repeats to CI, or those of a long test to the long tier.
 - A test without a database runs once, beside those on SQLite.
+- A repeat on a pool of processes runs only on PostgreSQL, in the long tier; see ``pools``.
 """
 
 from enum import StrEnum
@@ -129,6 +130,9 @@ def tier_of(item: pytest.Item, vendor: str) -> Tier | None:
     vendors, costs, is_in = _vendors_of(item), _costs_of(item), item.nodeid.startswith
     if vendor not in vendors:
         return None
+    if item.get_closest_marker("on_pool"):
+        is_wanted = vendor == "postgresql" and not item.get_closest_marker("not_on_pool")
+        return Tier.LONG if is_wanted else None
     is_on_each = any(mark.kwargs.get("each") for mark in item.iter_markers("database"))
     first = "sqlite" if "sqlite" in vendors and not costs else min(vendors, key=VENDORS.index)
     is_needed_for_sql = vendor == "postgresql" and (is_in(ABOUT_SQL) or vendors != VENDORS)

@@ -6,8 +6,10 @@ from pathlib import Path
 
 from testproject.settings import *  # noqa: F403 - a settings module
 from testproject.settings import BACKWAVE
+from tests.support.pool_types import apply_pool_type
 
 BACKWAVE = {**BACKWAVE, "MIDDLEWARE": [f"{__name__}.stopping"]}
+apply_pool_type(BACKWAVE)
 
 
 def stop_at(step):

@@ -4,6 +4,7 @@ import os
 
 from testproject.settings import DATABASES, SECRET_KEY, USE_TZ  # noqa: F401 - settings
 from tests.support.celery.mill.celery import app
+from tests.support.pool_types import apply_pool_type
 
 app.set_default()
 
@@ -19,3 +20,4 @@ BACKWAVE = {
     },
     "JOB_OPTIONS": {"celery:mill.apart": {"own_process": True}},
 }
+apply_pool_type(BACKWAVE)

@@ -11,6 +11,7 @@ import os
 from testproject.settings import *  # noqa: F403 - the shop's settings, but for what follows
 from testproject.settings import DATABASES
 from testproject.settings import INSTALLED_APPS as SHOP_APPS
+from tests.support.pool_types import apply_pool_type
 
 if "FIELD_POOL" in os.environ:
     DATABASES["default"].setdefault("OPTIONS", {})["pool"] = json.loads(os.environ["FIELD_POOL"])
@@ -30,3 +31,4 @@ BACKWAVE = {
     },
     **json.loads(os.environ.get("FIELD_BACKWAVE", "{}")),
 }
+apply_pool_type(BACKWAVE)

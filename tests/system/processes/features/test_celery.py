@@ -126,6 +126,7 @@ def test_results_that_a_pump_stores_together_stay_apart(mill):
     assert [each.result for each in results] == expected
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(mill):
     pump, gate = mill.start(slots=8, MILL_POOL="prefork"), str(mill.runner.gate)
     builds = [work.build.delay(name, gate) for name in "abcdefg"]
@@ -140,6 +141,7 @@ def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(m
     assert mill.notes.count("worker_init") == 1 or sys.platform != "linux"
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_pool_answers_ping_while_it_replaces_its_only_process(mill, conf):  # noqa: F811 - a fixture
     conf.update(broker_transport_options={"pool": "prefork"}, worker_max_tasks_per_child=3)
     mill.start(MILL_POOL="prefork", processes=1)
@@ -153,6 +155,7 @@ def test_a_pool_answers_ping_while_it_replaces_its_only_process(mill, conf):  # 
 
 @pytest.mark.cost("long")
 @pytest.mark.platform("linux")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_pool_goes_on_without_its_template(mill):
     pump = mill.start(MILL_POOL="prefork", processes=1)
     assert work.add.delay(1, 2).get(PATIENCE) == 3
@@ -164,6 +167,7 @@ def test_a_pool_goes_on_without_its_template(mill):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_in_prefork_a_task_gets_the_signal_that_terminates_it(mill):
     mill.start(MILL_POOL="prefork")
 
@@ -198,6 +202,7 @@ def assert_no_pump_has_halted(mill):
 
 @pytest.mark.cost("long")
 @pytest.mark.cost(sensitive=True)
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_not(mill):
     pump = mill.start(MILL_POOL="prefork", MILL_LEASE="4")
     frozen = work.freeze.delay(7)
@@ -214,6 +219,7 @@ def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_no
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
     pump = mill.start(MILL_POOL="prefork", processes=1)
     for result in [work.crash.delay() for _ in range(5)]:
@@ -225,6 +231,7 @@ def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_prefork_pool_is_ready_during_a_replacement_and_outlasts_failed_ones(mill, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]

@@ -3,6 +3,7 @@ from typing import Any
 
 import environ
 
+from tests.support.pool_types import apply_pool_type
 from tests.system.docs.pages import Guide
 
 _RECIPE: dict[str, Any] = {"BACKWAVE": {}}
@@ -46,6 +47,7 @@ TENANT_LIMIT_SET_CALLS = True
 TENANT_MODEL = "tenants.Tenant"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 3}}}
+apply_pool_type(BACKWAVE)
 if os.environ.get("IS_TENANT_APP"):
     TENANT_APPS = [*TENANT_APPS, "backwave_django.apps.BackwaveConfig"]
 BACKWAVE["CARRY"] = {
