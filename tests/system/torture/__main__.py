@@ -22,6 +22,7 @@ from typing import Any
 import django
 
 from tests.support.paths import ROOT
+from tests.support.pool_types import POOL_TYPE_VARIABLE
 from tests.system.released.archives import PREVIOUS_RELEASE, RELEASES, unpack
 from tests.system.torture.actors.children import die_with_parent
 
@@ -49,6 +50,12 @@ def main(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("--pooler", choices=["transaction", "session"], help="PgBouncer's mode")
     parser.add_argument("--connections", choices=["fresh", "persistent"], default="fresh")
+    parser.add_argument(
+        "--pool-type",
+        choices=["threads", "processes"],
+        default="threads",
+        help="of this release's pumps; processes are also killed at random (default: threads)",
+    )
     options = parser.parse_args(arguments)
     if options.pooler and (options.database, options.other_release) != ("postgresql", "none"):
         parser.error("--pooler needs --database postgresql --other-release none")
@@ -86,6 +93,8 @@ def _run_and_audit(options: argparse.Namespace, *, seed: int, seconds: float) ->
         TORTURE_POOLER=options.pooler or "",
         TORTURE_CONNECTIONS=options.connections,
     )
+    if options.pool_type == "processes":
+        os.environ[POOL_TYPE_VARIABLE] = options.pool_type
     # The settings name the database and are read on import. So the modules of a run can be imported
     # only after the database is known.
     databases = importlib.import_module("tests.system.torture.databases")
@@ -108,6 +117,7 @@ def _run_and_audit(options: argparse.Namespace, *, seed: int, seconds: float) ->
             enqueuers=options.enqueuers,
             operators=options.operators,
             with_faults=not options.no_faults,
+            with_job_kills=options.pool_type == "processes",
             with_restarts=bool(options.pooler) or options.connections == "persistent",
             other_pumps=_prepare_other_release(options.other_release, directory),
         )
@@ -137,6 +147,7 @@ def _prepare_other_release(release: str, directory: Path) -> Any:
     _print_line(f"half of the pumps are of {release}")
     children = importlib.import_module("tests.system.torture.actors.children")
     code, environ = unpack(release, directory=directory), dict(os.environ)
+    environ.pop(POOL_TYPE_VARIABLE, None)  # Releases up to 1.7 have only threads.
     if (code / "tests" / "torture").exists():  # where releases before 1.1 have this package
         environ["DJANGO_SETTINGS_MODULE"] = "tests.torture.settings"
     return partial(children.exec_runpumps, path=(code, ROOT), environ=environ)

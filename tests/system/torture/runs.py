@@ -32,7 +32,7 @@ from tests.system.torture.actors.operators import (
     save_schedule,
 )
 from tests.system.torture.actors.supervisor import Supervisor
-from tests.system.torture.audits import evidence, reactions
+from tests.system.torture.audits import crashes, evidence, reactions
 from tests.system.torture.audits.audit import Violation, find_violations
 from tests.system.torture.databases import Database
 from tests.system.torture.journal import Journal
@@ -61,6 +61,8 @@ class RunPlan:
     operators: int = 1
     backlog: int = 400
     with_faults: bool = True
+    #: Whether each fault comes with the kill of a job process, which may be idle.
+    with_job_kills: bool = False
     #: Whether the server and its pooler restart at least once, whatever the seed.
     with_restarts: bool = False
     max_wait_seconds: float = 60.0
@@ -174,6 +176,8 @@ class TortureRun:
         while (at := self._clock.monotonic() - began) < self._plan.seconds:
             self._supervisor.restart_and_resume(at=at)
             if self._plan.with_faults and at >= next_at:
+                if self._plan.with_job_kills:
+                    self._fault_injector.kill_job_process()
                 if self._plan.with_restarts and at > self._plan.seconds / (len(restarts) + 1):
                     self._fault_injector.inject_fault(restarts.pop().replace("_", " "), at=at)
                 else:
@@ -283,6 +287,7 @@ class TortureRun:
                 "reruns": len(collected.originals),
                 "dropped events": len(list(collected.entries_of("approval.dropped"))),
                 **reactions.count_observer_figures(collected),
+                **crashes.count_kill_figures(collected),
                 **logs.count_allowed_deadlocks(collected),
                 "pumps": len(collected.pumps),
                 "processes": sum(member.start_count for member in self._supervisor.all_members),

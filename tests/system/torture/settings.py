@@ -6,6 +6,7 @@ from typing import Any
 from testproject.settings import *  # noqa: F403 - the shop's settings, but for what follows
 from testproject.settings import DATABASES
 from testproject.settings import INSTALLED_APPS as SHOP_APPS
+from tests.support.pool_types import apply_pool_type
 
 INSTALLED_APPS = [*SHOP_APPS, "tests.system.torture"]
 
@@ -47,3 +48,4 @@ elif os.environ.get("TORTURE_POOLER") == "transaction":
     DATABASES["default"]["DISABLE_SERVER_SIDE_CURSORS"] = True
     _TOP["HINTS"] = False
 BACKWAVE = _TOP
+apply_pool_type(BACKWAVE)

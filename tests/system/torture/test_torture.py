@@ -80,6 +80,18 @@ def test_no_invariant_breaks_with_reused_connections(seed, options, need_program
     assert ("restart pooler" in done.stdout) == ("pooler" in options)
 
 
+@pytest.mark.timeout(3 * float(SECONDS) + 300)
+@pytest.mark.django_db
+@pytest.mark.cost("long", sensitive=True)
+def test_no_invariant_breaks_in_a_pool_whose_processes_are_killed(seed):
+    seconds = 3 * float(SECONDS)  # Each new worker must first start its fork server.
+    done = torture(
+        f"--seconds={seconds}", f"--seed={seed}", "--other-release=none", "--pool-type=processes"
+    )
+    assert done.returncode == 0, done.stdout
+    assert _counted(done.stdout, "killed job processes") > 0
+
+
 def _counted(printed: str, what: str) -> int:
     found = re.search(rf", {what} ([\d,]+)", printed)
     assert found is not None, printed

@@ -13,8 +13,14 @@ from django.db.models import QuerySet
 
 from backwave_django.models import Job
 from tests.system.processes.faults.networks import RemoteHost
+from tests.system.processes.job_processes import kill_job_process
 from tests.system.torture.actors.children import ForkedProcess
-from tests.system.torture.actors.loops import Random, call_unless_outage, choose_weighted
+from tests.system.torture.actors.loops import (
+    Random,
+    call_unless_outage,
+    choose_weighted,
+    random_stream,
+)
 from tests.system.torture.actors.supervisor import Member, Supervisor
 from tests.system.torture.databases import Database
 from tests.system.torture.jobs import doomed
@@ -93,6 +99,17 @@ class FaultInjector:
         if target is not None:
             self.counts[kind] = self.counts.get(kind, 0) + 1
             self._journal.write("fault", kind=kind, whom=target)
+
+    def kill_job_process(self) -> None:
+        """Kill one job process, busy or idle, of the first pump in a random order that has any."""
+        # Its own stream, because the number of processes must not change the faults that follow.
+        rng = random_stream(self._rng.getrandbits(32), "kill")
+        pumps = self._running_pumps()
+        rng.shuffle(pumps)
+        for member in pumps:
+            if member.child and (pid := kill_job_process(member.child.pid, choose=rng.choice)):
+                self._journal.write("process.killed", pid=pid)
+                return
 
     def wait_for_faults_to_end(self) -> None:
         """Wait for the helper processes that hold locks or cut the network."""

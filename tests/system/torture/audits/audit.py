@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from tests.system.torture import logs
 from tests.system.torture.audits import (
+    crashes,
     graphs,
     histories,
     overlaps,
@@ -25,6 +26,7 @@ Check = Callable[[Evidence], Iterator[tuple[str, str]]]
 
 CHECKS: tuple[Check, ...] = (
     *histories.CHECKS,
+    *crashes.CHECKS,
     *graphs.CHECKS,
     *overlaps.CHECKS,
     *promises.CHECKS,

@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Iterator
 
 from tests.system.torture.audits.evidence import Evidence
-from tests.system.torture.jobs import fatal
 
 Violations = Iterator[tuple[str, str]]
 
@@ -149,16 +148,7 @@ def check_at_most_once(evidence: Evidence) -> Violations:
                 )
 
 
-def check_only_fatal_jobs_crash(evidence: Evidence) -> Violations:
-    """Only a job that kills its process is recorded as one that crashed."""
-    for job_id, history in evidence.outcomes.items():
-        is_killer = evidence.jobs[job_id]["wire_name"] == fatal.wire_name
-        if not is_killer and any(row["kind"] == "crashed" for row in history):
-            yield "only-killers-crash", f"{job_id}: {evidence.jobs[job_id]['wire_name']}"
-
-
 CHECKS = (
-    check_only_fatal_jobs_crash,
     check_committed_jobs_exist,
     check_rolled_back_jobs_absent,
     check_jobs_match_requests,

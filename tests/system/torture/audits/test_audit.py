@@ -54,6 +54,18 @@ def test_a_requeued_job_must_wait_for_a_newer_job_in_its_line(has_waited):
     assert ("edge-settled-once" not in broken(scene)) == has_waited
 
 
+@pytest.mark.parametrize("has_started", [True, False])
+@pytest.mark.parametrize("crashes", [1, 2])
+def test_a_killed_process_explains_only_one_crash(crashes, has_started):
+    scene = EvidenceBuilder()
+    for name in map(str, range(crashes)):
+        scene.add_job(name, ("crashed", 1, "scheduled"))
+        if has_started:
+            scene.add_entry("body.started", job=name, run=1, queue="plain")
+    scene.add_entry("process.killed", pid=1)
+    assert ("only-killers-crash" in broken(scene)) == (crashes > 1)
+
+
 def test_no_check_is_left_out_by_the_spoilt_scenes():
     silent = set(CHECKS)
     for ways in corruptions.CORRUPTIONS.values():
