@@ -1,0 +1,19 @@
+"""``ctx.spend`` in the pool."""
+
+import pytest
+
+from backwave_django.monitor import database_clock
+from backwave_django.monitor.limits import read_limit_views
+from tests.system.processes.faults.pool.spending import jobs
+
+pytestmark = pytest.mark.cost("long")
+
+
+def test_each_job_of_a_process_spends_from_its_own_key_even_if_it_crashes(start_pool, finish):
+    worker = start_pool(environ={"FIELD_APPS": jobs.__package__})
+    first, second = finish(jobs.spend.enqueue("a", 30)), finish(jobs.spend.enqueue("b", 40))
+    assert first.output == second.output != worker.pid
+    assert finish(jobs.spend.enqueue("c", 50, crashes=True)).cause == "crashed"
+    keys = [f"pool.tokens:{customer}" for customer in "abc"]
+    views = read_limit_views(keys, clock=database_clock())
+    assert [views[key].debt for key in keys] == [7, 17, 27]
