@@ -23,6 +23,19 @@ TRACING = "import sentry_sdk; sentry_sdk.init(traces_sample_rate=1.0)"
 ALL_DATA = f"import sentry_sdk; sentry_sdk.init(traces_sample_rate=1.0, **{PII_OPTIONS})"
 OLD_RECIPE = "from tests.support.sentry import old_recipe; old_recipe.init()"
 TASKS = "tests.system.processes.studio.jobs"
+FETCH = """
+from urllib.parse import quote
+from urllib.request import urlopen
+import backwave_django as backwave
+
+@backwave.job("fetch", secret=["login"], retry=backwave.Retry(max_attempts=1))
+def fetch(address, login):
+    try:
+        urlopen(f"{address}/{quote(login)}?q={quote(login)}")
+    except OSError as error:
+        error.close()
+        raise OSError(f"no access to {error.url}")
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -94,11 +107,12 @@ def test_jobs_in_a_web_process_have_the_tags_of_the_project_but_not_of_a_request
     assert (event["tags"]["region"], "customer" in event["tags"]) == ("eu", False)
 
 
-def test_a_job_that_is_lost_with_its_pump_is_one_event(studio, inbox):
+def test_a_job_that_is_lost_with_its_pump_is_one_event(studio, inbox, is_on_pool):
     studio.configure(PLAIN)
     enqueue(studio, "crash_once")
     studio.run_jobs("--processes", "2")
-    assert failures(inbox) == [("crash_once", 1, "error", "JobInterrupted")]
+    error = "JobCrashed" if is_on_pool else "JobInterrupted"
+    assert failures(inbox) == [("crash_once", 1, "error", error)]
 
 
 def test_the_settings_of_the_guide_report_each_attempt(studio, inbox):
@@ -161,6 +175,7 @@ def test_attempts_and_their_queries_are_in_the_trace_of_their_enqueue(studio, in
 
 
 @pytest.mark.parametrize("init", [PLAIN, OLD_RECIPE], ids=["plain", "old recipe"])
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_celery_task_is_reported_once_and_not_for_an_error_in_throws(studio, inbox, init):
     studio.configure(PREFORK, init)
     studio.shell("tasks.flaky.delay(); tasks.expected.delay()")
@@ -169,6 +184,7 @@ def test_a_celery_task_is_reported_once_and_not_for_an_error_in_throws(studio, i
     assert inbox.events[0]["exception"]["values"][-1]["mechanism"]["type"] == "celery"
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_the_arguments_that_sentrys_celery_integration_adds_are_masked(studio, inbox):
     studio.configure(PREFORK, ALL_DATA)
     studio.shell("tasks.log_in.delay(user='ann', password='hunter' + '2')")
@@ -178,25 +194,18 @@ def test_the_arguments_that_sentrys_celery_integration_adds_are_masked(studio, i
     assert "hunter2" not in json.dumps(inbox.items)
 
 
-def test_a_secret_in_a_url_is_in_none_of_the_sdks_http_spans(studio, inbox):
+def test_a_secret_in_a_url_is_in_none_of_the_sdks_http_spans(studio, inbox, tmp_path):
+    (tmp_path / "fetcher").mkdir()
+    (tmp_path / "fetcher/jobs.py").write_text(FETCH)
     keys = f"BACKWAVE['SECRET_KEYS'] = [{Fernet.generate_key()!r}]"
-    studio.configure(ALL_DATA, keys)
+    studio.configure(ALL_DATA, keys, "INSTALLED_APPS += ['fetcher']")
     with fake_sentry_server(Inbox()) as other_dsn:  # It refuses a GET.
         address = (
             f"http://localhost:{urlsplit(other_dsn).port}"  # The SDK skips the host of its DSN.
         )
         studio.shell(
-            "from urllib.parse import quote; from urllib.request import urlopen\n"
-            "from django.core.management import call_command\n"
-            "import backwave_django as backwave\n"
-            "@backwave.job('fetch', secret=['login'], retry=backwave.Retry(max_attempts=1))\n"
-            "def fetch(login):\n"
-            "    try:\n"
-            f"        urlopen(f'{address}/{{quote(login)}}?q={{quote(login)}}')\n"
-            "    except OSError as error:\n"
-            "        error.close()\n"
-            "        raise OSError(f'no access to {error.url}')\n"
-            "fetch.enqueue('2retnuh=/+2retnuh'[::-1])\n"
+            "from django.core.management import call_command; from fetcher.jobs import fetch\n"
+            f"fetch.enqueue('{address}', '2retnuh=/+2retnuh'[::-1])\n"
             "call_command('runpumps', '--drain')"
         )
     assert [error_name(each) for each in inbox.events] == ["OSError"]

@@ -1,8 +1,14 @@
-"""Keeps a few variants of a slow test in CI."""
+"""Chooses where the variants of a slow test run."""
 
 from collections.abc import Iterable
 
 import pytest
+
+#: The values of Celery's "pool" option.
+CELERY_POOLS = [
+    "threads",
+    pytest.param("prefork", marks=pytest.mark.not_on_pool("uses Celery's prefork pool")),
+]
 
 
 def long_except(values: Iterable[object], *in_ci: object) -> list[object]:

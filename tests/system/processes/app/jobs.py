@@ -152,10 +152,10 @@ def leave_behind(ctx: backwave.JobContext = backwave.context()) -> None:
 
 @backwave.job("field.kill_process", retry=QUICK)
 def kill_process(ctx: backwave.JobContext = backwave.context()) -> None:
-    """Kill the whole process on the first attempt."""
+    """Kill the whole worker on the first attempt."""
     ledger.write(ctx, "start")
     if ctx.lease_token == 1:
-        os.kill(os.getpid(), signal.SIGKILL)
+        ledger.kill_worker()
     ledger.write(ctx, "finish")
 
 

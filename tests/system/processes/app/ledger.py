@@ -1,6 +1,7 @@
 """The ledger: a plain file to which job functions append events, and which tests read."""
 
 import os
+import signal
 import threading
 import time
 from dataclasses import dataclass
@@ -30,6 +31,12 @@ def pump_pid() -> int:
         stat = Path(f"/proc/{pid}/stat").read_text()
         pid = int(stat.rpartition(")")[2].split()[1])
     return pid
+
+
+def kill_worker() -> None:
+    """Kill the process of the calling job's pump, and the job's own if it has one."""
+    for pid in (pump_pid(), os.getpid()):
+        os.kill(pid, signal.SIGKILL)
 
 
 def now() -> float:

@@ -20,6 +20,7 @@ from tests.celery_broker.conftest import app, conf  # noqa: F401 - fixtures
 from tests.support.celery.mill import work
 from tests.support.celery.mill.work import early, grind, late, total
 from tests.support.pumps.probes import answer
+from tests.support.variants import CELERY_POOLS
 from tests.system.processes.containers import kill_container, stop_container
 from tests.system.processes.processes import signal_descendants
 
@@ -252,6 +253,7 @@ def test_a_prefork_pool_is_ready_during_a_replacement_and_outlasts_failed_ones(m
     assert [each.get(PATIENCE) for each in results] == [1, 2, 3]
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_fork_does_not_end_its_task_and_a_task_does_not_get_the_terminal(mill):
     mill.start(MILL_POOL="prefork", prefix=["sh", "-c", 'exec "$@" </dev/zero', "sh"])
     for raises in (False, True):
@@ -260,7 +262,7 @@ def test_a_fork_does_not_end_its_task_and_a_task_does_not_get_the_terminal(mill)
     assert work.listen.delay().get(PATIENCE)
 
 
-@pytest.mark.parametrize("pool", ["prefork", "threads"])
+@pytest.mark.parametrize("pool", CELERY_POOLS)
 @pytest.mark.cost("long")
 def test_a_shutdown_is_announced_while_it_waits_for_a_task(mill, pool):
     pump, result = mill.start(MILL_POOL=pool), work.build.delay("a", str(mill.runner.gate))
@@ -341,7 +343,7 @@ def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres
 
 @pytest.mark.cost("long")
 @pytest.mark.database("postgresql", "mysql")
-@pytest.mark.parametrize("pool", ["threads", "prefork"])
+@pytest.mark.parametrize("pool", CELERY_POOLS)
 def test_task_resumes_early_after_a_kill_during_the_shutdown(mill, container, pool):
     result, runner = work.sift.delay(str(mill.runner.gate)), mill.runner
     worker = mill.start(prefix=container, MILL_POOL=pool, MILL_LEASE="600")
@@ -356,7 +358,7 @@ def test_task_resumes_early_after_a_kill_during_the_shutdown(mill, container, po
 
 
 @pytest.mark.cost("long")
-@pytest.mark.parametrize("pool", ["threads", "prefork"])
+@pytest.mark.parametrize("pool", CELERY_POOLS)
 def test_task_whose_subprocess_dies_of_the_stop_signal_has_not_failed(mill, pool):
     result, worker = work.sift.delay(str(mill.runner.gate)), mill.start(MILL_POOL=pool)
     mill.runner.until(mill.runner.gate.with_suffix(".begun").exists)
@@ -369,7 +371,7 @@ def test_task_whose_subprocess_dies_of_the_stop_signal_has_not_failed(mill, pool
 
 
 @pytest.mark.cost("long")
-@pytest.mark.parametrize("pool", ["threads", "prefork"])
+@pytest.mark.parametrize("pool", CELERY_POOLS)
 def test_task_that_cannot_run_again_fails_if_its_subprocess_dies_of_the_stop_signal(mill, pool):
     result, worker = work.sift_once.delay(str(mill.runner.gate)), mill.start(MILL_POOL=pool)
     mill.runner.until(mill.runner.gate.with_suffix(".begun").exists)

@@ -11,6 +11,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.models import Job, Outcome
+from tests.support.variants import CELERY_POOLS
 from tests.system.message_brokers.brokers import Redis
 from tests.system.processes.processes import await_death, is_alive
 from tests.system.processes.studio.project import PREFORK, studio  # noqa: F401 - a fixture
@@ -89,6 +90,7 @@ def test_each_kind_of_job_sees_the_settings_and_nothing_of_other_code(studio):
 
 
 @pytest.mark.parametrize("options", [(), ("--drain",)], ids=["pool", "drain"])
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_prefork_task_inherits_what_its_process_has_set_up(studio, options):
     studio.configure(SHOP, PREFORK, AT_STARTUP)
     studio.shell("tasks.look.delay(), tasks.look.delay(), tasks.look_apart.delay()")
@@ -114,6 +116,7 @@ def test_instrumentation_does_not_turn_failed_attempts_into_successes(studio, li
     assert (Job.objects.count(), kinds) == (1, {"failed": 3, "gave_up": 1})
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_process_of_the_pool_exports_its_spans_before_it_ends(studio):
     studio.configure(
         PREFORK,
@@ -125,6 +128,7 @@ def test_a_process_of_the_pool_exports_its_spans_before_it_ends(studio):
 
 
 @pytest.mark.platform("linux")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_fork_runs_the_hooks_that_billiard_runs(studio):
     studio.configure(
         PREFORK,
@@ -136,7 +140,7 @@ def test_a_fork_runs_the_hooks_that_billiard_runs(studio):
 
 
 @pytest.mark.platform("linux")
-@pytest.mark.parametrize("pool", ["prefork", "threads"])
+@pytest.mark.parametrize("pool", CELERY_POOLS)
 def test_the_memory_limit_is_checked_after_each_task(studio, pool):
     prefork = f"{PREFORK}\nCELERY_WORKER_MAX_MEMORY_PER_CHILD = 200_000"
     studio.configure(SHOP, prefork if pool == "prefork" else "")
@@ -145,6 +149,7 @@ def test_the_memory_limit_is_checked_after_each_task(studio, pool):
     assert len(set(results(studio))) == 4
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_receivers_of_the_logging_signals_can_format_the_handlers(studio):
     studio.configure(
         PREFORK,
@@ -177,6 +182,7 @@ def rendering(studio, tmp_path):
         os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_sigkill_to_the_process_group_ends_the_pool(rendering):
     pump, pids = rendering
     os.killpg(pump.pid, signal.SIGKILL)
@@ -185,6 +191,7 @@ def test_sigkill_to_the_process_group_ends_the_pool(rendering):
     assert pump.wait() == -signal.SIGKILL
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_sigusr1_prints_the_stacks(studio, rendering):
     pump, _pids = rendering
     pump.signal(signal.SIGUSR1)
@@ -192,6 +199,7 @@ def test_sigusr1_prints_the_stacks(studio, rendering):
     assert is_alive(pump.pid)
 
 
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_sighup_lets_the_task_finish(studio, rendering):
     pump, (_task, program) = rendering
     pump.signal(signal.SIGHUP)
@@ -219,6 +227,7 @@ def test_async_jobs_share_their_connections_to_redis(studio, tmp_path, need_prog
     assert Job.objects.filter(state="succeeded").count() == 200
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_a_check_says_that_monkey_patches_are_not_supported(studio):
     assert "W080" not in studio.manage("check")
     code = (
@@ -239,6 +248,7 @@ def test_pumps_in_a_web_process_warn_of_monkey_patches(studio):
     assert studio.runner.until(lambda: "with the monkey patches of gevent" in process.log)
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_the_hints_for_an_app_without_a_namespace_lead_to_a_working_setup(studio):
     studio.configure(
         "app.namespace = None",

@@ -15,7 +15,7 @@ def ends() -> Counter[tuple[object, ...]]:
     return Counter(Job.objects.values_list("wire_name", "state", "cause", "spent"))
 
 
-def test_three_killers_beside_twelve_neighbours(runner, ledger):
+def test_three_killers_beside_twelve_neighbours(runner, ledger, is_on_pool):
     neighbours = jobs.until.enqueue_many([(str(runner.gate),)] * 12)
     # Neither process has room for all neighbours, so each killer is beside some of them.
     parent = runner.runpumps("--processes", "2", POOL_SIZE=8, LEASE_DURATION=600)
@@ -24,7 +24,7 @@ def test_three_killers_beside_twelve_neighbours(runner, ledger):
     runner.until(lambda: Job.objects.filter(state="dead_lettered").count() == 3)
     hit = set(Job.objects.filter(wire_name="field.until", lost=1).values_list("pk", flat=True))
     said = {each.explain()[-1].code for each in neighbours if each.id in hit}
-    assert said == {"lost"}
+    assert said == (set() if is_on_pool else {"lost"})
     print(Counter(each.explain()[-1].text for each in (*killers, *neighbours)))  # noqa: T201
     runner.open_gate()
     runner.until(lambda: Job.objects.filter(state="succeeded").count() == 12)

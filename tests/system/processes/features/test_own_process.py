@@ -105,7 +105,7 @@ def test_job_gets_its_own_process_after_another_has_changed_the_directory(runner
     assert set(Job.objects.values_list("state", flat=True)) == {"succeeded"}
 
 
-def test_without_a_temporary_folder_jobs_are_released_or_run_in_the_pump(runner):
+def test_without_a_temporary_folder_jobs_are_released_or_run_in_the_pump(runner, is_on_pool):
     declared, suspect = jobs.apart_and_idle.enqueue(), jobs.noop.enqueue()
     Job.objects.filter(pk=suspect.id).update(lost=1)
     start = "import tempfile, runpy; tempfile.tempdir = '/no/such'; runpy.run_module('django', "
@@ -113,11 +113,13 @@ def test_without_a_temporary_folder_jobs_are_released_or_run_in_the_pump(runner)
     process = runner.start(sys.executable, "-c", start, "runpumps", "--group", "field", "--once")
     assert process.wait() == 0
     assert "could not start a process for a job" in process.log
-    assert (declared.refresh().state, suspect.refresh().state) == ("scheduled", "succeeded")
+    assert declared.refresh().state == "scheduled"
+    assert suspect.refresh().state == ("scheduled" if is_on_pool else "succeeded")
     assert Job.objects.get(pk=declared.id).spent == 0
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("is about moving jobs off threads")
 def test_log_and_page_say_why_a_type_runs_in_separate_processes(runner, admin_client):
     url, note = "/admin/backwave/jobtype/field.overdue/change/", "separate processes for an hour"
     assert note not in admin_client.get(url).text

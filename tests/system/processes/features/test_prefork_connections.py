@@ -12,6 +12,7 @@ PROCESSES = 12
 
 @pytest.mark.cost("long")
 @pytest.mark.database("postgresql")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_an_idle_pool_has_one_connection_for_each_process_and_one_listener(studio, runner):  # noqa: F811
     studio.configure(PREFORK, f"CELERY_WORKER_CONCURRENCY = {PROCESSES}")
     pump = studio.start("runpumps")
@@ -25,6 +26,7 @@ def test_an_idle_pool_has_one_connection_for_each_process_and_one_listener(studi
 
 @pytest.mark.cost("long")
 @pytest.mark.database("postgresql")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_pool_compares_its_need_with_the_limit_of_its_role(studio):  # noqa: F811
     role = f"{connection.settings_dict['NAME']}_limited"
     studio.configure(
@@ -49,6 +51,7 @@ def test_a_pool_compares_its_need_with_the_limit_of_its_role(studio):  # noqa: F
 
 @pytest.mark.cost("long")
 @pytest.mark.database("postgresql", "sqlite")
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_the_main_process_wakes_the_pool_for_new_jobs(studio, runner):  # noqa: F811
     never = {"POLL_INTERVAL": 600, "MAX_POLL_INTERVAL": 600, "MAINTENANCE_INTERVAL": 600}
     studio.configure(PREFORK, f"BACKWAVE['GROUPS']['default'] = {never}")

@@ -66,6 +66,7 @@ def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_env
     assert seen == {"groups": ["commit", "view"], "content_type": 9001, "language": "fr"}, log
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_each_tenant_has_its_own_saved_schedules_and_a_shared_hold_is_logged(child_environ):
     seen, log = told(child_environ, "scheduling")
     assert seen == {
@@ -94,10 +95,12 @@ def test_callback_and_call_keep_the_tenant_in_which_they_were_made(child_environ
 
 
 @pytest.mark.parametrize("recipe", ["ours", "by key"])
+@pytest.mark.not_on_pool("starts no worker")
 def test_search_finds_the_jobs_of_its_tenant_whatever_else_they_carry(child_environ, recipe):
     assert told(child_environ, "searching", RECIPE=recipe)[0] == 1
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_harness_in_a_tenant_runs_each_job_where_a_pump_would(child_environ):
     seen, log = told(child_environ, "harnessed")
     ends = ("", " async", " async child", " child")
@@ -106,12 +109,14 @@ def test_harness_in_a_tenant_runs_each_job_where_a_pump_would(child_environ):
     )
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_public_row_is_not_linked_with_the_job_about_a_tenants_row(child_environ):
     expected = {"acme": [False, False, [True]], "public": [True, True, [True]]}
     assert told(child_environ, "linking")[0] == expected
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("starts no worker")
 def test_subject_that_names_a_row_in_several_tenants_selects_no_jobs(child_environ):
     seen, log = told(child_environ, "erasing")
     assert (seen["waiting"], seen["left"]) == (3, ["public"]), log
@@ -121,6 +126,7 @@ def test_subject_that_names_a_row_in_several_tenants_selects_no_jobs(child_envir
     assert seen["list"]
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_check_refuses_tables_of_jobs_in_each_tenant(child_environ):
     with pytest.raises(AssertionError, match=r"backwave\.E057"):
         manage(child_environ, "check", IS_TENANT_APP="1")
@@ -137,6 +143,7 @@ def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
     }
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_check_warns_if_jobs_carry_no_tenant(child_environ):
     assert "backwave.W021" in manage(child_environ, "check", RECIPE="none").stderr
 
@@ -149,14 +156,17 @@ def tried(environ, story):
     return json.loads(manage(environ, "shell", "-c", code).stdout.splitlines()[-1])
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_each_public_way_to_a_job_is_closed_to_another_tenant(child_environ):
     assert tried(child_environ, "reaching") == {"leaks": [], "blocked": [], "without a row": []}
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_observer_reaches_only_the_jobs_of_the_observed_tenant(child_environ):
     assert tried(child_environ, "observing") == ["acme"]
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("starts no worker")
 def test_success_in_one_tenant_leaves_out_no_job_of_another(child_environ):
     assert tried(child_environ, "recovering") == [["globex"], ["globex"]]

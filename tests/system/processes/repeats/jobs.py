@@ -1,7 +1,6 @@
 """Each job is meant to have one effect: a row with its name."""
 
 import os
-import signal
 from pathlib import Path
 
 from asgiref.sync import sync_to_async
@@ -10,6 +9,7 @@ from django.db import transaction
 import backwave_django as backwave
 from backwave_django.jobs.ids import new_id
 from testproject.shop.models import Product
+from tests.system.processes.app.ledger import kill_worker
 
 CONTEXT = backwave.context()
 #: How many effects each job type has if its worker dies just before recording its success.
@@ -22,7 +22,7 @@ def die_after_first_success(handler):
         marker = Path(os.environ["KILL_MARKERS"], f"killed-{ctx.job_id}")
         if not marker.exists():
             marker.touch()
-            os.kill(os.getpid(), signal.SIGKILL)
+            kill_worker()
         return result
 
     return middleware

@@ -25,6 +25,7 @@ def count_effects():
     "commits",
     [pytest.param(each, marks=pytest.mark.django_db(transaction=each)) for each in (False, True)],
 )
+@pytest.mark.not_on_pool("starts no worker")
 def test_harness_repeats_the_effects_of_only_the_wrong_jobs(commits):
     with Harness(run_twice=True, strict=True) as harness:
         handles = enqueue_all()

@@ -59,7 +59,7 @@ def test_running_jobs_show_where_they_are_and_keep_that_after_a_kill(runner):
     assert lease.active_at < lease.sampled_at
 
     os.kill(int(lease.log.split()[-1]), signal.SIGKILL)
-    runner.until(Outcome.objects.exists)
+    runner.until(Outcome.objects.filter(job=out_of_memory.id).exists)
     worker.kill()
     runner.start_pump(QUEUES=["other"])
     runner.until(lambda: Outcome.objects.count() == 4)

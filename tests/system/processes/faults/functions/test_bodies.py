@@ -12,7 +12,8 @@ from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.faults import jobs
 from tests.system.processes.faults.servers import fetch
-from tests.system.processes.processes import children_of
+from tests.system.processes.job_processes import find_job_processes
+from tests.system.processes.processes import children_of, is_alive
 
 WAYS = {
     "fresh": {},
@@ -42,7 +43,7 @@ def test_what_a_body_does_to_its_connection_ends_with_it(runner, ledger, assert_
 
 
 def test_bodies_that_fork_recurse_devour_and_block_signals_end_alone(
-    runner, ledger, assert_healthy
+    runner, ledger, assert_healthy, is_on_pool
 ):
     bystanders = field_jobs.until.enqueue_many([(str(runner.gate),)] * 2)
     process = runner.start_pump_and_wait(POOL_SIZE=4)
@@ -50,7 +51,9 @@ def test_bodies_that_fork_recurse_devour_and_block_signals_end_alone(
     forked = jobs.fork.enqueue()
     after(forked, "succeeded", "dead_lettered")
     assert forked.state == "succeeded"
-    assert children_of(process.pid) == [], "the child has ended with the body"
+    parents = find_job_processes(process.pid) if is_on_pool else [process]
+    assert not is_alive(forked.output)
+    assert not any(children_of(each.pid) for each in parents), "the child has ended with the body"
     assert len([entry for entry in ledger.of("finish") if entry.job_id == forked.id]) == 2
     for job, error in ((jobs.recurse, "RecursionError"), (jobs.devour, "MemoryError")):
         handle = job.enqueue()
@@ -87,7 +90,7 @@ def test_bodies_that_ignore_being_cancelled_or_timed_out_are_left_behind(
 
 @pytest.mark.cost("long")
 def test_a_body_that_kills_its_process_again_and_again_ends_as_crashed(
-    runner, ledger, assert_healthy
+    runner, ledger, assert_healthy, is_on_pool
 ):
     handle = jobs.kill_always.enqueue()
     parent = runner.start_pump_and_wait("--processes", "2", pumps=2, LEASE_DURATION=600)
@@ -95,6 +98,7 @@ def test_a_body_that_kills_its_process_again_and_again_ends_as_crashed(
     assert_healthy()
     # Whoever took the place of the dead may not have begun yet: that is no failure.
     assert runner.stop(parent) == [0]
+    losses = [] if is_on_pool else [("lapsed", "scheduled")]
     assert list(
         Outcome.objects.filter(job_id=handle.id).order_by("run").values_list("kind", "state")
-    ) == [("lapsed", "scheduled"), ("crashed", "scheduled"), ("crashed", "dead_lettered")]
+    ) == [*losses, ("crashed", "scheduled"), ("crashed", "dead_lettered")]

@@ -21,6 +21,7 @@ from tests.system.processes.app import jobs
 from tests.system.processes.containers import kill_container, stop_container
 from tests.system.processes.faults.pausing import sleep_for
 from tests.system.processes.faults.servers import fetch
+from tests.system.processes.processes import await_death
 
 SETTINGS = {
     "LEASE_DURATION": 600,
@@ -202,7 +203,7 @@ def test_silent_worker_keeps_its_job_when_the_server_loses_its_locks(
 
 @ON_SERVERS
 @pytest.mark.cost("long")
-def test_forked_process_does_not_hold_the_lock(runner, ledger, container, tmp_path):
+def test_forked_process_does_not_hold_the_lock(*, runner, ledger, container, tmp_path, is_on_pool):
     handle, worker = misbehave_during_shutdown(runner, ledger, "fork")
     runner.open_gate()
     (note,) = runner.until(lambda: list(tmp_path.glob("gate.*")))
@@ -211,11 +212,15 @@ def test_forked_process_does_not_hold_the_lock(runner, ledger, container, tmp_pa
         runner.start_pump(prefix=container, **SETTINGS)
         runner.until(lambda: handle.refresh().state == "succeeded")
     finally:
-        os.kill(int(note.suffix[1:]), signal.SIGKILL)
+        if is_on_pool:
+            await_death(int(note.suffix[1:]))
+        else:
+            os.kill(int(note.suffix[1:]), signal.SIGKILL)
 
 
 @ON_SERVERS
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("needs a job that crashes its pump's process")
 def test_crash_that_the_parent_sees_is_a_loss_even_during_a_shutdown(runner, ledger):
     _handle, worker = misbehave_during_shutdown(runner, ledger, "segfault", "--processes", "2")
     runner.open_gate()

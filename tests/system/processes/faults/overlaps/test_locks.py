@@ -17,6 +17,7 @@ from tests.system.processes.faults.proxies import DatabaseProxy
 from tests.system.processes.processes import signal_descendants
 
 
+@pytest.mark.not_on_pool("is about a thread that outlives its timeout")
 def test_timed_out_job_holds_its_limit_until_its_function_ends(runner, ledger):
     gate = str(runner.gate)
     first, second = jobs.alone.options(timeout=1).enqueue(gate), jobs.alone.enqueue(gate)
@@ -46,6 +47,7 @@ def test_timeout_counts_even_if_the_worker_ends_before_the_function(runner, ledg
 
 
 @pytest.mark.cost("long", sensitive=True)
+@pytest.mark.not_on_pool("is about a thread that outlives its timeout")
 def test_worker_lets_go_after_a_lease_duration_and_names_own_process(runner):
     handle = jobs.alone.options(timeout=1).enqueue(str(runner.gate))
     worker = runner.runpumps(LEASE_DURATION=7)
@@ -106,7 +108,7 @@ def test_worker_whose_proxy_ends_first_keeps_its_exclusive_job(runner, ledger, d
         ),
     ],
 )
-def test_web_process_keeps_its_leases_during_its_last_request(runner, ledger, command):
+def test_web_process_keeps_its_leases_during_its_last_request(runner, ledger, command, is_on_pool):
     handles = [kind.enqueue(str(runner.gate)) for kind in (jobs.alone, jobs.free, pay)]
     port, environ = free_port(), {"FIELD_SETTINGS": json.dumps({"SHUTDOWN_TIMEOUT": 0})}
     arguments = command.format(port=port, module="tests.system.processes.app.web").split()
@@ -118,6 +120,8 @@ def test_web_process_keeps_its_leases_during_its_last_request(runner, ledger, co
     sleep_for(4.5)  # By now, a worker of its own would have given up on its pumps.
     runner.open_gate()
     runner.until(Pump.objects.exclude(stopped_at=None).exists)
-    assert [handle.refresh().state for handle in handles] == ["succeeded"] * 3
+    # A pool has killed the jobs at the end of their grace.
+    states = ["scheduled", "scheduled", "dead_lettered"] if is_on_pool else ["succeeded"] * 3
+    assert [handle.refresh().state for handle in handles] == states
     signal_descendants(server.pid, signal.SIGKILL)
     server.kill()

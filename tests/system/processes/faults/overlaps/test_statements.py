@@ -84,6 +84,7 @@ def test_statements_of_a_killed_worker_end(runner, setup):
 
 @ON_POSTGRESQL
 @LONG
+@pytest.mark.not_on_pool("starts no worker")
 def test_check_says_what_to_set_behind_a_pooler(runner, behind_pooler):
     check = runner.manage("check", "--database=default", environ=behind_pooler("transaction"))
     assert (check.wait(), "backwave.I096" in check.log) == (0, True)
@@ -91,6 +92,7 @@ def test_check_says_what_to_set_behind_a_pooler(runner, behind_pooler):
 
 @ON_POSTGRESQL
 @pytest.mark.parametrize("mode", [pytest.param("transaction", marks=LONG), "session"])
+@pytest.mark.not_on_pool("starts no worker")
 def test_deploy_check_names_the_safe_version_of_pgbouncer(runner, behind_pooler, mode):
     environ = behind_pooler(mode)
     check = runner.manage(

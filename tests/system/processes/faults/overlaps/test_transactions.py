@@ -27,19 +27,25 @@ def names():
     ],
     ids=["job", "step", "checkpoint"],
 )
-def test_atomic_block_loses_its_locks_and_commits_nothing(runner, ledger, tmp_path, job):
+def test_atomic_block_loses_its_locks_and_commits_nothing(
+    *, runner, ledger, tmp_path, job, is_on_pool
+):
     Group.objects.create(name="before")
     handle = job.options(timeout=1).enqueue(str(tmp_path / "go"))
-    runner.start_pump()
+    worker = runner.start_pump()
     runner.until(lambda: ledger.of("cancelled") and handle.refresh().cause == "timed_out")
     runner.until(lambda: connection.vendor == "sqlite" or is_row_free())
-    (tmp_path / "go").touch()
-    runner.until(lambda: ledger.of("cleanup" if job is jobs.atomic_hang else "ended"))
+    if is_on_pool:
+        runner.until(lambda: "its process was killed" in worker.log)
+    else:
+        (tmp_path / "go").touch()
+        runner.until(lambda: ledger.of("cleanup" if job is jobs.atomic_hang else "ended"))
     assert not ledger.of("compensated")  # The job's retry may have succeeded by now.
     assert names() == ["before"]
 
 
 @pytest.mark.database("postgresql", "mysql")
+@pytest.mark.not_on_pool("is about a thread that outlives its timeout")
 def test_jobs_own_transaction_is_named_but_not_ended(runner, tmp_path):
     Group.objects.create(name="before")
     handle = jobs.transaction_hang.options(timeout=1).enqueue(str(tmp_path / "go"))

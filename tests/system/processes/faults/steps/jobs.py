@@ -1,8 +1,5 @@
 """Jobs with an atomic step that writes a row, enqueues a job and queues a mail."""
 
-import os
-import signal
-
 from django.contrib.auth.models import Group
 from django.core.mail import EmailMessage
 from django.db import connection, transaction
@@ -13,10 +10,6 @@ from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.app import ledger
 
 
-def die():
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
 def book(dies, result):
     ctx = backwave.current()
     ledger.write(ctx, "book")
@@ -24,9 +17,9 @@ def book(dies, result):
     field_jobs.noop.options(queue="unserved").enqueue()
     EmailBackend(queue="unserved").send_messages([EmailMessage("Booked", to=["ada@example.com"])])
     if ctx.lease_token == 1 and dies == "before the commit":
-        connection.commit = die  # The step's result is saved by then.
+        connection.commit = ledger.kill_worker  # The step's result is saved by then.
     if ctx.lease_token == 1 and dies == "after the commit":
-        transaction.on_commit(die)
+        transaction.on_commit(ledger.kill_worker)
     return result.upper()
 
 
