@@ -5,6 +5,7 @@ import signal
 import socket
 import sys
 from collections import Counter
+from itertools import groupby
 
 import psutil
 import pytest
@@ -60,7 +61,7 @@ def mill(runner, tmp_path):
     return Mill(runner, tmp_path / "book")
 
 
-def test_a_pump_is_a_worker(mill, database_vendor):
+def test_a_pump_is_a_worker(mill, database_vendor, is_on_pool):
     pump, gate, until = mill.start(slots=8), str(mill.runner.gate), mill.runner.until
     # On SQLite, an open transaction keeps the pump from writing.
     running = grind.delay(gate, atomic=database_vendor != "sqlite")
@@ -76,8 +77,11 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert [(key, state) for key, (state, _) in found.items()] == [(running.id, "active")]
     assert inspect.query_task(["unknown"]) == {name: {}}
     stats = inspect.stats()[name]
-    assert (stats["pid"], stats["pool"]["max-concurrency"]) == (pump.pid, 8)
-    assert stats["uptime"] >= 0
+    assert (stats["pid"], stats["pool"]["max-concurrency"], stats["uptime"] >= 0) == (
+        pump.pid,
+        8,
+        True,
+    )
     assert "mill.grind" in inspect.registered()[name]
 
     soft, hard = (
@@ -95,7 +99,9 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     pump.terminate()
     assert pump.wait() == 0
     assert mill.notes[:4] == ["worker_init", "boot step", "worker_process_init", "worker_ready"]
-    assert mill.notes[-3:] == ["worker_shutting_down", "worker_process_shutdown", "worker_shutdown"]
+    # Each process of a pool announces its own shutdown.
+    notes = [note for note, _ in groupby(mill.notes)] if is_on_pool else mill.notes
+    assert notes[-3:] == ["worker_shutting_down", "worker_process_shutdown", "worker_shutdown"]
     assert (mill.notes.count("worker_ready"), work.app.control.ping()) == (1, [])
 
 

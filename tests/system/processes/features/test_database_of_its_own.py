@@ -51,6 +51,7 @@ def manage(runner, tmp_path):
     return run
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(manage):
     manage("shell", "-c", ENQUEUE)
     assert set(Job.objects.values_list("unique_key", flat=True)) == {
@@ -82,6 +83,7 @@ assert "in a transaction on the database 'default'" in line, line
 """
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_an_enqueue_in_a_transaction_of_another_database_is_warned_of_once(manage):
     manage("shell", "-c", WARN)
 
@@ -99,6 +101,7 @@ def test_pumps_and_commands_use_the_jobs_database(manage):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("starts no worker")
 def test_staff_use_every_page_of_the_admin(manage):
     Incident()
     shown = (
@@ -125,6 +128,7 @@ with Harness(raises=False) as harness:
 """
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_step_in_a_transaction_on_another_database_is_refused(manage):
     manage("shell", "-c", WAIT_IN_TRANSACTION)
     assert "a transaction is open on 'default'" in Outcome.objects.get().message
@@ -148,6 +152,7 @@ with Harness() as harness:
 """
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_checkpoint_or_atomic_job_that_writes_to_another_database_is_logged(manage):
     log = manage("shell", "-c", WRITE_IN_CHECKPOINT)
     assert "a checkpoint wrote to the database 'default'" in log

@@ -96,14 +96,19 @@ def test_breakpoint_reads_the_terminal_before_and_after_a_reload(runpumps, save)
 @pytest.mark.cost("long")
 @pytest.mark.parametrize("options", ["", "--reload"])
 @pytest.mark.parametrize(("timeout", "then", "code"), [(300, CTRL_C, 130), (2, "", 4)])
-def test_ctrl_c_at_a_prompt_leaves_the_terminal_usable(runpumps, options, timeout, then, code):
+def test_ctrl_c_at_a_prompt_leaves_the_terminal_usable(
+    *, runpumps, options, timeout, then, code, is_on_pool
+):
     jobs.stop.enqueue("tea")
     terminal = runpumps(*options.split(), SHUTDOWN_TIMEOUT=timeout)
     terminal.read_until("(Pdb) ")
     terminal.type(CTRL_C)
     terminal.read_until("press Ctrl-C again")
     terminal.type(then)
-    assert terminal.wait() == code
+    # A pool kills the job in time, so that no function is left running.
+    assert terminal.wait() == (0 if is_on_pool and not then else code)
+    if is_on_pool and then:  # A forced exit does not wait for the fork server.
+        until(lambda: not terminal.processes())
     assert (terminal.is_usable, terminal.processes()) == (True, [])
 
 

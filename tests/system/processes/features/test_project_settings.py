@@ -50,6 +50,7 @@ def test_each_line_goes_once_to_the_handler_of_the_project(manage, disable):
     assert lines == [{"logger": "backwave.job", "job": job_id}]
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_default_for_primary_keys_needs_no_migration(manage):
     settings = "DEFAULT_AUTO_FIELD = 'django.db.models.AutoField'"
     manage(settings, "makemigrations", "backwave", "--check", "--dry-run")

@@ -7,6 +7,11 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.cost("long")
 
+APPLY_POOL_TYPE = """
+from tests.support.pool_types import apply_pool_type
+apply_pool_type(BACKWAVE)
+"""
+
 
 @pytest.fixture
 def server():
@@ -17,7 +22,10 @@ def server():
 @pytest.fixture
 def project(server, postgres_server, tmp_path):
     url = postgres_server.create_database(tmp_path.name)
-    return RecipeProject(tmp_path, database_url=url, server=server)
+    project = RecipeProject(tmp_path, database_url=url, server=server)
+    with (tmp_path / "settings.py").open("a") as settings:
+        settings.write(APPLY_POOL_TYPE)
+    return project
 
 
 def test_webhooks_arrive_in_order_through_an_error_and_a_kill(project, server):

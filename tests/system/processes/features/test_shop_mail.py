@@ -14,7 +14,11 @@ pytestmark = pytest.mark.cost("long")
 def test_admins_hear_that_mail_waits_and_a_new_pump_sends_it(child_environ):
     def manage(*arguments):
         command = [sys.executable, "-m", "django", *arguments]
-        environ = {**child_environ, "SHOP_ADMINS": "ops@example.com"}
+        environ = {
+            **child_environ,
+            "DJANGO_SETTINGS_MODULE": "tests.system.processes.shop_settings",
+            "SHOP_ADMINS": "ops@example.com",
+        }
         done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
         assert "Traceback" not in done.stderr
         files = Path(environ["SHOP_VAR_DIR"]).glob("mails/*")

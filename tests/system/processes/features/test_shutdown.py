@@ -35,15 +35,19 @@ def test_a_deploy_lets_running_jobs_finish_and_begins_none(runner, ledger, signu
     assert {entry.attempt for entry in ledger.entries()} == {1}
 
 
-def test_a_job_that_outlives_the_grace_is_free_at_once(runner, ledger):
+def test_a_job_that_outlives_the_grace_is_free_at_once(runner, ledger, is_on_pool):
     handle = jobs.stubborn.enqueue()
-    process = runner.runpumps(SHUTDOWN_TIMEOUT=1)
+    # A pool needs a second to kill the job, and then leaves nothing running.
+    process = runner.runpumps(SHUTDOWN_TIMEOUT=4 if is_on_pool else 1)
     runner.until(lambda: ledger.of("start"))
     process.terminate()
-    assert process.wait() == 4
+    assert process.wait() == (0 if is_on_pool else 4)
     job = Job.objects.get(pk=handle.id)
     assert (job.state, job.spent) == ("scheduled", 0)
-    assert f"they will run again: field.stubborn {handle.id}" in process.log
+    if is_on_pool:
+        assert f"{handle.id} (field.stubborn) was released" in process.log
+    else:
+        assert f"they will run again: field.stubborn {handle.id}" in process.log
 
 
 def test_a_job_that_deploys_keep_interrupting_backs_off_and_ends(runner, ledger):

@@ -249,6 +249,7 @@ def test_children_that_stop_or_die_are_replaced_and_three_deaths_raise_an_alert(
 
 @pytest.mark.cost("long")
 @pytest.mark.cost(sensitive=True)
+@pytest.mark.not_on_pool("needs a job that holds its pump's GIL")
 def test_frozen_child_is_replaced_and_its_job_runs_again(runner):
     handle = jobs.freeze.enqueue()
     parent = runner.runpumps("--max-memory", "9GB", LEASE_DURATION=5)
@@ -257,6 +258,7 @@ def test_frozen_child_is_replaced_and_its_job_runs_again(runner):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("needs a job that holds its pump's GIL")
 def test_frozen_child_does_not_hold_up_the_shutdown(runner, ledger):
     jobs.freeze.enqueue()
     parent = runner.runpumps("--max-memory", "9GB", LEASE_DURATION=600, SHUTDOWN_TIMEOUT=0)
@@ -267,6 +269,7 @@ def test_frozen_child_does_not_hold_up_the_shutdown(runner, ledger):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("needs a job that makes its pump's process grow")
 def test_large_process_finishes_its_jobs_and_is_replaced(runner, ledger):
     long = jobs.until.enqueue(str(runner.gate))
     parent = runner.runpumps("--max-memory", " 0.3 GiB", SHUTDOWN_TIMEOUT=0, **QUICK)

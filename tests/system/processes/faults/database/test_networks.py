@@ -30,6 +30,7 @@ def host(own_server, postgres_server):
         yield host
 
 
+@pytest.mark.not_on_pool("starts no worker")
 def test_notifications_arrive_soon_after_the_link_is_back(host, runner, own_server):
     listener = runner.start(
         *host.prefix,

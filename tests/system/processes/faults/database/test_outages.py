@@ -214,6 +214,7 @@ def test_a_process_is_replaced_however_long_the_outage_lasts(runner, own_server)
 
 @pytest.mark.cost("long")
 @pytest.mark.database("postgresql", "mysql")
+@pytest.mark.not_on_pool("starts no worker")
 def test_the_health_view_answers_while_the_database_is_silent(runner, proxy):
     script = (
         "from django.test import RequestFactory; from backwave_django import views;"

@@ -229,6 +229,7 @@ def test_pumps_use_their_sessions_behind_session_mode_or_say_why_not(
 
 
 @pytest.mark.parametrize("in_turn", [0, 1])
+@pytest.mark.not_on_pool("starts no worker")
 def test_two_clients_that_have_a_session_each_notice_transaction_mode(start_pooler, in_turn):  # noqa: F811 - a fixture
     pooler = start_pooler(settings=f"server_round_robin = {in_turn}")  # noqa: F811 - a fixture
     connect = partial(psycopg.connect, pooler.url, autocommit=True, prepare_threshold=None)

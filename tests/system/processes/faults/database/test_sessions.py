@@ -47,8 +47,10 @@ WAYS = {
 
 @pytest.mark.parametrize("way", list(WAYS))
 @pytest.mark.cost("long")
-def test_sessions_stay_within_the_documented_number(runner, assert_healthy, way):
+def test_sessions_stay_within_the_documented_number(runner, assert_healthy, way, is_on_pool):
     database, dials, maximum, idle = WAYS[way]
+    if is_on_pool and database is POOL:
+        maximum += POOL_SIZE  # Django's pool bounds only the worker's own process.
     process = runner.start_pump_and_wait(
         database=database, environ=NAMED, POOL_SIZE=POOL_SIZE, **dials
     )

@@ -108,6 +108,7 @@ def test_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
 # On SQLite, the pump's thread may hold the only write lock at that moment.
 @pytest.mark.database("postgresql", "mysql")
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("needs a job that holds its pump's GIL")
 def test_a_body_that_holds_the_interpreter_past_the_lease_is_fenced(runner, ledger, assert_healthy):
     pumps = [runner.start_pump_and_wait(), runner.start_pump_and_wait()]
     handle = jobs.seize_interpreter.enqueue(3 * LEASE)

@@ -184,6 +184,7 @@ def test_worker_that_holds_the_gil_keeps_its_job(runner, ledger, container):
 @pytest.mark.database("postgresql")
 @pytest.mark.cost("long")
 @pytest.mark.parametrize("fault", ["restart", "crashed session"])
+@pytest.mark.not_on_pool("needs a job that holds its pump's GIL")
 def test_silent_worker_keeps_its_job_when_the_server_loses_its_locks(
     runner, ledger, own_server, fault
 ):

@@ -21,6 +21,7 @@ multiprocessing.set_start_method("spawn")
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("imitates a system on which jobs get no processes")
 def test_pumps_need_neither_alarms_nor_forks(runner, ledger, assert_healthy, tmp_path):
     (tmp_path / "sitecustomize.py").write_text(WITHOUT)
     path = f"{tmp_path}:{runner.environ['PYTHONPATH']}"
