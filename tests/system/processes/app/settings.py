@@ -7,11 +7,18 @@ Django's connection pool.
 
 import json
 import os
+import threading
+import time
 
 from testproject.settings import *  # noqa: F403 - the shop's settings, but for what follows
 from testproject.settings import DATABASES
 from testproject.settings import INSTALLED_APPS as SHOP_APPS
 from tests.support.pool_types import apply_pool_type
+
+if "faketime" in os.environ.get("LD_PRELOAD", ""):
+    # While libfaketime 0.9.10 spares the monotonic clock, each sleep fails with EINVAL.
+    # ``Popen.wait`` sleeps when a worker waits for its fork server.
+    time.sleep = threading.Event().wait  # noqa: TID251 - replaced, not called
 
 if "FIELD_POOL" in os.environ:
     DATABASES["default"].setdefault("OPTIONS", {})["pool"] = json.loads(os.environ["FIELD_POOL"])
