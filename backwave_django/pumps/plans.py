@@ -82,7 +82,7 @@ def adapt_plan_to_debugger(plan: NodePlan) -> NodePlan:
         raise ConfigurationError(
             "--pdb runs one job at a time, so it cannot run several groups.", "Pass one --group."
         )
-    group = replace(plan.groups[0], pumps=1, pool_size=1)
+    group = replace(plan.groups[0], pumps=1, pool_size=1, pool_type="threads")
     return structs.replace(plan, groups=(group,), is_debugging=True)
 
 

@@ -38,6 +38,14 @@ def reports_to_sentry() -> bool:
     return has_sentry() and get_config().sentry.enabled
 
 
+def list_active_libraries() -> list[str]:
+    """Return which of Sentry and OpenTelemetry this process has set up."""
+    from backwave_django.telemetry import opentelemetry  # noqa: PLC0415
+
+    is_active = {"Sentry": has_sentry(), "OpenTelemetry": opentelemetry.get_tracer() is not None}
+    return [name for name in is_active if is_active[name]]
+
+
 def insert_in_producer_span(jobs: Sequence[NewJob], insert: Insert) -> tuple[EnqueueResult, ...]:
     """Call ``insert(jobs)`` in a span and return its result.
 

@@ -19,7 +19,8 @@ from typing import IO, Any, Final
 from django.conf import settings
 from django.db import connections
 
-from backwave_django.logs import SafeLogger
+from backwave_django import telemetry
+from backwave_django.logs import SafeLogger, warn_once
 from backwave_django.pumps.own_process.protocol import Channel, wait_until_readable
 
 logger = SafeLogger("backwave.job")
@@ -73,8 +74,16 @@ class JobProcess:
         if pool_settings is None or not ready.get("can_be_reused"):
             return True
         self.channel.send(join_pool=pool_settings)
-        self.is_reusable = self._wait_for_message("joined", should_give_up) is not None
-        return self.is_reusable
+        if (joined := self._wait_for_message("joined", should_give_up)) is None:
+            return False
+        for library in set(telemetry.list_active_libraries()) - set(joined.get("telemetry", ())):
+            warn_once(
+                "%s is set up in the worker, but not in the processes of its pool, so it misses "
+                "what jobs do there: set it up in your settings rather than in wsgi.py or asgi.py",
+                library,
+            )
+        self.is_reusable = True
+        return True
 
     def _wait_for_message(
         self, key: str, should_give_up: Callable[[], object]
@@ -152,6 +161,9 @@ class JobProcess:
 
     def close(self) -> None:
         """Kill the process if it still runs, and close its files."""
+        if self.is_exit_overdue and self.is_alive():
+            message = "killing a process of the pool, which did not finish its cleanup in %d s"
+            logger.warning(message, _EXIT_TIMEOUT_SECONDS)
         self.kill()
         for file in (self._control_socket, self._job_socket, self.trace):
             file.close()

@@ -18,6 +18,7 @@ from backwave_django.pumps.attempts.assignment import STILL_WAITING, Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.own_process.deaths import ProcessDeath
 from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET, RelayedEvidence
+from backwave_django.pumps.own_process.imports import files_imported_by_pools
 from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
 from backwave_django.pumps.own_process.protocol import decode_end_event
 from backwave_django.pumps.own_process.stopping import ProcessStopper
@@ -30,6 +31,8 @@ logger = SafeLogger("backwave.job")
 
 #: A finished job's outcome goes to the pump at least this long before its timeout.
 _TIMEOUT_MARGIN_SECONDS: Final = 0.75
+#: How long a pool's process may outlast its job's timeout. After 5 s, the retry could start.
+_EXIT_AFTER_TIMEOUT_SECONDS: Final = 4.0
 #: If a job ends sooner, nobody needs to tell the pump of its start, or to follow its log.
 _SHORT_JOB_SECONDS: Final = 0.05
 #: An idle process that takes longer to begin a job is frozen.
@@ -183,6 +186,9 @@ class AttemptWatcher:
             return True
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True
+        if self._assignment.is_pooled and self._assignment.signals.timed_out:
+            # The timeout stands anyway, and the process may still hold telemetry of earlier jobs.
+            return self._stopper.seconds_until_timeout() <= -_EXIT_AFTER_TIMEOUT_SECONDS
         return self._stopper.seconds_until_timeout() <= _TIMEOUT_MARGIN_SECONDS
 
     def _handle_child_messages(self) -> None:
@@ -224,6 +230,8 @@ class AttemptWatcher:
             self._announce_start()
             self._job_channel.send(permit=self._assignment.permit.fetch())
             self._stopper.restart_timeout()
+        elif "imported" in message:
+            files_imported_by_pools.update(message["imported"])
         elif "hint" in message:
             hub.publish(Hint(*message["hint"]))
         elif "settle" in message:

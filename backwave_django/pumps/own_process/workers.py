@@ -16,6 +16,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from backwave_django import telemetry
 from backwave_django.conf import GroupSettings, get_config
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
@@ -30,6 +31,7 @@ from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import get_process_identity, memory_bytes
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import ProcessLog
+from backwave_django.pumps.own_process.imports import ImportTracker
 from backwave_django.pumps.own_process.memory_limit import lift_memory_limit_on_error, limit_memory
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.own_process.relay import AttemptLink, Relay
@@ -62,6 +64,7 @@ class ProcessWorker:
         self._clock = SystemClock()
         self._progress = ProgressBuffer()
         self._relay = Relay()
+        self._imports: ImportTracker | None = None
         #: A fork sends no hints, as it may have inherited the channel's lock while it was held.
         self._pid = os.getpid()
 
@@ -79,16 +82,15 @@ class ProcessWorker:
     def run_jobs_of_pool(self, settings: dict[str, Any]) -> None:
         """Run one job after another until the pump closes the channel, and then clean up."""
         hub.subscribe(self._forward_hint)
-        if get_config().services is not None:
-            services.registry()  # This must not count towards the first job's timeout.
         group = get_config().group(settings["group"])
         sessions = SessionPools(group.connections)
         pump = pump_info(group, get_process_identity(), now=self._clock.now())
         attempt_logger = _PooledAttemptLogger(replace(pump, id=UUID(settings["pump_id"])))
         attempts = self._set_up(group, sessions, attempt_logger=attempt_logger)
         run_job = partial(self._run_job, attempts, max_memory=settings["max_memory"])
+        self._imports = ImportTracker()
         stop_handlers = {each: signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGINT)}
-        self._channel.send(joined=True)
+        self._channel.send(joined=True, telemetry=telemetry.list_active_libraries())
         while not self._channel.closed:
             messages = self._channel.wait_for_messages(seconds=_IDLE_CHECK_SECONDS)
             # Whatever precedes a job was meant for the previous one.
@@ -124,12 +126,17 @@ class ProcessWorker:
     ) -> AttemptRunner:
         """Prepare this thread for attempts, and return their runner."""
         config = get_config()
+        # In a group of threads, the project may not expect its setup to run in further processes.
+        if group.uses_processes and config.services is not None:
+            services.registry()
         attempts = build_attempt_runner(
             group,
             config=config,
             clock=self._clock,
             progress=self._progress,
-            connections=AttemptConnections(sessions),
+            connections=AttemptConnections(
+                sessions, slots=group.pool_size * group.pumps if group.uses_processes else 1
+            ),
             environment=self._environment,
             error_tracker=SentryTracker(),
             middleware=(*outer_middleware, *load_middleware(config.middleware)),
@@ -165,6 +172,8 @@ class ProcessWorker:
             signal.alarm(0)  # An alarm that the job has left would hit the next one.
             flush_output()
             ProcessLog.current = None
+            if self._imports and (files := self._imports.list_new_files()):
+                self._channel.send(imported=files)
             link.end(event, is_last=_has_outgrown(max_memory))
 
 

@@ -42,6 +42,10 @@ class Inbox:
         get = self._events.popleft
         return [get() for _ in range(len(self._events))]
 
+    def peek(self) -> list[Event]:
+        """Return all events without removing them. Safe from any thread."""
+        return list(self._events)
+
     def wait(self, *, seconds: float) -> list[Event]:
         """Wait for an event, and return all queued events.
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 from typing import Final
+from uuid import UUID
 
 from backwave_django.core.driver import commands as c
+from backwave_django.core.driver.events import AttemptEnded
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.pump.state import PumpState
@@ -29,7 +31,7 @@ def log_unfinished_jobs(pump: PumpState) -> None:
         else:
             fate = _describe_unfinished_job_fate(assignment, now=pump.clock.now())
         jobs_by_consequence.setdefault(fate, []).append(name)
-    for job_id in pump.driver.unrecorded_job_ids if pump.driver is not None else ():
+    for job_id in _list_unrecorded_job_ids(pump):
         if job_id not in running:
             jobs_by_consequence.setdefault(_MAY_RUN_AGAIN_MESSAGE, []).append(str(job_id))
     for consequence, names in jobs_by_consequence.items():
@@ -39,6 +41,16 @@ def log_unfinished_jobs(pump: PumpState) -> None:
         more = f" and {omitted} more" if omitted > 0 else ""
         message = "%s: stopped without the results of %s; %s: %s%s"
         logger.warning(message, pump.name, count, consequence, listed, more)
+
+
+def _list_unrecorded_job_ids(pump: PumpState) -> list[UUID]:
+    job_ids = list(pump.driver.unrecorded_job_ids) if pump.driver is not None else []
+    if pump.driver is not None and not pump.driver.has_stopped:
+        # The pump is stuck in a database call, so it has not heard of the jobs that ended since.
+        ends = [event for event in pump.inbox.peek() if isinstance(event, AttemptEnded)]
+        jobs = [pump.assignments.find_recently_ended_job(end.lease_id) for end in ends]
+        job_ids += [job.job_id for job in jobs if job is not None and job.job_id not in job_ids]
+    return job_ids
 
 
 def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> str:  # noqa: PLR0911 - one case each

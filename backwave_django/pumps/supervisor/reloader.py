@@ -29,6 +29,7 @@ from backwave_django.pumps.node.shutdown import (
     exit_code_for_signal,
 )
 from backwave_django.pumps.node.terminal import restore_terminal_modes
+from backwave_django.pumps.own_process.imports import files_imported_by_pools
 from backwave_django.pumps.pump.dead_pumps import recover_jobs_of_dead_process
 from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
 
@@ -73,6 +74,10 @@ def watch_files(on_change: Callable[[str], None]) -> None:
     """
 
     class Watcher(StatReloader):
+        def snapshot_files(self) -> Iterator[tuple[Path, float]]:
+            self.extra_files.update(map(Path, files_imported_by_pools.copy()))
+            return super().snapshot_files()
+
         def notify_file_changed(self, path: object) -> None:
             # Django reloads templates and translations without a restart.
             if not any(

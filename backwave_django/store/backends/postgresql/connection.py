@@ -176,11 +176,17 @@ class PostgresPumpConnection(PumpConnection):
         if self._in_transaction or self.needs_transaction() or not psycopg.Pipeline.is_supported():
             return super().fetch_all(*queries)
         # The server runs all statements of this pipeline as one transaction.
-        with self._ensure_cursor().connection.pipeline():
-            cursors = [
-                self._run_statement(*query, place=position)
-                for position, query in enumerate(queries)
-            ]
+        try:
+            with self._ensure_cursor().connection.pipeline():
+                cursors = [
+                    self._run_statement(*query, place=position)
+                    for position, query in enumerate(queries)
+                ]
+        except psycopg.OperationalError as error:
+            # After a timeout, leaving the pipeline fails too, with a message that hides the cause.
+            if isinstance(error.__context__, ServerResponseTimeout):
+                raise error.__context__ from None
+            raise
         return [
             self.values.rows(statement, cursor)
             for cursor, (statement, _) in zip(cursors, queries, strict=True)

@@ -179,7 +179,7 @@ def test_every_duty_goes_on_after_the_tables_were_locked(
 
 @pytest.mark.cost("long")
 def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(
-    runner, ledger, own_server
+    runner, ledger, own_server, is_on_pool
 ):
     running = field_jobs.stubborn.enqueue()
     ended = field_jobs.until.enqueue(str(runner.gate))
@@ -195,7 +195,9 @@ def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(
         assert process.wait(seconds=2 + 5) == 4
     finally:
         own_server.resume()
-    cut_off, unrecorded = [e for e in process.log.splitlines() if "they will run again" in e]
+    lines = [e for e in process.log.splitlines() if "they will run again" in e]
+    # If the pool has killed the running job in time, both jobs are merely unrecorded.
+    cut_off, unrecorded = (lines[0], lines[-1]) if is_on_pool else lines
     assert str(running.id) in cut_off
     assert str(ended.id) in unrecorded
 

@@ -97,7 +97,7 @@ def url(own_server):
 
 
 def test_a_server_that_refuses_more_sessions_only_makes_bodies_wait(
-    runner, ledger, assert_healthy, url
+    runner, ledger, assert_healthy, url, is_on_pool
 ):
     process = runner.start_pump_and_wait(environ={"DATABASE_URL": url}, POOL_SIZE=8)
     until(lambda: "backwave:hints" in kinds_of_sessions())
@@ -106,7 +106,8 @@ def test_a_server_that_refuses_more_sessions_only_makes_bodies_wait(
     assert_healthy()
     assert runner.stop(process) == [0]
     assert set(Outcome.objects.values_list("kind", flat=True)) == {"succeeded"}
-    assert process.log.count("allow 8 for this process") == 1
+    # Each process that is refused warns once.
+    assert 1 <= process.log.count("allow 8 for this process") <= (8 if is_on_pool else 1)
 
 
 @pytest.mark.cost("long")

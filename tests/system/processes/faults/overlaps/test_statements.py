@@ -207,6 +207,7 @@ def test_unanswered_cancellation_does_not_keep_a_jobs_locks(
 
 @ON_POSTGRESQL
 @LONG
+@pytest.mark.not_on_pool("a kill drops its cancel request, which crashes PgBouncer before 1.21")
 def test_pooler_survives_a_server_that_stalls_around_a_timeout(runner, database_url, behind_pooler):
     with DatabaseProxy(database_url) as proxy:
         url = behind_pooler("transaction", url=proxy.url)["DATABASE_URL"]

@@ -42,7 +42,22 @@ def register_services(registry):
     if is_in_pool and Path(os.environ["POOL_FOLDER"], "broken").exists():
         raise ConnectionError
     closed = Path(os.environ["POOL_FOLDER"], f"{os.getpid()}.closed")
-    registry.register_value(int, 1, on_registry_close=closed.touch)
+    STATE.append("set up")
+    if "POOL_WORKER_HAS_SENTRY" in os.environ and not is_in_pool:
+        import sentry_sdk  # noqa: PLC0415 - as in a wsgi.py
+
+        sentry_sdk.init(dsn="", default_integrations=False)
+
+    def close():
+        sleep_for(float(os.environ.get("POOL_CLOSE_SECONDS", "0.2")) if is_in_pool else 0)
+        closed.touch()
+
+    registry.register_value(int, 1, on_registry_close=close)
+
+
+@backwave.job("pool.state_apart", own_process=True)
+def state_apart():
+    return STATE
 
 
 @backwave.job("pool.pid", retry=ONCE)

@@ -136,3 +136,38 @@ def test_pool_keeps_the_code_that_its_worker_started_with(runner, start_pool, fi
     until(lambda: len(descendants_of(worker.pid)) == 2, seconds=30)
     source.write_text(source.read_text().replace("old", "newer"))
     assert finish(jobs.look_around.enqueue()).output[0] == ["old"]
+
+
+def test_process_cleans_up_after_a_job_that_stops_at_its_timeout(
+    start_pool, finish, tmp_path, with_services
+):
+    start_pool(**with_services)
+    pid = finish(jobs.pid.enqueue()).output
+    assert finish(jobs.hang.options(timeout=1).enqueue(listens=True)).cause == "timed_out"
+    await_death(pid)
+    assert (tmp_path / f"{pid}.closed").exists()
+
+
+def test_new_process_in_a_group_of_processes_has_the_same_setup(start_pool, finish, with_services):
+    start_pool(**with_services)
+    assert finish(jobs.state_apart.enqueue()).output == ["set up"]
+
+
+def test_pool_of_a_group_of_threads_sets_up_no_unused_services(
+    start_pool, finish, tmp_path, with_services
+):
+    (tmp_path / "broken").touch()  # as if the setup bound a port
+    field_jobs.overdue.options(timeout=1).enqueue(600)
+    worker = start_pool(POOL_TYPE="threads", **with_services)
+    assert finish(field_jobs.overdue.enqueue(0)).output not in {None, worker.pid}
+
+
+def test_worker_warns_of_missing_telemetry_and_of_a_cleanup_that_is_cut_off(
+    runner, start_pool, finish, with_services
+):
+    with_services["environ"] |= {"POOL_WORKER_HAS_SENTRY": "1", "POOL_CLOSE_SECONDS": "600"}
+    worker = start_pool(**with_services)
+    finish(jobs.pid.enqueue())
+    assert runner.stop(worker) == [0]
+    assert "Sentry is set up in the worker, but not in" in worker.log
+    assert "did not finish its cleanup" in worker.log
