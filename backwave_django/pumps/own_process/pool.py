@@ -2,7 +2,8 @@
 
 The pool grows while jobs wait. Processes start on threads of their own, and only a few at a time,
 because each may have to import the project. A job does not wait for a particular one: whichever
-process becomes free next goes to the job that has waited longest.
+process becomes free next goes to the job that has waited longest. While no job has to wait long, the
+pool pauses between starts, or the imports would take the CPU from a burst of short jobs.
 
 Of the idle processes, the one that was used last is taken first. So the spare ones stay idle, and
 exit after a minute.
@@ -21,12 +22,20 @@ from backwave_django.conf import GroupSettings
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger, warn_once
 from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher
-from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
+from backwave_django.pumps.own_process.process import JobProcess
 
 logger = SafeLogger("backwave.job")
 
 _MAX_STARTING: Final = min(os.cpu_count() or 1, 4)
 _MAX_IDLE_SECONDS: Final = 60.0
+#: A pause lasts this many times as long as the start before it, unless a job waits this long.
+_PAUSE_FACTOR: Final = 4
+_LONG_WAIT_SECONDS: Final = 0.1
+
+
+class _Request(NamedTuple):
+    answer: Future[JobProcess | None]
+    since: float
 
 
 class _IdleProcess(NamedTuple):
@@ -50,11 +59,12 @@ class ProcessPool:
         self._settings = {"group": group.name, "pump_id": pump_id, "max_memory": max_memory}
         self._lock = threading.Lock()
         #: The requests of the waiting jobs, oldest first. While there are any, no process is idle.
-        self._requests: deque[Future[JobProcess | None]] = deque()
+        self._requests: deque[_Request] = deque()
         self._idle: list[_IdleProcess] = []
         self._exiting: list[JobProcess] = []
         #: How many processes are idle or lent, and how many more are starting.
         self._size = self._starting = 0
+        self._paused_until = 0.0
         self._is_memory_short = self._is_closed = False
 
     def start_first_process(self) -> None:
@@ -71,17 +81,19 @@ class ProcessPool:
         with self._lock:
             if self._idle:
                 return self._idle.pop().process
-            request = Future[JobProcess | None]()
+            request = _Request(Future(), time.perf_counter())
             self._requests.append(request)
             self._grow()
         while not (signals.stopping or signals.cancel_reason):
             with suppress(TimeoutError):
-                return request.result(POLL_INTERVAL_SECONDS)
+                return request.answer.result(_LONG_WAIT_SECONDS)
+            with self._lock:
+                self._grow()
         with self._lock:
-            if not request.done():
+            if not request.answer.done():
                 self._requests.remove(request)
                 return None
-        return request.result()
+        return request.answer.result()
 
     def release(self, process: JobProcess, *, is_reusable: bool) -> None:
         """Take a process back, and kill it unless it can run another job."""
@@ -128,6 +140,7 @@ class ProcessPool:
     def _start_process(self, *, checks_memory: bool) -> None:
         """Start one process, and pass on the result. This runs on a thread of its own."""
         result: JobProcess | MemoryIsShort | None = None
+        began_at = time.perf_counter()
         try:
             result = self._launcher.launch(
                 checks_memory=checks_memory,
@@ -137,7 +150,10 @@ class ProcessPool:
         except MemoryIsShort as shortage:
             result = shortage
         finally:
+            now = time.perf_counter()
             with self._lock:
+                if self._size >= _MAX_STARTING:  # The first starts also wait for the fork server.
+                    self._paused_until = now + _PAUSE_FACTOR * (now - began_at)
                 self._finish_start(result)
                 self._grow()
 
@@ -145,7 +161,13 @@ class ProcessPool:
 
     def _grow(self) -> None:
         """Start processes for the waiting jobs, as far as the limits allow."""
-        room = 0 if self._is_closed or self._is_memory_short else self.group.pool_size - self._size
+        if not self._requests or self._is_closed or self._is_memory_short:
+            return
+        if time.perf_counter() < min(
+            self._paused_until, self._requests[0].since + _LONG_WAIT_SECONDS
+        ):
+            return
+        room = self.group.pool_size - self._size
         while self._starting < min(len(self._requests), _MAX_STARTING, room):
             self._begin_start()
 
@@ -172,7 +194,7 @@ class ProcessPool:
         elif not self._requests:
             return
         elif result is None:
-            self._requests.popleft().set_result(None)
+            self._requests.popleft().answer.set_result(None)
         elif self.group.uses_processes:
             self._is_memory_short = True
             warn_once(
@@ -181,13 +203,13 @@ class ProcessPool:
                 self.group.name,
             )
         else:
-            self._requests.popleft().set_exception(result)
+            self._requests.popleft().answer.set_exception(result)
 
     def _offer(self, process: JobProcess) -> None:
         if self._is_closed:
             self._retire(process)
         elif self._requests:
-            self._requests.popleft().set_result(process)
+            self._requests.popleft().answer.set_result(process)
         else:
             self._idle.append(_IdleProcess(process, time.perf_counter()))
 

@@ -102,9 +102,11 @@ class JobProcess:
         logger.warning("the process for a job did not start in %d s", START_TIMEOUT_SECONDS)
         return None
 
-    def wait_for_news(self, *, seconds: float) -> None:
-        """Wait until the process sends a message or ends."""
-        wait_until_readable(self.channel, self._control, seconds=seconds)
+    def wait_for_news(self, *, seconds: float) -> bool:
+        """Wait until the process sends a message or ends. Return whether it is still alive."""
+        if self._control in wait_until_readable(self.channel, self._control, seconds=seconds):
+            return self.is_alive()
+        return not self._has_ended
 
     def is_alive(self) -> bool:
         """Return whether the process still runs. If it has ended, this stores its exit code.

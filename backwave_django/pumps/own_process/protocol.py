@@ -113,13 +113,13 @@ class Channel:
         return list(self.receive())
 
 
-def wait_until_readable(*channels: Channel, seconds: float | None) -> None:
-    """Wait until one of the channels that are still open has a message, or is closed."""
+def wait_until_readable(*channels: Channel, seconds: float | None) -> list[object]:
+    """Wait until some of the open channels have a message or are closed, and return those."""
     with _Selector() as selector:
         for channel in channels:
             if not channel.closed:  # It would be ready forever.
                 selector.register(channel, selectors.EVENT_READ)
-        selector.select(seconds)
+        return [key.fileobj for key, _events in selector.select(seconds)]
 
 
 def decode_leased_job(fields: Mapping[str, Any]) -> LeasedJob:

@@ -136,8 +136,7 @@ class AttemptWatcher:
         """Relay in both directions, until the process has ended or is free for another job."""
         seconds = _SHORT_JOB_SECONDS
         while True:
-            self._process.wait_for_news(seconds=seconds)
-            is_alive = self._process.is_alive()
+            is_alive = self._process.wait_for_news(seconds=seconds)
             # All messages of a child arrive before its exit is reported.
             self._handle_child_messages()
             if not is_alive or self._should_report_before_exit():
