@@ -2,8 +2,8 @@
 
 The pool grows while jobs wait. Processes start on threads of their own, and only a few at a time,
 because each may have to import the project. A job does not wait for a particular one: whichever
-process becomes free next goes to the job that has waited longest. While no job has to wait long, the
-pool pauses between starts, or the imports would take the CPU from a burst of short jobs.
+process becomes free next goes to the job that has waited longest. While no job has to wait long,
+the pool pauses between starts, or the imports would take the CPU from a burst of short jobs.
 
 Of the idle processes, the one that was used last is taken first. So the spare ones stay idle, and
 exit after a minute.
