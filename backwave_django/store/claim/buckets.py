@@ -9,11 +9,10 @@ equality, the planner would drop the order.
 """
 
 from collections.abc import Mapping
-from datetime import datetime
 from typing import Final
 
 from backwave_django.core.limits.buckets import RateBucket, encode_starts
-from backwave_django.store.sql.session import ClockRow, Session
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 #: The buckets ``b`` of the parameter ``all_keys``, as what follows FROM. ``{texts:all_keys}`` is a
@@ -50,40 +49,10 @@ VALUES (%(key)s, %(full_at)s, %(rate)s, %(taken_at)s, %(queue)s, %(starts)s)
 
 def save_buckets(session: Session, changed: Mapping[str, RateBucket]) -> None:
     """Store the buckets of keys that this transaction has locked."""
-    rows = [_build_bucket_row(key, bucket) for key, bucket in changed.items()]
+    rows = [build_bucket_row(key, bucket) for key, bucket in changed.items()]
     session.executor.execute_many(_SAVE_BUCKET, rows)
 
 
-def _build_bucket_row(key: str, bucket: RateBucket) -> dict[str, object]:
+def build_bucket_row(key: str, bucket: RateBucket) -> dict[str, object]:
     """Return the parameters with which a bucket is stored."""
     return {**bucket._asdict(), "key": key, "starts": encode_starts(bucket.starts)}
-
-
-# If another writer commits between this statement's start and its lock, PostgreSQL checks the
-# conditions again on that writer's version of the row.
-#
-# ``{locked:keys}`` tries to take the limit key's advisory lock. A claim holds that lock from
-# reading the bucket until it has written it back, and would overwrite any change in between.
-_REPLACE_BUCKET: Final = Statement(
-    """
-UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts) = \
-({instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text)
-WHERE ctid = (
-  SELECT n.ctid FROM {bucket} n WHERE n.key >= %(key)s::text AND n.key <= %(key)s::text
-  ORDER BY n.key DESC LIMIT 1)
-  AND rate = %(old_rate)s::text AND starts = %(old_starts)s::text
-  AND {clock} <= {instant:until} AND EXISTS (SELECT FROM {locked:keys})
-RETURNING {clock} AS clock
-""",
-    ClockRow,
-)
-
-
-def try_replace_bucket(
-    session: Session, key: str, *, old: RateBucket, new: RateBucket, until: datetime
-) -> datetime | None:
-    """Count a strict rate's calls in one statement; see ``Database.try_replace_bucket``."""
-    expected = {"old_rate": old.rate, "old_starts": encode_starts(old.starts), "until": until}
-    parameters = {**_build_bucket_row(key, new), **expected, "keys": [key]}
-    rows = session.executor.fetch(_REPLACE_BUCKET, parameters)
-    return session.record_database_time(rows[0].clock) if rows else None

@@ -1,4 +1,4 @@
-"""Leases that take only one statement on PostgreSQL.
+"""Leases and permits that take only one statement on PostgreSQL.
 
 A claim picks due jobs in one index range for each subqueue, and leases them. ``LIMIT`` is a
 parameter, so that claims of all sizes share one plan, which is made once: see
@@ -14,7 +14,9 @@ from typing import Any, Final, NamedTuple
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.limits.buckets import RateBucket, encode_starts
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
+from backwave_django.store.claim.buckets import build_bucket_row
 from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
 from backwave_django.store.claim.floors import Floors, floor_parameters
 from backwave_django.store.claim.lease_census import NEW_LEASE_ID_SQL
@@ -32,7 +34,7 @@ from backwave_django.store.sql.blocking import (
 from backwave_django.store.sql.executor import Query
 from backwave_django.store.sql.own_environment import IS_OWN, environment_sql_parameters
 from backwave_django.store.sql.rows import ANY_LEASE, AppliedOutcome
-from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import ClockRow, Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
 
@@ -319,3 +321,35 @@ def _lease_parameters(
 @lru_cache(maxsize=64)
 def _retry_policies_to_json(policies: tuple[tuple[str, str], ...]) -> str:
     return json.dumps(dict(policies))
+
+
+# If another writer commits between this statement's start and its lock, PostgreSQL checks the
+# conditions again on that writer's version of the row.
+#
+# ``{locked:keys}`` tries to take the limit key's advisory lock. A claim holds that lock from
+# reading the bucket until it has written it back, and would overwrite any change in between.
+#
+# ``buckets`` explains why the row is found by a backward read.
+_REPLACE_BUCKET: Final = Statement(
+    """
+UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts) = \
+({instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text)
+WHERE ctid = (
+  SELECT n.ctid FROM {bucket} n WHERE n.key >= %(key)s::text AND n.key <= %(key)s::text
+  ORDER BY n.key DESC LIMIT 1)
+  AND rate = %(old_rate)s::text AND starts = %(old_starts)s::text
+  AND {clock} <= {instant:until} AND EXISTS (SELECT FROM {locked:keys})
+RETURNING {clock} AS clock
+""",
+    ClockRow,
+)
+
+
+def try_replace_bucket(
+    session: Session, key: str, *, old: RateBucket, new: RateBucket, until: datetime
+) -> datetime | None:
+    """Count a strict rate's calls in one statement; see ``Database.try_replace_bucket``."""
+    expected = {"old_rate": old.rate, "old_starts": encode_starts(old.starts), "until": until}
+    parameters = {**build_bucket_row(key, new), **expected, "keys": [key]}
+    rows = session.executor.fetch(_REPLACE_BUCKET, parameters)
+    return session.record_database_time(rows[0].clock) if rows else None

@@ -11,7 +11,7 @@ from backwave_django.core.limits.buckets import call_bucket_key
 from backwave_django.core.limits.permits import PermitApplication, PermitRequest, StrictRate
 from backwave_django.core.limits.rates import Rate
 from backwave_django.store import default_store
-from backwave_django.store.claim.buckets import _REPLACE_BUCKET
+from backwave_django.store.claim.postgresql import _REPLACE_BUCKET
 from tests.support.builders import uid
 from tests.support.store.plans import kept_plan
 from tests.support.store.races import in_threads

@@ -13,7 +13,6 @@ from backwave_django.store.backends.base import (
     COMMON_PLACEHOLDERS,
     Database,
 )
-from backwave_django.store.claim import buckets
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.enqueue import postgresql as enqueue_postgresql
 from backwave_django.store.report import postgresql as report_postgresql
@@ -141,7 +140,7 @@ class PostgreSQL(Database):
     lock_lease = staticmethod(report_postgresql.lock_lease)
     time_limit = staticmethod(time_limits.postgresql_time_limit)
     report_and_claim = staticmethod(claim_postgresql.report_and_claim)
-    try_replace_bucket = staticmethod(buckets.try_replace_bucket)
+    try_replace_bucket = staticmethod(claim_postgresql.try_replace_bucket)
     # Nothing here limits how long a statement takes: a server that works on it answers.
     timeouts = {
         "connect_timeout": 10,
