@@ -34,14 +34,18 @@ class ProcessDeath:
         self._now = now
         self._started_at = min(assignment.began_at or now, now)
 
-    def after_commit(self) -> e.AttemptCommitted:
-        """Handle the death of an atomic job that has already succeeded."""
+    def after_commit(self, exit_code: int | None) -> e.AttemptCommitted:
+        """Handle the death of an atomic job that has already succeeded.
+
+        Nothing retries its callbacks, and no failure is stored, so this logs an error.
+        """
         sample = self._assignment.timeout_sample
-        logger.warning(
-            "committed job %s (%s), but then its process was killed or crashed, so its "
-            "on_commit callbacks may not have finished; its stack follows\n%s",
+        logger.error(
+            "committed job %s (%s), but then %s, so its on_commit callbacks may not have "
+            "finished; its stack follows\n%s",
             self._job.job_id,
             self._job.wire_name,
+            "the process was lost" if exit_code is None else _describe_exit(exit_code),
             _shorten(sample.frames if sample else self._dump),
             extra=job_log_fields(self._job, pump=None),
         )

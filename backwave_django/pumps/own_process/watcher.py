@@ -165,7 +165,7 @@ class AttemptWatcher:
         """Return the event for an attempt whose process has ended without sending one."""
         death = ProcessDeath(self._assignment, self._evidence, now=self._clock.now())
         if self._assignment.committing:
-            return death.after_commit()
+            return death.after_commit(self._process.exit_code)
         if self._stopper.has_reached_hard_limit:
             return death.at_hard_limit()
         if self._stopper.has_used_force:

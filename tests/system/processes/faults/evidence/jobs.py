@@ -201,6 +201,11 @@ def slow_callback(seconds):
     transaction.on_commit(lambda: Group.objects.create(name="called back"))
 
 
+@backwave.job("evidence.crashing_callback", retry=ONCE, own_process=True, atomic=True)
+def crashing_callback():
+    transaction.on_commit(lambda: os._exit(7))
+
+
 @backwave.job("evidence.terminate_forks", retry=ONCE)
 def terminate_forks():
     for _ in range(20):

@@ -1,5 +1,7 @@
 """The ``on_commit`` callbacks of an atomic job with its own process run after its success."""
 
+import re
+
 import pytest
 from django.contrib.auth.models import Group
 
@@ -16,7 +18,7 @@ LONG = pytest.mark.cost("long")
 def test_callback_may_outlast_the_timeout_and_the_lease(runner, timeout, heartbeat):
     handle = jobs.slow_callback.options(timeout=timeout).enqueue(2.5)
     worker = runner.runpumps(HEARTBEAT_INTERVAL=heartbeat)
-    runner.until(lambda: Group.objects.exists() or "was killed" in worker.log)
+    runner.until(lambda: Group.objects.exists() or "may not have finished" in worker.log)
     runner.stop(worker)
     assert (handle.refresh().state, Group.objects.count()) == ("succeeded", 1)
     assert "exceeded its timeout" not in worker.log
@@ -34,3 +36,11 @@ def test_callback_that_hangs_is_killed_and_the_success_stands(runner, mode, hear
     assert handle.refresh().state == "succeeded"
     assert "exceeded its timeout" not in worker.log
     assert "in <lambda>" in worker.log
+
+
+def test_crash_in_a_callback_is_logged_as_an_error_and_the_success_stands(runner):
+    handle = jobs.crashing_callback.enqueue()
+    worker = runner.runpumps()
+    runner.until(lambda: "may not have finished" in worker.log)
+    assert handle.refresh().state == "succeeded"
+    assert re.search(f"ERROR.*{handle.id}.*exit code 7", worker.log)
