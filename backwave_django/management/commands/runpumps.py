@@ -169,7 +169,6 @@ class Command(BaseCommand):
             logging.getLogger("backwave").setLevel(logging.DEBUG if verbosity else logging.WARNING)
         if options["forkserver_of"] is not None:
             _run_forkserver_or_attempt(options["forkserver_of"], attempt=options["attempt_of"])
-            self._exit_with_code(EXIT_DRAINED)  # The project may have started a thread on import.
             return
         if self._is_run_from_command_line():
             save_terminal_modes()

@@ -42,6 +42,7 @@ from backwave_django.pumps.sessions.connections import set_default_network_timeo
 logger = SafeLogger("backwave.pump")
 
 _FDS_PER_REQUEST: Final = 3
+_EXIT_TIMEOUT_SECONDS: Final = 5.0
 #: The prefix of OpenTelemetry's thread names. Its SDK supports forks, and restarts these threads.
 _FORK_SAFE_THREAD_PREFIX: Final = "Otel"
 
@@ -66,6 +67,10 @@ def serve(descriptor: int) -> None:
         )
     gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.
     _ForkServer(socket.socket(fileno=descriptor), may_fork=IS_LINUX and not fork_unsafe).serve()
+    # If the project has started a thread that never ends, the interpreter would wait for it.
+    deadline = threading.Timer(_EXIT_TIMEOUT_SECONDS, os._exit, [0])
+    deadline.daemon = True
+    deadline.start()
 
 
 def prepare_for_forks() -> None:

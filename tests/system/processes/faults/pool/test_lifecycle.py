@@ -114,6 +114,28 @@ def test_no_process_outlives_its_worker(
     assert end == "kill" or (tmp_path / f"{idle}.closed").exists()
 
 
+EXECUTOR_WITH_CLEANUP = """
+import atexit, concurrent.futures, pathlib, sys
+
+executor = concurrent.futures.ThreadPoolExecutor()
+executor.submit(int).result()
+if "--forkserver-of" in sys.argv:
+    atexit.register(pathlib.Path(__file__).with_name("cleaned").touch)
+"""
+
+
+def test_fork_server_runs_exit_handlers_despite_an_idle_executor(
+    runner, start_pool, finish, tmp_path
+):
+    (tmp_path / "agent").mkdir()
+    (tmp_path / "agent/jobs.py").write_text(EXECUTOR_WITH_CLEANUP)
+    path = os.pathsep.join([runner.environ["PYTHONPATH"], str(tmp_path)])
+    worker = start_pool(environ={"PYTHONPATH": path, "FIELD_APPS": f"{__package__},agent"})
+    finish(jobs.pid.enqueue())
+    assert runner.stop(worker) == [0]
+    until((tmp_path / "agent/cleaned").exists, seconds=10)
+
+
 def test_job_expires_if_its_deadline_passes_while_it_waits_for_a_process(
     runner, ledger, start_pool, finish, tmp_path
 ):
