@@ -115,6 +115,14 @@ def test_a_job_that_is_lost_with_its_pump_is_one_event(studio, inbox, is_on_pool
     assert failures(inbox) == [("crash_once", 1, "error", error)]
 
 
+def test_a_crash_in_an_on_commit_callback_is_one_event(studio, inbox):
+    studio.configure(PLAIN)
+    enqueue(studio, "crash_after_commit")
+    studio.run_jobs(until_logged="may not have finished")
+    assert failures(inbox) == [("crash_after_commit", 1, "error", "JobCrashed")]
+    assert (len(inbox.events), Job.objects.get().state) == (1, "succeeded")
+
+
 def test_the_settings_of_the_guide_report_each_attempt(studio, inbox):
     studio.configure(GUIDE.block("sentry_sdk.init"), GUIDE.block("REPORT_RETRIES"))
     enqueue(studio, "charge_task", "crash_apart")

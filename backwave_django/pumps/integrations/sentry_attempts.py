@@ -114,6 +114,12 @@ class SentryAttempt:
                 events.capture_exception(error, is_final=is_final)
 
     @log_and_suppress_errors()
+    def on_died_after_commit(self, job: LeasedJob, failure: Failure) -> None:
+        """Send the death as a final failure, because nothing retries the job's callbacks."""
+        if events.should_report_failure(job.wire_name, is_final=True):
+            events.capture_failure(failure, wire_name=job.wire_name, is_final=True)
+
+    @log_and_suppress_errors()
     def on_attempt_ended(self, end: AttemptEnd) -> None:
         """Report a failure without an exception, and end the span."""
         context = self._context.copy()

@@ -37,17 +37,21 @@ class ProcessDeath:
     def after_commit(self, exit_code: int | None) -> e.AttemptCommitted:
         """Handle the death of an atomic job that has already succeeded.
 
-        Nothing retries its callbacks, and no failure is stored, so this logs an error.
+        Nothing retries its callbacks, and no failure is stored, so this reports an error.
         """
         sample = self._assignment.timeout_sample
+        description = "the process was lost" if exit_code is None else _describe_exit(exit_code)
+        if reporter := self._assignment.reporter:
+            failure = failure_from_crash(f"{description} after the job had committed", self._dump)
+            reporter.on_died_after_commit(self._job, failure)
         logger.error(
             "committed job %s (%s), but then %s, so its on_commit callbacks may not have "
             "finished; its stack follows\n%s",
             self._job.job_id,
             self._job.wire_name,
-            "the process was lost" if exit_code is None else _describe_exit(exit_code),
+            description,
             _shorten(sample.frames if sample else self._dump),
-            extra=job_log_fields(self._job, pump=None),
+            extra=failure_log_fields(self._job, pump=None, is_final=True),
         )
         return e.AttemptCommitted(lease_id=self._job.lease_id)
 

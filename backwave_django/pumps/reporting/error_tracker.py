@@ -6,6 +6,7 @@ from datetime import datetime
 from typing import Protocol
 
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 
 
@@ -14,6 +15,9 @@ class AttemptReporter(Protocol):
 
     def on_attempt_failed(self, job: LeasedJob, error: BaseException, *, is_final: bool) -> None:
         """Report the exception that fails the attempt, before anything has logged it."""
+
+    def on_died_after_commit(self, job: LeasedJob, failure: Failure) -> None:
+        """Report that the process of an atomic job has died, although the job has succeeded."""
 
     def on_attempt_ended(self, end: AttemptEnd) -> None:
         """Report the end of the attempt, before any observer learns of it."""

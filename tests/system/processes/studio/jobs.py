@@ -8,6 +8,7 @@ from datetime import timedelta
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.core.cache import cache
+from django.db import transaction
 from django.urls import reverse
 
 import backwave_django as backwave
@@ -91,3 +92,8 @@ def grow_apart():
 @backwave.job("crash_once", at_most_once=True)
 def crash_once():
     os._exit(7)
+
+
+@backwave.job("crash_after_commit", own_process=True, atomic=True)
+def crash_after_commit():
+    transaction.on_commit(lambda: os._exit(7))
