@@ -13,6 +13,7 @@ from __future__ import annotations
 import fcntl
 import gc
 import os
+import resource
 import selectors
 import signal
 import socket
@@ -109,7 +110,7 @@ def _list_fork_unsafe_threads() -> list[str]:
 
 
 def _iter_fork_unsafe_files(*, excluded_fd: int) -> Iterator[str]:
-    """Yield the names of open sockets, and of open files whose position forks would share."""
+    """Yield the names of open sockets and pipes, and of files whose position forks would share."""
     for path in tuple(Path("/proc/self/fd").iterdir()):
         descriptor = int(path.name)
         if descriptor not in {0, 1, 2, excluded_fd}:
@@ -123,11 +124,15 @@ def _is_unsafe_to_share_with_fork(descriptor: int) -> bool:
     if stat.S_ISSOCK(mode):
         with socket.socket(fileno=os.dup(descriptor)) as duplicate:
             return duplicate.type != socket.SOCK_DGRAM  # Logs and metrics expect no answer.
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+    if stat.S_ISFIFO(mode):
+        # Forks would read each other's responses, such as the results of a ProcessPoolExecutor.
+        return flags & os.O_ACCMODE != os.O_WRONLY
     if Path(f"/proc/self/fd/{descriptor}").readlink().name.startswith("pym-"):
         return False  # multiprocessing maps this memory, and means it to be shared.
     # A file that is opened for appending is always written at its end, so its position does not
     # matter.
-    return stat.S_ISREG(mode) and not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND
+    return stat.S_ISREG(mode) and not flags & os.O_APPEND
 
 
 class _ForkServer:
@@ -219,7 +224,7 @@ class _ForkServer:
         with suppress(OSError):
             request = control.recv(1)
         if request == ABORT_REQUEST:
-            os.kill(pid, signal.SIGABRT)
+            _abort_without_core_dump(pid)
         else:
             _kill_child_and_group(pid)
             self._selector.unregister(control)
@@ -235,6 +240,14 @@ class _ForkServer:
                     self._selector.unregister(control)
                 Channel(control).send(ended=os.waitstatus_to_exitcode(status))
                 control.close()
+
+
+def _abort_without_core_dump(pid: int) -> None:
+    """Abort a child for the sake of its stack. A dump of each hung job could fill the disk."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # The job may have switched to another user.
+            resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
+    os.kill(pid, signal.SIGABRT)
 
 
 def _kill_child_and_group(pid: int) -> None:

@@ -158,7 +158,7 @@ class ProcessStopper:
             self._process.abort()
             self._kill_at = now + _HARD_LIMIT_TRACEBACK_WAIT_SECONDS
         else:
-            # The process has sent its stack, and an abort might only leave a core dump.
+            # The process has sent its stack, so an abort would add nothing.
             self._process.kill()
 
     def kill_programs(self) -> None:

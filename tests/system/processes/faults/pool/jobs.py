@@ -2,12 +2,15 @@
 
 import ctypes
 import logging
+import multiprocessing
 import os
 import re
+import resource
 import signal
 import subprocess
 import sys
 import threading
+from concurrent.futures import ProcessPoolExecutor
 from contextvars import copy_context
 from pathlib import Path
 
@@ -35,6 +38,9 @@ if folder := os.environ.get("POOL_SLOW_IMPORT"):
     if "--attempt-of" in sys.argv:
         Path(folder, f"{os.getpid()}.importing").touch()
         wait_for(Path(folder, f"{os.getpid()}.go"))
+
+if "POOL_EXECUTOR" in os.environ:
+    executor = ProcessPoolExecutor(1, mp_context=multiprocessing.get_context("spawn"))
 
 
 def register_services(registry):
@@ -144,6 +150,19 @@ def hang(*, listens=False):
         ctx.wait(600)
     else:
         re.match(r"(a+)+$", "a" * 80 + "b")
+
+
+@backwave.job("pool.hang_with_core_dumps", retry=ONCE)
+def hang_with_core_dumps(folder):
+    os.chdir(folder)
+    resource.setrlimit(resource.RLIMIT_CORE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+    hang()
+
+
+@backwave.job("pool.echo_through_executor", retry=ONCE, timeout=30)
+def echo_through_executor(numbers, gate):
+    pid(gate)
+    return [executor.submit(int, number).result() for number in numbers]
 
 
 @backwave.job("pool.convert", retry=QUICK)

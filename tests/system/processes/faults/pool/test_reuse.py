@@ -112,3 +112,15 @@ def test_process_above_max_memory_is_replaced_after_its_job(runner, ledger, star
     assert finish(jobs.pid.enqueue()).state == "succeeded"
     assert len({entry.pid for entry in ledger.entries()}) == 1  # The pump's process is the same.
     assert runner.stop(worker) == [0]
+
+
+@LONG
+def test_processes_do_not_share_an_executor_that_the_project_creates_at_import(
+    runner, ledger, start_pool, finish
+):
+    batches = [list(range(first, first + 200)) for first in (0, 1000)]
+    handles = [jobs.echo_through_executor.enqueue(each, str(runner.gate)) for each in batches]
+    start_pool(POOL_SIZE=2, environ={"POOL_EXECUTOR": "1"})
+    runner.until(lambda: len(ledger.entries()) == 2)
+    runner.open_gate()
+    assert [finish(handle).output for handle in handles] == batches

@@ -2,12 +2,15 @@
 
 import os
 import re
+import resource
 import signal
+from pathlib import Path
 
 import psutil
 import pytest
 
 from backwave_django.models import Job, Lease, Outcome, Pump
+from tests.support.waiting import until
 from tests.system.processes.faults.evidence.test_logs import messages
 from tests.system.processes.faults.pool import jobs
 from tests.system.processes.processes import await_death
@@ -45,6 +48,20 @@ def test_stopped_job_takes_only_its_own_process_along(
     assert Outcome.objects.filter(job=bystander.id).count() == 1
     if cause != "lease":
         assert finish(hung).cause == ("timed_out" if cause == "timeout" else "operator")
+
+
+@LONG
+@pytest.mark.platform("linux")
+def test_killed_job_leaves_its_stack_but_no_core_dump(start_pool, finish, tmp_path):
+    _, max_size = resource.getrlimit(resource.RLIMIT_CORE)
+    pattern = Path("/proc/sys/kernel/core_pattern").read_text()
+    if max_size != resource.RLIM_INFINITY or not pattern.startswith("core"):
+        pytest.skip("this system writes no core dumps into the working directory")
+    worker = start_pool()
+    hung = jobs.hang_with_core_dumps.options(timeout=1).enqueue(str(tmp_path))
+    assert finish(hung).cause == "timed_out"
+    until(lambda: "in hang_with_core_dumps" in worker.log.partition("was killed")[2], seconds=30)
+    assert list(tmp_path.glob("core*")) == []
 
 
 def test_crash_blames_only_its_job_and_leaves_its_type_in_the_pool(
