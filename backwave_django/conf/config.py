@@ -313,7 +313,7 @@ class Config(StoreSettings, JobDefaults):
         ArgumentMaskingSettings(),
         check="E085",
         meaning="The names of arguments to `HIDE` and to `SHOW`, as exceptions to the "
-        "[admin's masks](../how-to/operate/use-the-admin.md#masked-arguments).",
+        "[admin's masks](../how-to/integrate/secret-arguments.md#masking-rules).",
     )
     alerts: str | None = setting(
         allow_none(_parse_alert_recipient),
