@@ -373,7 +373,7 @@ def declared_limits() -> DeclaredLimits:
     Operators can override them.
     """
     config = get_config()
-    queue_limits = {queue_key(queue): spec for queue, spec in config.limits.items()}
+    queue_limits = {queue_key(queue): limit for queue, limit in config.limits.items()}
     return DeclaredLimits(
         LimitTable({**registry.limits(), **queue_limits}),
         config.windows,

@@ -138,26 +138,33 @@ class _WriterThread:
         try:
             with closing(_open_store()) as store:
                 self._wait_for_session(store)
-                while calls := calls or self._take_calls(timeout=_IDLE_SECONDS):
-                    calls = self._write(store, calls)
-                    self._is_failing = False
-                    has_written = True
+                while calls := self._take_calls(timeout=_IDLE_SECONDS):
+                    while calls:  # Those whose keys were locked are tried again.
+                        calls = self._write(store, calls)
+                        self._is_failing = False
+                        has_written = True
         except Exception as error:  # The callers raise it.
             if has_written and isinstance(error, StoreUnavailable):
-                # The server may only have closed an idle session. ``run`` opens another for these
-                # calls, and their callers can withdraw again if that takes too long.
-                for call in calls:
-                    call.taken.release()
-                    self._state.calls.put(call)
-                return
-            if not self._is_failing:
-                logger.warning("ctx.spend() could not commit on its own connection: %s", error)
-            self._is_failing = True
-            for call in calls or self._take_calls(timeout=0):
-                # A shared exception would collect the tracebacks of all these jobs.
-                own_error = copy(error)
-                own_error.__cause__ = error
-                call.result.put(own_error)
+                # The server may only have closed an idle session, so ``run`` opens another.
+                self._put_back(calls)
+            else:
+                self._fail(calls or self._take_calls(timeout=0), error)
+
+    def _put_back(self, calls: list[_Call]) -> None:
+        """Queue the calls again, and let their callers withdraw them if that takes too long."""
+        for call in calls:
+            call.taken.release()
+            self._state.calls.put(call)
+
+    def _fail(self, calls: list[_Call], error: Exception) -> None:
+        if not self._is_failing:
+            logger.warning("ctx.spend() could not commit on its own connection: %s", error)
+        self._is_failing = True
+        for call in calls:
+            # A shared exception would collect the tracebacks of all these jobs.
+            own_error = copy(error)
+            own_error.__cause__ = error
+            call.result.put(own_error)
 
     @translate_errors
     def _wait_for_session(self, store: PumpStore) -> None:

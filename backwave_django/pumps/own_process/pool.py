@@ -161,15 +161,17 @@ class ProcessPool:
 
     def _grow(self) -> None:
         """Start processes for the waiting jobs, as far as the limits allow."""
-        if not self._requests or self._is_closed or self._is_memory_short:
-            return
-        if time.perf_counter() < min(
-            self._paused_until, self._requests[0].since + _LONG_WAIT_SECONDS
-        ):
+        if not self._requests or self._is_closed or self._is_memory_short or self._is_pausing():
             return
         room = self.group.pool_size - self._size
         while self._starting < min(len(self._requests), _MAX_STARTING, room):
             self._begin_start()
+
+    def _is_pausing(self) -> bool:
+        """Return whether it is too early for another start. A job's long wait ends the pause."""
+        now = time.perf_counter()
+        longest_wait = now - self._requests[0].since
+        return now < self._paused_until and longest_wait < _LONG_WAIT_SECONDS
 
     def _begin_start(self) -> None:
         # Without its first process, a group of processes could run no job at all.
@@ -191,9 +193,12 @@ class ProcessPool:
         if isinstance(result, JobProcess):
             self._size += 1
             self._offer(result)
-        elif not self._requests:
-            return
-        elif result is None:
+        elif self._requests:
+            self._pass_on_failure(result)
+
+    def _pass_on_failure(self, shortage: MemoryIsShort | None) -> None:
+        """Tell the oldest waiting job that no process has started, unless it must wait anyway."""
+        if shortage is None:
             self._requests.popleft().answer.set_result(None)
         elif self.group.uses_processes:
             self._is_memory_short = True
@@ -203,7 +208,7 @@ class ProcessPool:
                 self.group.name,
             )
         else:
-            self._requests.popleft().answer.set_exception(result)
+            self._requests.popleft().answer.set_exception(shortage)
 
     def _offer(self, process: JobProcess) -> None:
         if self._is_closed:

@@ -55,6 +55,8 @@ class AttemptWatcher:
         self._assignment = assignment
         self._job_channel = process.channel
         self._process = process
+        #: A process that is used once does not send ``began``, and begins as soon as it has a job.
+        self._will_send_began = process.is_reusable
         job_type = registry.declared(assignment.job.wire_name)
         self._kills_at_timeout = job_type is not None and job_type.timeout_mode is TimeoutMode.KILL
         self._stopper = ProcessStopper(
@@ -85,7 +87,7 @@ class AttemptWatcher:
             if not self._send_job():
                 logger.warning("could not send a job to its process")
                 return None
-            if not self._process.is_reusable:  # Only a reusable process sends "began".
+            if not self._will_send_began:
                 self._note_start()
             self._relay_messages()
             self._stopper.kill_programs()
@@ -181,7 +183,9 @@ class AttemptWatcher:
         """
         if self._event is None:
             return False
-        if self._process.is_reusable or self._process.is_exit_overdue:
+        if self._process.is_reusable:  # It waits for another job, and will not exit.
+            return True
+        if self._process.is_exit_overdue:
             return True
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True

@@ -135,35 +135,38 @@ class Dispatcher:
             assignment.permit.answer.set_result(window)
 
     def collect_pending_events(self) -> list[Event]:
-        """Return events for the pump: which queued jobs with a timeout began, and the CPU load.
+        """Return events for the pump: a request to finish, late starts of jobs, and the CPU load.
 
         Raises ``RuntimeError`` if a worker has failed in a way that may have left a job behind.
         """
         if (error := self._pump.worker_error) is not None:
             raise RuntimeError(f"a worker failed with {error!r}") from error
         events: list[Event] = []
-        if self._pump.exits_after_running_jobs:
+        if self._pump.has_unread_finish_request:
             # The inbox has this event too. But there, the ends of attempts come before it, and
             # would lead to one more claim.
-            self._pump.exits_after_running_jobs = False
+            self._pump.has_unread_finish_request = False
             events.append(FinishRequested(when_idle=False))
         if self._awaiting_timeout_start:
-            timed = [
-                assignment
-                for assignment in map(self._running.get, self._awaiting_timeout_start)
-                if assignment is not None
-            ]
-            self._awaiting_timeout_start = []
-            for assignment in timed:
-                if assignment.began_at is None:
-                    self._awaiting_timeout_start.append(assignment.job.lease_id)
-                else:
-                    events.append(
-                        AttemptBegan(lease_id=assignment.job.lease_id, at=assignment.began_at)
-                    )
+            events += self._collect_late_starts()
         if (thread_limits := self._load_meter.changed_thread_limits()) is not None:
             events.append(JobTypesMeasured(thread_limits))
         return events
+
+    def _collect_late_starts(self) -> list[AttemptBegan]:
+        """Return an event for each held-back job with a timeout that has begun meanwhile."""
+        starts = []
+        still_waiting = []
+        for lease_id in self._awaiting_timeout_start:
+            assignment = self._running.get(lease_id)
+            if assignment is None:
+                continue
+            if assignment.began_at is None:
+                still_waiting.append(lease_id)
+            else:
+                starts.append(AttemptBegan(lease_id=lease_id, at=assignment.began_at))
+        self._awaiting_timeout_start = still_waiting
+        return starts
 
     def check_overdue_attempts(
         self, lease_ids: Iterable[UUID], *, now: datetime

@@ -240,16 +240,26 @@ class PumpLoop:
         self._dispatcher.record_lease_renewals(renewed, until=until)
 
     def _handle_store_result(self, event: e.Event) -> None:
-        """Pass the result of a database call to the pump's ``Driver``.
+        """Pass the result of a database call to the pump's ``Driver``."""
+        if isinstance(event, e.StoreFaulted):
+            event = replace(event, commands=(*event.commands, *self._drop_pending_store_calls()))
+        self._warn_of_lost_leases(event)
+        if self._health.has_recovered():
+            # Health checks would otherwise call the pump degraded until its next heartbeat.
+            self._request_heartbeat()
+        self._step_driver(event)
 
-        If the call has failed, drop the pending calls, so that the pump renews its leases first. A
-        pending sweep could end leases that other pumps were unable to renew during the outage. A
+    def _drop_pending_store_calls(self) -> list[c.StoreCommand]:
+        """Drop and return the pending calls, so that after a failure the leases are renewed first.
+
+        A pending sweep could end leases that other pumps were unable to renew during the outage. A
         pending ``ReportAndClaim`` ends no lease but this pump's own, so it stays.
         """
-        if isinstance(event, e.StoreFaulted):
-            skipped = [work for work in self._pending if isinstance(work, c.StoreCommand)]
-            self._pending = deque(work for work in self._pending if work not in skipped)
-            event = replace(event, commands=(*event.commands, *skipped))
+        dropped = [work for work in self._pending if isinstance(work, c.StoreCommand)]
+        self._pending = deque(work for work in self._pending if work not in dropped)
+        return dropped
+
+    def _warn_of_lost_leases(self, event: e.Event) -> None:
         if isinstance(event, e.ReportReturned):
             rows = event.answer.rows
             self._last_reported_leases = frozenset(
@@ -260,11 +270,10 @@ class PumpLoop:
             if lease_id not in self._last_reported_leases:
                 message = "lost its lease before its result was confirmed; it may run again"
                 self._log_job_warning(self._assignments.find_recently_ended_job(lease_id), message)
-        if self._health.has_recovered():
-            # Health checks would call the pump degraded until its next heartbeat. Nothing was
-            # cancelled, but the only effect of this event is that the driver sends a heartbeat now.
-            self._inbox.put(e.CancelHinted())
-        self._step_driver(event)
+
+    def _request_heartbeat(self) -> None:
+        # Nothing was cancelled, but a heartbeat is the only effect of this event.
+        self._inbox.put(e.CancelHinted())
 
     def _signal_workers(self, command: c.AttemptCommand) -> None:
         match command:

@@ -105,7 +105,7 @@ class Pump:
     def finish(self, *, when_idle: bool) -> None:
         """Ask the pump to stop claiming, now or ``when_idle``, and to end after its last job."""
         if not when_idle:
-            self._state.exits_after_running_jobs = True
+            self._state.has_unread_finish_request = True
         self.inbox.put(e.FinishRequested(when_idle=when_idle))
 
     @property

@@ -9,9 +9,7 @@ from msgspec import Struct
 
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.lifecycle.leases import (
-    PumpInfo,
-)
+from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.pump.assignments import AssignmentTable
 from backwave_django.pumps.pump.evidence import EvidenceCollector
@@ -59,6 +57,6 @@ class PumpState:
 
         # --- Other threads write these, and the pump reads them before the events in its inbox.
         #: Whether the node has asked the pump to stop claiming. The pump resets it once it knows.
-        self.exits_after_running_jobs = False
+        self.has_unread_finish_request = False
         #: An error in a worker's own code, which may have left a job behind.
         self.worker_error: BaseException | None = None

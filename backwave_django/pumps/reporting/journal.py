@@ -35,6 +35,11 @@ class JournalContents(NamedTuple):
     dropped: int
 
 
+class _Line(NamedTuple):
+    number: int
+    text: str
+
+
 class JournalWriter:
     """Writes a journal that begins at ``offset`` in an open file. No method raises."""
 
@@ -64,8 +69,8 @@ class JournalReader:
     def __init__(self, descriptor: int, *, offset: int) -> None:
         self._descriptor = descriptor
         self._offset = offset
-        #: The number and the text of the line in each slot.
-        self._slots = {_UNFINISHED: (_UNFINISHED, "")}
+        #: The line that was last read from each slot.
+        self._slots = {_UNFINISHED: _Line(_UNFINISHED, "")}
         self._next_number = 1
 
     def read_if_changed(self, *, is_final: bool) -> JournalContents | None:
@@ -83,10 +88,10 @@ class JournalReader:
             self._read_new_lines()
         if self._slots == known:
             return None
-        texts = dict(sorted(self._slots.values()))
-        unfinished = texts.pop(_UNFINISHED).splitlines()
-        dropped = max(texts, default=0) - len(texts)
-        return JournalContents([*texts.values(), *unfinished], dropped=dropped)
+        unfinished, *lines = sorted(self._slots.values())
+        dropped = lines[-1].number - len(lines) if lines else 0
+        texts = [line.text for line in lines] + unfinished.text.splitlines()
+        return JournalContents(texts, dropped=dropped)
 
     def _read_new_lines(self) -> None:
         for _ in range(MAX_LINES):  # The job may log faster than we can read.
@@ -105,7 +110,8 @@ class JournalReader:
         except (OSError, struct.error):
             return 0
         if _slot_of(number) == slot:  # A slot that was never written reads as zeros.
-            self._slots[slot] = (number, data[_HEADER.size :][:length].decode(errors="replace"))
+            text = data[_HEADER.size :][:length].decode(errors="replace")
+            self._slots[slot] = _Line(number, text)
         return int(number)
 
 

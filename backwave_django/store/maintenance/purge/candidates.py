@@ -101,7 +101,8 @@ def choose_jobs_to_purge(
     has_skipped_older_jobs = bool(scan.starts)
     chosen = _choose_from_scan_position(session, targets, scan, limit=limit, now=now)
     if has_skipped_older_jobs and len(chosen) < limit:
-        # The backlog ends here, unless older jobs that had to stay are free by now.
+        # The backlog ends here, unless older jobs that had to stay are free by now. The short
+        # batch has reset ``scan``, so this search begins with the oldest jobs.
         chosen = _choose_from_scan_position(session, targets, scan, limit=limit, now=now)
     return chosen
 
@@ -123,12 +124,13 @@ def _choose_from_scan_position(
     for target in targets:
         key = (target.kind, target.queue)
         since = starts.get(key)
-        is_done = key in starts and since is None
-        candidates[key] = (
-            []
-            if is_done
-            else find_purge_candidates(session, target, finished, since=since, limit=limit, now=now)
-        )
+        all_jobs_stay = key in starts and since is None
+        if all_jobs_stay:
+            candidates[key] = []
+        else:
+            candidates[key] = find_purge_candidates(
+                session, target, finished, since=since, limit=limit, now=now
+            )
     chosen = [job.id for job in sorted(chain(*candidates.values()))[:limit]]
     if len(chosen) == limit:
         scan.starts = {

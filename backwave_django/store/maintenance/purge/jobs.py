@@ -36,12 +36,12 @@ def has_jobs_to_purge(session: Session, target: PurgeTarget, *, now: datetime) -
 
 
 def purge_jobs(
-    session: Session, targets: list[PurgeTarget], *, limit: int, keep: bool, now: datetime
+    session: Session, targets: list[PurgeTarget], *, limit: int, postpone_all: bool, now: datetime
 ) -> tuple[int, int]:
     """Delete old jobs.
 
     Return how many were deleted, and how many stay for a day because others need them. With
-    ``keep``, all of them stay.
+    ``postpone_all``, all of them stay.
     """
     scan = session.get_state(PurgeScanPosition)
     chosen = choose_jobs_to_purge(session, targets, scan, limit=limit, now=now)
@@ -49,7 +49,7 @@ def purge_jobs(
         return 0, 0
     locked = session.executor.fetch(_TRY_LOCK_ENDED_JOBS, {"jobs": chosen})
     needed = find_jobs_still_needed(session, locked, scan.findings.is_needed, now=now)
-    kept = {job.id for job in locked} if keep else needed
+    kept = {job.id for job in locked} if postpone_all else needed
     if kept:
         session.executor.execute(
             _POSTPONE_PURGE, {"jobs": sorted(kept), "until": now + timedelta(days=1)}

@@ -92,7 +92,7 @@ def find_jobs_still_needed(
     visited = set[UUID]()
     rows = list[_KeepReasonRow]()
     batch_ids = {job.id for job in jobs}
-    # First follow the reasons outwards, from the IDs of the jobs and their workflows to the jobs
+    # Follow the reasons outwards, from the IDs of the jobs and their workflows to the jobs
     # that need them, one generation at a time.
     frontier = {key for job in jobs for key in (job.id, job.workflow) if key}
     retention = session.settings.retention
@@ -107,12 +107,17 @@ def find_jobs_still_needed(
         rows += reasons
         needed |= {row.id for row in reasons if _may_still_run(row, retention, now=now)}
         frontier = {row.id for row in reasons} - visited - needed
-    # Then go back: whatever a needed job needs is needed too.
-    for _ in range(MAX_DEPENDENCY_DEPTH if needed else 0):
-        needed |= {row.needed for row in rows if row.id in needed}
+    if needed:
+        _add_what_they_need(needed, rows)
     if not frontier:  # A search that was cut short says nothing about its last generations.
         known.update({key: key in needed for key in visited - batch_ids})
     return {job.id for job in jobs if job.id in needed or job.workflow in needed}
+
+
+def _add_what_they_need(needed: set[UUID], reasons: Sequence[_KeepReasonRow]) -> None:
+    """Follow the reasons back again: whatever a needed job needs is needed too."""
+    for _ in range(MAX_DEPENDENCY_DEPTH):
+        needed |= {reason.needed for reason in reasons if reason.id in needed}
 
 
 def _read_keep_reasons(session: Session, ids: set[UUID]) -> list[_KeepReasonRow]:

@@ -8,9 +8,7 @@ from backwave_django.core.contract import SweepResult
 from backwave_django.store.claim.floors import are_reads_slow
 from backwave_django.store.maintenance.purge.candidates import PurgeScanPosition
 from backwave_django.store.maintenance.purge.jobs import purge_jobs
-from backwave_django.store.maintenance.purge.limit_state import (
-    purge_limit_state,
-)
+from backwave_django.store.maintenance.purge.limit_state import purge_limit_state
 from backwave_django.store.maintenance.purge.records import (
     delete_old_failure_groups,
     is_record_target,
@@ -69,7 +67,9 @@ def _purge_batch_halving_on_fk_error(
     is_referenced = False
     while True:
         try:
-            count, kept = _purge_batch(session, targets, limit=size, keep=is_referenced, now=now)
+            count, kept = _purge_batch(
+                session, targets, limit=size, postpone_all=is_referenced, now=now
+            )
         except database_errors() as error:
             if is_referenced or not is_foreign_key_violation(error):
                 raise
@@ -80,23 +80,23 @@ def _purge_batch_halving_on_fk_error(
             full = count + kept == size
             if not full or size >= limit:
                 batch.reduced = None
-            elif is_referenced:
+            elif is_referenced:  # The job's neighbours are likely to be referenced too.
                 batch.reduced = size
-            else:
+            else:  # Grow back towards the caller's limit.
                 batch.reduced = 2 * size
             return count, full
 
 
 def _purge_batch(
-    session: Session, targets: list[PurgeTarget], *, limit: int, keep: bool, now: datetime
+    session: Session, targets: list[PurgeTarget], *, limit: int, postpone_all: bool, now: datetime
 ) -> tuple[int, int]:
     """Delete old jobs and records in one transaction.
 
-    Return how many jobs were deleted, and how many stay for a day. With ``keep``, all of them stay.
+    Return how many jobs were deleted, and how many were postponed for a day.
     """
     with session.executor.transaction():
         job_targets = [target for target in targets if not is_record_target(target)]
-        counts = purge_jobs(session, job_targets, limit=limit, keep=keep, now=now)
+        counts = purge_jobs(session, job_targets, limit=limit, postpone_all=postpone_all, now=now)
         for target in targets:
             if is_record_target(target):
                 purge_records(session, target, now=now)
