@@ -21,7 +21,7 @@ from backwave_django.store.maintenance import (
     trials,
     unknown_leases,
 )
-from backwave_django.store.maintenance.purge import sweep as purge_sweep
+from backwave_django.store.maintenance.purging import sweep as purge_sweep
 from backwave_django.store.operators import (
     delete,
     job_types,

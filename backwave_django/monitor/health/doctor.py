@@ -28,8 +28,8 @@ from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.pumps import read_pump_views
 from backwave_django.monitor.remedies import format_manage_command
 from backwave_django.store import default_store
-from backwave_django.store.maintenance.purge.jobs import has_jobs_to_purge
-from backwave_django.store.maintenance.purge.targets import find_purge_targets
+from backwave_django.store.maintenance.purging.jobs import has_jobs_to_purge
+from backwave_django.store.maintenance.purging.targets import find_purge_targets
 from backwave_django.store.opening import DjangoExecutor, connection
 from backwave_django.store.reads.server import find_oldest_transaction, has_asynchronous_standby
 

@@ -6,7 +6,7 @@
 - ``orphaned_jobs`` and ``jobless_leases`` clean up after rows that were deleted by hand.
 - ``trials`` lets a job run alone if it is suspected of crashing its process.
 - ``deadlines`` ends overdue jobs, and settles the dependents that no report has settled.
-- ``purge`` deletes rows that are past their retention.
+- ``purging`` deletes rows that are past their retention.
 
 The other modules serve these duties.
 """

@@ -10,7 +10,7 @@ from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.store.job_deletion import EndedJob, delete_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
-from backwave_django.store.maintenance.purge.candidates import (
+from backwave_django.store.maintenance.purging.candidates import (
     CHILDREN_HAVE_ENDED,
     find_unfinished_workflows,
 )

@@ -43,11 +43,11 @@ from backwave_django.store.maintenance.heartbeat import (
     UPDATE_PUMP_STATUS,
 )
 from backwave_django.store.maintenance.orphaned_jobs import TRY_LOCK_ORPHANED_JOBS
-from backwave_django.store.maintenance.purge.candidates import (
+from backwave_django.store.maintenance.purging.candidates import (
     SELECT_LAST_SUCCESSES,
     SELECT_PURGE_CANDIDATES,
 )
-from backwave_django.store.maintenance.purge.targets import SELECT_OLDEST_ROW_TIMES
+from backwave_django.store.maintenance.purging.targets import SELECT_OLDEST_ROW_TIMES
 from backwave_django.store.report.postgresql import build_report_query
 from backwave_django.store.report.unroutable import (
     MAKE_UNROUTABLE_JOBS_DUE,

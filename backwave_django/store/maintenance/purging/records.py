@@ -4,7 +4,7 @@ from datetime import datetime
 from typing import Final
 
 from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
-from backwave_django.store.maintenance.purge.targets import PurgeTarget
+from backwave_django.store.maintenance.purging.targets import PurgeTarget
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import (

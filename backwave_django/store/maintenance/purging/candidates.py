@@ -9,7 +9,7 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.bounds import PURGE_INTERVAL
-from backwave_django.store.maintenance.purge.targets import PurgeTarget
+from backwave_django.store.maintenance.purging.targets import PurgeTarget
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 

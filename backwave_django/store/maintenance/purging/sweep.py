@@ -6,15 +6,15 @@ from msgspec import Struct
 
 from backwave_django.core.contract import SweepResult
 from backwave_django.store.claim.floors import are_reads_slow
-from backwave_django.store.maintenance.purge.candidates import PurgeScanPosition
-from backwave_django.store.maintenance.purge.jobs import purge_jobs
-from backwave_django.store.maintenance.purge.limit_state import purge_limit_state
-from backwave_django.store.maintenance.purge.records import (
+from backwave_django.store.maintenance.purging.candidates import PurgeScanPosition
+from backwave_django.store.maintenance.purging.jobs import purge_jobs
+from backwave_django.store.maintenance.purging.limit_state import purge_limit_state
+from backwave_django.store.maintenance.purging.records import (
     delete_old_failure_groups,
     is_record_target,
     purge_records,
 )
-from backwave_django.store.maintenance.purge.targets import PurgeTarget, find_purge_targets
+from backwave_django.store.maintenance.purging.targets import PurgeTarget, find_purge_targets
 from backwave_django.store.report.attempt_counts import delete_old_attempt_counts
 from backwave_django.store.sql.faults import database_errors, is_foreign_key_violation
 from backwave_django.store.sql.session import Session

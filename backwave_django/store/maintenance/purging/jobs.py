@@ -5,13 +5,13 @@ from typing import Final
 
 from backwave_django.core.bounds import PURGE_BATCH
 from backwave_django.store.job_deletion import EndedJob, delete_jobs
-from backwave_django.store.maintenance.purge.candidates import (
+from backwave_django.store.maintenance.purging.candidates import (
     PurgeScanPosition,
     choose_jobs_to_purge,
     find_purge_candidates,
 )
-from backwave_django.store.maintenance.purge.needed_jobs import find_jobs_still_needed
-from backwave_django.store.maintenance.purge.targets import PurgeTarget
+from backwave_django.store.maintenance.purging.needed_jobs import find_jobs_still_needed
+from backwave_django.store.maintenance.purging.targets import PurgeTarget
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
