@@ -54,6 +54,14 @@ from keeper.settings import *
 def sleep(seconds):
     time.sleep(seconds)
     return os.getpid()
+
+@backwave.job("start", own_process=True)
+def start():
+    pass
+
+@backwave.job("use_store", own_process=True, retry=backwave.Retry(max_attempts=1))
+def use_store():
+    backwave.current().remember_atomic("enqueue", lambda: start.enqueue() and None)
 """
 
 
@@ -239,30 +247,64 @@ def test_pump_of_1_6_gets_the_log_of_a_process_that_runs_this_tree(runner, tmp_p
     runner.until(Lease.objects.filter(log__endswith="opening bad.pdf").exists)
 
 
-@pytest.mark.cost("long")
-@pytest.mark.platform("posix")
-@pytest.mark.parametrize("is_rollback", [False, True])
-def test_process_of_another_version_than_its_pump_runs_only_one_job(runner, tmp_path, is_rollback):
+class Installation:
+    """A project whose copy of the package can be replaced under its running processes."""
+
+    def __init__(self, runner, folder, *, versions):
+        self._runner = runner
+        self._link = folder / "installed"
+        first, self._second = versions
+        self._link.symlink_to(first)
+        (folder / "sleeper.py").write_text(SLEEPER)
+        self._environ = {
+            "PYTHONPATH": os.pathsep.join(map(str, (self._link, folder, HERE / "project"))),
+            "DJANGO_SETTINGS_MODULE": "sleeper",
+            "PYTHONSAFEPATH": "1",
+        }
+
+    def start(self, *command):
+        return self._runner.start(sys.executable, "-m", "django", *command, environ=self._environ)
+
+    def enqueue(self, name, arguments="[]"):
+        assert self.start("backwave_enqueue", name, "--args", arguments).wait() == 0
+
+    def replace_package(self):
+        self._link.unlink()
+        self._link.symlink_to(self._second)
+
+
+@pytest.fixture(params=["upgrade", "rollback"])
+def installation(request, runner, tmp_path):
     call_command("migrate", verbosity=0)
     connection.close()
-    (tmp_path / "sleeper.py").write_text(SLEEPER)
     versions = [unpack("1.7.0", directory=tmp_path), ROOT]
-    first, second = reversed(versions) if is_rollback else versions
-    installed = tmp_path / "installed"
-    installed.symlink_to(first)
-    path = os.pathsep.join(map(str, (installed, tmp_path, HERE / "project")))
-    environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "sleeper", "PYTHONSAFEPATH": "1"}
-    django = (sys.executable, "-m", "django")
-    enqueue = (*django, "backwave_enqueue", "sleep", "--args")
+    if request.param == "rollback":
+        versions.reverse()
+    return Installation(runner, tmp_path, versions=versions)
 
+
+@pytest.mark.cost("long")
+@pytest.mark.platform("posix")
+def test_process_of_another_version_than_its_pump_runs_only_one_job(runner, installation):
     # A job that ignores its timeout moves its type to processes, in either version.
-    worker = runner.start(*django, "runpumps", environ=environ)
-    assert runner.start(*enqueue, "[600]", environ=environ).wait() == 0
+    worker = installation.start("runpumps")
+    installation.enqueue("sleep", "[600]")
     runner.until(lambda: "a new worker takes its slot" in worker.log)
-    installed.unlink()
-    installed.symlink_to(second)
+    installation.replace_package()
     done = Job.objects.filter(wire_name="sleep", state="succeeded")
     for count in (1, 2):
-        assert runner.start(*enqueue, "[0]", environ=environ).wait() == 0
+        installation.enqueue("sleep", "[0]")
         runner.until(lambda count=count: done.count() == count)
     assert len({backwave.JobHandle(job.pk).refresh().output for job in done} - {worker.pid}) == 2
+
+
+@pytest.mark.cost("long")
+@pytest.mark.platform("linux")
+def test_forks_can_use_the_store_after_the_package_is_replaced(runner, installation):
+    installation.start("runpumps")
+    installation.enqueue("start")
+    runner.until(Job.objects.filter(wire_name="start", state="succeeded").exists)
+    installation.replace_package()
+    installation.enqueue("use_store")
+    outcome = runner.until(Outcome.objects.filter(job__wire_name="use_store").first)
+    assert outcome.kind == "succeeded", outcome.traceback
