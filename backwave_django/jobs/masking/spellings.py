@@ -97,7 +97,7 @@ class KnownSecrets:
 
     def mask(self, text: str) -> str:
         """Return ``text`` with the secrets masked, except in the locations of a traceback."""
-        if len(text) < self._strings.shortest and len(text) < self._words.shortest:
+        if self._is_too_short(text):
             return text
         if text in self._strings:
             return MASK
@@ -142,11 +142,15 @@ class KnownSecrets:
                 decoded, locate = _decode_escapes(whole_escapes, regex, decoder)
                 if (start := self._find_beginning(decoded)) < len(decoded):
                     end = min(end, locate(start))
-        if 0 < end < len(text):  # That beginning may be the end of a whole secret.
+        if 0 < end < len(text) and not self._is_too_short(text):
+            # That beginning may be the end of a whole secret.
             for start, stop in sorted(self._find(text, depth=0, seen={text}), reverse=True):
                 if start < end < stop:
                     end = start
         return end
+
+    def _is_too_short(self, text: str) -> bool:
+        return len(text) < self._strings.shortest and len(text) < self._words.shortest
 
     def _find_beginning(self, text: str) -> int:
         searched = text.replace("+", " ")

@@ -59,7 +59,9 @@ class LineStream(TextIOBase):
 
     def write(self, text: str) -> int:
         """Write ``text``, and return its length."""
-        if not text or os.getpid() != self._pid:
+        if not text:
+            return 0
+        if os.getpid() != self._pid:
             return len(text)
         with self._lock:
             self._recognize_bar(text)
@@ -75,7 +77,8 @@ class LineStream(TextIOBase):
         """Pass on the whole lines, and show the rest, up to where a secret may have begun."""
         if os.getpid() == self._pid:
             with self._lock:
-                self._pass_on_whole_lines()
+                if self._unmasked:
+                    self._pass_on_whole_lines()
                 self._show(self._line)
 
     def list_unfinished_lines(self, *, is_complete: bool) -> list[str]:
@@ -118,6 +121,8 @@ class LineStream(TextIOBase):
 
 
 def _split(text: str) -> list[str]:
+    if text.isprintable():  # Most lines have no control characters.
+        return [text] if text else []
     text = _ESCAPE_SEQUENCE_PATTERN.sub("", text).replace(_CURSOR_UP, "")
     states = map(_last_state, text.split("\n"))
     return [line for state in states for line in state.splitlines() if line]

@@ -360,3 +360,10 @@ def test_soft_time_limit_that_lands_in_the_masking_loses_no_output(monkeypatch):
             backwave.current().stdout.write("one\ntwo\n")
 
     assert messages(log_of(job) or "") == ["one", "two"]
+
+
+def test_writing_the_output_of_a_program_that_captured_none_is_harmless():
+    def job():
+        logger.info("wrote %d", backwave.current().stdout.write(None))
+
+    assert messages(log_of(job)) == ["wrote 0"]
