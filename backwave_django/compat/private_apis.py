@@ -362,7 +362,8 @@ PROCESS_CHANGES: Final = {
         ),
         ProcessChange(
             what="The connections of a job's own threads get an execute wrapper, and their "
-            "`commit` is wrapped.",
+            "`commit` is wrapped. They also get the settings with which PostgreSQL notices a "
+            "dead client.",
             processes="Job processes",
             why="To cancel their SQL too before the process is killed.",
         ),

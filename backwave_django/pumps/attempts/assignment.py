@@ -38,7 +38,11 @@ from backwave_django.core.signals import CancelReason
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
-from backwave_django.pumps.sessions.cancelling import StatementCanceller, StatementGuard
+from backwave_django.pumps.sessions.cancelling import (
+    StatementCanceller,
+    StatementGuard,
+    halt_together,
+)
 from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
 from backwave_django.pumps.sessions.other_threads import list_guards_of_other_threads
 
@@ -231,8 +235,7 @@ class Assignment(Struct, eq=False):
         # A job without connections gets no such error, and may still finish in time.
         if guards:
             self.has_lost_lease = True
-        for guard in guards:
-            guard.halt()
+        halt_together(guards)
 
     def may_be_running_statement(self) -> bool:
         """Return whether ``halt`` would have to cancel a statement."""

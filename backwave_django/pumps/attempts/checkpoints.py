@@ -11,7 +11,7 @@ from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.asyncio import async_unsafe
 
-from backwave_django.core.errors import InsideTransaction, StoreError, StoreUnavailable
+from backwave_django.core.errors import InsideTransaction, JobTimedOut, StoreError, StoreUnavailable
 from backwave_django.core.lifecycle.checkpoints import (
     REPLAY_MARKER_PREFIXES,
     Checkpoint,
@@ -96,6 +96,10 @@ class LeasedCheckpoints:
                 transaction.on_commit(lambda: committed.append(True), self._store.executor.using)
                 yield
                 committing_on = wrapper.connection
+        except JobTimedOut as error:
+            if committed:
+                raise Released(f"the job timed out after it had committed step {name!r}") from error
+            raise
         except Exception as error:
             if committed:
                 message = "job %s: committed step %r, but an on_commit callback failed"

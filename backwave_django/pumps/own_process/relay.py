@@ -113,9 +113,10 @@ class AttemptLink:
         if is_at_hard_limit:
             # A job that ends just now must not log a success.
             self.assignment.signals.timed_out = True
-            self._send(timeout_stack=read_stacks(self.assignment, owns_process=True))
+            # This comes first, because without it the pump waits only briefly.
             if self.assignment.may_be_running_statement():
                 self._send(cancelling_sql=True)
+            self._send(timeout_stack=read_stacks(self.assignment, owns_process=True))
         self._send(whole_log=self.assignment.read_log())
         self.assignment.halt()
         self._send(halted=True)

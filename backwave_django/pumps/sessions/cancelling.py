@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, Final
 
 from django.db import OperationalError
@@ -169,8 +169,24 @@ class StatementCanceller(Struct, frozen=True, kw_only=True):
             threading.Event().wait(_CHECK_INTERVAL_SECONDS)
 
 
-def _start_thread(target: Callable[[Any], None], argument: object) -> None:
-    with suppress(RuntimeError):  # The system has no thread left.
-        threading.Thread(
-            target=target, args=[argument], name="backwave-cancel", daemon=True
-        ).start()
+def halt_together(guards: Sequence[StatementGuard]) -> None:
+    """Halt the guards, and wait for that. Their cancellations connect at the same time."""
+    threads = []
+    for guard in guards:
+        is_slow = len(guards) > 1 and guard.may_be_running_statement()
+        if is_slow and (thread := _start_thread(StatementGuard.halt, guard)):
+            threads.append(thread)
+        else:
+            guard.halt()
+    for thread in threads:
+        thread.join()
+
+
+def _start_thread(target: Callable[[Any], None], argument: object) -> threading.Thread | None:
+    """Start a thread, or return ``None`` if the system has none left."""
+    thread = threading.Thread(target=target, args=[argument], name="backwave-cancel", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:
+        return None
+    return thread

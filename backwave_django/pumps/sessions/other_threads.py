@@ -41,6 +41,9 @@ def _guard_connection(*, connection: Any, **_: object) -> None:
         guard.session = MySQLSession(connection.connection, connection, {})
     elif connection.Database.__name__ == "psycopg":
         from backwave_django.pumps.sessions.postgresql import PostgresSession, ReusePolicy  # noqa: PLC0415
+        from backwave_django.pumps.sessions.server_settings import ServerSettings  # noqa: PLC0415
 
+        # A process that is stuck in C code cannot cancel anything, but the server notices its end.
+        ServerSettings(connection.alias).apply(connection.connection)
         policy = ReusePolicy(obstacle=Obstacle.NEW_SESSION)
         guard.session = PostgresSession(connection.connection, connection, {}, policy)

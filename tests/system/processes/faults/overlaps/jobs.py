@@ -2,6 +2,9 @@
 
 import asyncio
 import logging
+import re
+import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
@@ -207,3 +210,30 @@ async def async_step_hang(path):
 def killed_thread_sql(name):
     with ThreadPoolExecutor() as pool:
         pool.submit(_insert_slowly, name)
+
+
+@backwave.job("overlaps.killed_threads_sql", retry=ONCE, timeout_mode="kill")
+def killed_threads_sql(count):
+    with ThreadPoolExecutor(count) as pool:
+        for number in range(count):
+            pool.submit(_insert_slowly, f"thread {number}")
+
+
+@backwave.job("overlaps.killed_sql_with_slow_stack", retry=ONCE, timeout_mode="kill")
+def killed_sql_with_slow_stack():
+    def read_frames_slowly():
+        patch.stop()
+        sleep_for(1)  # It takes this long if several threads compete for the GIL.
+        return sys._current_frames()
+
+    patch = mock.patch.object(sys, "_current_frames", read_frames_slowly)
+    patch.start()
+    _insert_slowly("killed")
+
+
+@backwave.job("overlaps.killed_in_c_code", retry=ONCE, timeout_mode="kill")
+def killed_in_c_code(path):
+    threading.Thread(target=_insert_slowly, args=["killed"]).start()
+    while not Path(path).exists():
+        sleep_for(0.02)
+    re.match(r"(a+)+$", "a" * 80 + "b")

@@ -8,6 +8,7 @@ from django.contrib.auth.models import Group
 from django.db import DatabaseError, connection
 
 from backwave_django.models import Job
+from tests.support.waiting import until
 from tests.system.processes.faults.overlaps import jobs
 from tests.system.processes.faults.pausing import sleep_for
 from tests.system.processes.faults.proxies import DatabaseProxy
@@ -232,3 +233,35 @@ def test_hard_limit_waits_for_the_connection_that_cancels_its_statement(runner, 
     runner.until(lambda: handle.refresh().cause == "timed_out")
     assert not find_inserts()
     assert not Group.objects.exists()
+
+
+@LONG
+@pytest.mark.database("mysql")
+def test_hard_limit_cancels_the_statements_of_all_threads_at_once(runner, proxy):
+    handle = jobs.killed_threads_sql.options(timeout=4).enqueue(12)
+    runner.runpumps(environ={"DATABASE_URL": proxy.url})
+    runner.until(lambda: len(find_inserts()) == 12)
+    proxy.connect_seconds = 0.5
+    runner.until(lambda: handle.refresh().cause == "timed_out")
+    assert not find_inserts()
+
+
+@LONG
+@pytest.mark.database("mysql")
+def test_hard_limit_cancels_a_statement_even_if_the_stack_is_slow_to_read(runner):
+    handle = jobs.killed_sql_with_slow_stack.options(timeout=2).enqueue()
+    runner.runpumps()
+    runner.until(find_inserts)
+    runner.until(lambda: handle.refresh().cause == "timed_out")
+    assert not find_inserts()
+
+
+@LONG
+@ON_POSTGRESQL
+def test_server_ends_a_threads_statement_if_the_killed_job_held_the_gil(runner):
+    handle = jobs.killed_in_c_code.options(timeout=4).enqueue(str(runner.gate))
+    runner.runpumps()
+    runner.until(find_inserts)
+    runner.open_gate()
+    runner.until(lambda: handle.refresh().cause == "timed_out")
+    until(lambda: not find_inserts(), seconds=20)

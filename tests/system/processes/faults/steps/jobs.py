@@ -8,6 +8,7 @@ import backwave_django as backwave
 from backwave_django.mail import EmailBackend
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.app import ledger
+from tests.system.processes.faults.pausing import sleep_for
 
 
 def book(dies, result):
@@ -31,3 +32,20 @@ def sync_booking(dies, result="booked"):
 @backwave.job("steps.async", retry=field_jobs.ONCE)
 async def async_booking(dies, result="booked"):
     return await backwave.current().aremember_atomic("book", book, dies, result)
+
+
+def book_and_hang_in_a_callback():
+    Group.objects.create(name="booked")
+    transaction.on_commit(lambda: [sleep_for(0.02) for _ in range(30_000)])
+
+
+@backwave.job("steps.hanging_callback", retry=field_jobs.ONCE, timeout=2, timeout_mode="raise")
+def booking_with_a_hanging_callback():
+    ctx = backwave.current()
+    try:
+        ctx.remember_atomic("book", book_and_hang_in_a_callback)
+    except backwave.JobTimedOut:
+        ledger.write(ctx, "compensated")
+        raise
+    finally:
+        ledger.write(ctx, "ended")

@@ -44,3 +44,12 @@ def test_connection_ends_at_the_commit(runner, ledger, proxy, gets_response):
     assert proxy.response_dropped.is_set()
     assert (handle.output, len(ledger.of("book"))) == ("OF-A-STEP", 1)
     assert_booked_once(run=1)
+
+
+@pytest.mark.cost("long")
+def test_committed_step_does_not_raise_the_jobs_timeout(runner, ledger):
+    handle = jobs.booking_with_a_hanging_callback.enqueue()
+    runner.start_pump(LEASE_DURATION=60)
+    runner.until(lambda: ledger.of("ended") and handle.refresh().state == "dead_lettered")
+    assert (handle.cause, Group.objects.count()) == ("timed_out", 1)
+    assert not ledger.of("compensated")
