@@ -44,9 +44,12 @@ def log_unfinished_jobs(pump: PumpState) -> None:
 
 
 def _list_unrecorded_job_ids(pump: PumpState) -> list[UUID]:
-    job_ids = list(pump.driver.unrecorded_job_ids) if pump.driver is not None else []
-    if pump.driver is not None and not pump.driver.has_stopped:
-        # The pump is stuck in a database call, so it has not heard of the jobs that ended since.
+    if pump.driver is None:
+        return []
+    job_ids = list(pump.driver.unrecorded_job_ids)
+    if job_ids or not pump.driver.has_stopped:
+        # The pump is stuck in a database call, or has exited straight after one that failed. So it
+        # has not heard of the jobs that ended meanwhile.
         ends = [event for event in pump.inbox.peek() if isinstance(event, AttemptEnded)]
         jobs = [pump.assignments.find_recently_ended_job(end.lease_id) for end in ends]
         job_ids += [job.job_id for job in jobs if job is not None and job.job_id not in job_ids]
