@@ -124,7 +124,8 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, releas
     where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
     assert start(old, "-m", "django", "migrate").wait() == 0
     assert (where.wait(), where.log.startswith(str(old))) == (0, True)
-    assert has_migrations_ahead() or release == PREVIOUS_RELEASE, "this release can leave COMMITS"
+    is_needed_anyway = release in {PREVIOUS_RELEASE, "1.6.0"}  # A test below runs the latter.
+    assert has_migrations_ahead() or is_needed_anyway, "this release can leave COMMITS"
 
     pump = start(old, "-m", "django", "runpumps")
     senders = [start(old, "-c", ENQUEUE, str(runner.gate))]

@@ -322,9 +322,9 @@ def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(m
 
 
 @pytest.mark.cost("long")
-def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres_server):
+def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres_server, tmp_path):
     environ = {
-        "DATABASE_URL": postgres_server.create_database("celery_restart"),
+        "DATABASE_URL": postgres_server.create_database(tmp_path.name),
         "DJANGO_SETTINGS_MODULE": "tests.support.celery.mill.settings",
     }
 

@@ -9,8 +9,10 @@ import pytest
 ENQUEUE = "from tests.system.processes.app import jobs; jobs.until.enqueue_many([({gate!r},)] * 2)"
 
 
-def test_an_outage_costs_no_outcome_and_one_line_each_way(runner, ledger, postgres_server):
-    url = postgres_server.create_database("outage")
+def test_an_outage_costs_no_outcome_and_one_line_each_way(
+    runner, ledger, postgres_server, tmp_path
+):
+    url = postgres_server.create_database(tmp_path.name)
     environ = {"DATABASE_URL": url}
     assert runner.manage("migrate", "-v0", environ=environ).wait() == 0
     code = ENQUEUE.format(gate=str(runner.gate))
@@ -35,8 +37,8 @@ def test_an_outage_costs_no_outcome_and_one_line_each_way(runner, ledger, postgr
 
 
 @pytest.mark.cost("long")
-def test_a_process_that_is_started_before_its_database_says_so(runner, postgres_server):
-    url = postgres_server.create_database("late")
+def test_a_process_that_is_started_before_its_database_says_so(runner, postgres_server, tmp_path):
+    url = postgres_server.create_database(tmp_path.name)
     postgres_server.stop()
     process = runner.runpumps(environ={"DATABASE_URL": url})
     assert process.wait() == 1

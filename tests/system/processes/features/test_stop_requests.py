@@ -74,14 +74,17 @@ def test_other_failures_of_subprocesses_count(runner, tmp_path):
 @pytest.mark.parametrize(
     "options",
     [
-        ["--drain", "--max-time", "3s"],
-        pytest.param(["--max-time", "3"], marks=pytest.mark.cost("long")),
+        ["--drain", "--max-time", "{seconds}s"],
+        pytest.param(["--max-time", "{seconds}"], marks=pytest.mark.cost("long")),
         pytest.param(["--processes", "2", "--max-time", "0.5 min"], marks=pytest.mark.cost("long")),
     ],
 )
-def test_max_time_lets_running_jobs_finish_and_leaves_the_backlog(runner, ledger, options):
+def test_max_time_lets_running_jobs_finish_and_leaves_the_backlog(
+    runner, ledger, options, is_on_pool
+):
     jobs.until.enqueue_many([(str(runner.gate),)] * 20)
-    worker = runner.runpumps(*options)
+    seconds = 20 if is_on_pool else 3  # The pool's processes have to start in this time.
+    worker = runner.runpumps(*(option.format(seconds=seconds) for option in options))
     runner.until(lambda: len(ledger.of("asked")) == len(ledger.of("start")) > 0)
     runner.open_gate()
     assert worker.wait() == 0

@@ -155,7 +155,7 @@ def test_commit_that_waits_for_a_standby_is_confirmed_only_by_it(runner, ledger,
             admin.execute("ALTER SYSTEM SET synchronous_commit = on")
             admin.execute("SELECT pg_reload_conf()")
 
-        admin.execute("CREATE TABLE payment (amount int)")
+        admin.execute("CREATE TABLE IF NOT EXISTS payment (amount int)")
         require_standby("away")
         for in_transaction in (True, False):
             jobs.confirm.options(timeout=2).enqueue(in_transaction=in_transaction)
