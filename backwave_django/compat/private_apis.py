@@ -330,10 +330,11 @@ PROCESS_CHANGES: Final = {
             why="A collection at that moment can deadlock Python.",
         ),
         ProcessChange(
-            what="`gc.freeze()` is called before forking, and `faulthandler` is used to write "
-            "stacks.",
+            what="`gc.freeze()` is called before forking and when a pool's process starts, and "
+            "`faulthandler` is used to write stacks.",
             processes="Job processes and Celery's prefork pool",
-            why="To share memory between forks, and to show where a job has crashed or hung.",
+            why="To share memory between forks, to keep collections short, and to show where a job "
+            "has crashed or hung.",
         ),
         ProcessChange(
             what="`RLIMIT_DATA` is lowered.",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -90,6 +91,7 @@ class ProcessWorker:
         run_job = partial(self._run_job, attempts, max_memory=settings["max_memory"])
         self._imports = ImportTracker()
         stop_handlers = {each: signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGINT)}
+        gc.freeze()  # Otherwise, collections would scan the imported project again and again.
         self._channel.send(joined=True, telemetry=telemetry.list_active_libraries())
         while not self._channel.closed:
             messages = self._channel.wait_for_messages(seconds=_IDLE_CHECK_SECONDS)
