@@ -22,7 +22,6 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from importlib import import_module
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -78,7 +77,8 @@ def serve(descriptor: int) -> None:
 def prepare_for_forks() -> None:
     """Fill the caches that each fork needs, and close connections that forks must not share."""
     # A fork that imported this for its first write could find the files of another version.
-    import_module("backwave_django.store.store")
+    import backwave_django.store.store  # noqa: F401, PLC0415
+
     _warm_django_caches()
     _close_connections()
 
