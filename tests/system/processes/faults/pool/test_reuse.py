@@ -14,6 +14,8 @@ from tests.system.processes.faults.pool import jobs
 from tests.system.processes.processes import await_death
 
 LONG = pytest.mark.cost("long")
+#: The size of Django's connection pool with ``"pool": True``.
+DEFAULT_MAX_SIZE = 4
 
 
 def test_process_takes_another_job_however_the_last_one_has_ended(start_pool, finish, admin_client):
@@ -67,7 +69,10 @@ def test_process_has_one_clean_connection_until_it_is_idle(
         return sum(each.raddr[1:] == (int(connection.settings_dict["PORT"]),) for each in sockets)
 
     runner.until(lambda: len(ledger.of("start")) == 5)
-    assert count_connections() == 1
+    if has_django_pool and mode == "new_session":  # See "Known limitations".
+        assert 1 <= count_connections() <= DEFAULT_MAX_SIZE
+    else:
+        assert count_connections() == 1
     runner.open_gate()
     runner.until(lambda: count_connections() == 0)
 
