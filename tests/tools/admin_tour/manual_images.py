@@ -27,7 +27,7 @@ IMAGES = {
     "charts": ("queue", "?span=24h", 760),
     "job-types": ("job types", "?span=24h", 760),
     "admin-schedules": ("schedules", "", 700),
-    "steps": ("sleeping job", "", 790),
+    "steps": ("sleeping job", "", 910),
 }
 DARK_IMAGES = {"admin-job"}
 PHONE_PAGES = (pages.DASHBOARD, "failures", "dead job")
