@@ -130,7 +130,7 @@ def _can_migrate_backwave_tables(alias: str) -> bool:
 def _check_table_routing(config: conf.Config) -> CheckMessages:
     """Report a router that puts Backwave's tables outside the database that stores jobs."""
     if (
-        config.is_pooled
+        config.is_behind_pooler
         or len(connections.settings) == 1
         or _can_migrate_backwave_tables(config.database)
     ):
@@ -215,7 +215,7 @@ def _check_psycopg_version(alias: str, connection: Any) -> CheckMessages:
 def _check_transaction_pooler_settings(
     config: conf.Config, database_settings: Mapping[str, Any]
 ) -> CheckMessages:
-    if not config.is_pooled:
+    if not config.is_behind_pooler:
         return
     where = f'DATABASES["{config.database}"]'
     if config.hints and not (config.direct_database or config.direct_url):

@@ -386,7 +386,7 @@ class Config(StoreSettings, JobDefaults):
         return StoreSettings(**self.values(StoreSettings))
 
     @property
-    def is_pooled(self) -> bool:
+    def is_behind_pooler(self) -> bool:
         """Whether the database is behind a transaction pooler, such as PgBouncer.
 
         ``DISABLE_SERVER_SIDE_CURSORS`` is the sign of a pooler. A project that sets it without one

@@ -252,7 +252,7 @@ def open_pump_store(
         using,
         application_name=application_name,
         lease_duration=lease_duration,
-        pooler=assume_pooler or config.is_pooled,
+        pooler=assume_pooler or config.is_behind_pooler,
         is_named_direct=config.direct_database == using,
     )
     return _create_store(executor, settings, hints=config.hints)

@@ -303,14 +303,14 @@ def test_pooler_with_a_way_past_it_is_clean(databases):
     databases({"direct": {**POOLED, "DISABLE_SERVER_SIDE_CURSORS": False}}, **POOLED)
     with override_settings(BACKWAVE={"DIRECT_DATABASE": "direct"}):
         assert check_database_settings() == []
-        assert conf.get_config().is_pooled
+        assert conf.get_config().is_behind_pooler
 
 
 def test_disabled_cursors_without_a_pooler_can_be_told_apart(databases):
     databases(**POOLED)
     with override_settings(BACKWAVE={"DIRECT_DATABASE": "default"}):
         assert check_database_settings() == []
-        assert not conf.get_config().is_pooled
+        assert not conf.get_config().is_behind_pooler
 
 
 def test_wrong_settings_are_reported_alone(databases):

@@ -13,7 +13,7 @@ logger = SafeLogger("backwave.pump")
 
 def warn_of_connection_limit(plan: NodePlan, config: Config, *, processes: int) -> None:
     """Log a warning if ``processes`` that run ``plan`` may need all that PostgreSQL allows."""
-    limit = None if config.is_pooled else find_connection_limit()
+    limit = None if config.is_behind_pooler else find_connection_limit()
     # With ``HINTS``, each process has a connection that listens for notifications. In Celery's
     # prefork pool, only the main process has one.
     listeners = config.hints * (processes if plan.prefork is None else 1)

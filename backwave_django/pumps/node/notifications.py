@@ -111,7 +111,7 @@ def _create_listener(
             if database.has_one_writer
             else None
         )
-    if config.is_pooled and not (config.direct_database or config.direct_url):
+    if config.is_behind_pooler and not (config.direct_database or config.direct_url):
         return None  # a transaction pooler would run LISTEN in a shared session
     return PostgresListener(
         using=config.database,

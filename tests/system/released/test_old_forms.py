@@ -53,7 +53,7 @@ def output_of(*arguments, **options):
 
 
 def test_pooler_means_that_nothing_is_prepared_and_a_check_names_the_new_form(configure):
-    assert configure(POOLER="transaction", HINTS=False).is_pooled
+    assert configure(POOLER="transaction", HINTS=False).is_behind_pooler
     (note,) = (each for each in checks.run_checks(tags=["backwave"]) if each.id == "backwave.I001")
     assert "DISABLE_SERVER_SIDE_CURSORS" in note.msg
 
