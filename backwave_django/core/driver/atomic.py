@@ -1,6 +1,6 @@
 """Atomic jobs: how the result of the job's transaction ends its attempt.
 
-The worker calls these functions after each step of the transaction. An outcome counts only if its
+The attempt calls these functions after each step of the transaction. An outcome counts only if its
 lease still exists (the fence). If the result of a commit is unknown, reporting "released" is always
 safe, because a release is refused once the lease is gone.
 """

@@ -141,7 +141,7 @@ class EnqueueRuns(Struct, frozen=True, kw_only=True):
 
 
 class Execute(Struct, frozen=True, kw_only=True):
-    """A command to give each job to a worker, which sends one event when the attempt ends.
+    """A command to start an attempt of each job. Each attempt sends one event when it ends.
 
     - ``own_process``: these leases get a process each, and ``AttemptBegan`` reports its start. A
       pump that cannot start processes runs them on threads.
@@ -194,7 +194,7 @@ class AbandonAttempt(Struct, frozen=True, kw_only=True):
 
 
 class ReplaceSlot(Struct, frozen=True, kw_only=True):
-    """Give the slot of a job function that ignores its timeout to a new worker."""
+    """Give the slot of a job function that ignores its timeout to another job."""
 
     lease_id: UUID
 

@@ -494,7 +494,7 @@ class Driver:
         commands = self._enforce_timeouts()
         if len(self._held.replaced) > self._config.pool_size:
             return commands + self._halt_with_error(
-                "more jobs ignored their timeout than there are workers"
+                "more jobs ignored their timeout than the pump has slots"
             )
         # Suspects that never got their trial give back what the claim counted against their rates.
         while self._held.never_started:

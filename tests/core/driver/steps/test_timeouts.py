@@ -271,7 +271,7 @@ def test_more_runaway_job_functions_than_slots_halt_the_pump():
     advance_with_idle_store(driver, 11)
     assert driver.step(TICK, now=at(16)) == (
         c.ReplaceSlot(lease_id=lease(2)),
-        c.Halt(reason="more jobs ignored their timeout than there are workers"),
+        c.Halt(reason="more jobs ignored their timeout than the pump has slots"),
     )
 
 
@@ -301,7 +301,7 @@ def test_a_halt_signals_the_job_functions_that_run():
     assert driver.step(TICK, now=at(16)) == (
         c.ReplaceSlot(lease_id=lease(4)),
         cancel(5, c.CancelReason.HALT),
-        c.Halt(reason="more jobs ignored their timeout than there are workers"),
+        c.Halt(reason="more jobs ignored their timeout than the pump has slots"),
     )
 
 
