@@ -1,6 +1,7 @@
-"""Every limit of the system, each with its reason.
+"""The sizes and times that several modules must agree on, such as the lengths of columns.
 
-Sizes are bytes of UTF-8 unless the name says otherwise.
+Most other limits are constants of the module that applies them, and those of a claim are in
+``core.claim.tuning``. Sizes are bytes of UTF-8 unless the name says otherwise.
 """
 
 from datetime import UTC, datetime, timedelta

@@ -8,7 +8,21 @@ is no room for a subqueue, the view keeps a note of where and when to look for i
 
 A subqueue is *ready* unless one of its limit keys is known to be full. A key *opens* when it has
 capacity again. A subqueue is *forgotten* if the pump has dropped it to save memory, although it
-still has due jobs. ``turns`` explains *heads* and owed turns.
+still has due jobs. A *head* is what the pump knows about one subqueue. ``turns`` explains who owes
+a turn.
+
+For example, the key "vendor" allows two jobs at a time. Share A has jobs 1, 2 and 3 under that key,
+and share B has jobs 4 and 5. So there are two subqueues, and both are ready.
+
+1. A claim starts jobs 1 and 4, and finds the key full. Both subqueues move from ``ready`` to
+   ``blocked["vendor"]``. Each share owes a turn, because it has more jobs under the key.
+   ``owed_turns`` remembers that for later claims.
+2. Job 6 arrives in share A, without a limit. Its subqueue is ready, so the job starts, and A has
+   given its turn. B still owes one, but has no other key that could take it.
+3. Job 1 ends, and the key opens. One slot is too few for both subqueues, so they stay in
+   ``blocked["vendor"]``, which keeps their order. A is first there, because job 6 started while
+   the key was full. So job 2 gets the slot, and A owes a turn again.
+4. Job 4 ends. Now B is first behind the key, so job 5 starts, although job 3 is older.
 """
 
 from collections.abc import Collection, Mapping

@@ -9,6 +9,26 @@ keeps about the position that it would have without limits, and no limited backl
 Jobs with several keys count under the first, such as their vendor. That key's subqueues, one for
 each customer, take its turns in rotation, and also every second start that it gets for its age.
 Jobs without a limit count as one more key.
+
+For example, seven jobs are due, numbered from the oldest, and no limit is reached::
+
+    share A:  1, 2 and 3 have the key "sms"    4 has no limit
+    share B:  5 and 6 have no limit            7 has the key "sms"
+
+    share  job  why it starts          what that share owes afterwards
+    A      1    it is A's oldest       a turn, because more of A's "sms" jobs are due
+    B      5    it is B's oldest       nothing, because a job without a limit never owes
+    A      4    it gets the owed turn  nothing, because the turn has been given
+    B      6    it is B's oldest       nothing
+    A      2    it is A's oldest       a turn, because job 3 is due
+    B      7    it is B's oldest       nothing, because it is the last of B's "sms" jobs
+    A      3    A has no other key that could take the turn
+
+So a turn is owed within one share, and never changes which share is next.
+
+Now suppose that job 5 is in share A instead, with the keys "sms" and "bob", and that jobs 1 to 3
+have "sms" and "ann". Job 1 then owes two turns: one to another key, which job 4 gets, and one to
+another subqueue of "sms", which job 5 gets. So share A starts 1, 4, 5, 2 and 3.
 """
 
 from bisect import bisect_left, insort
