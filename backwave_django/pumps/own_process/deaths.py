@@ -74,6 +74,10 @@ class ProcessDeath:
         self._warn("lost the process of job %s (%s)")
         return e.AttemptLost(lease_id=self._job.lease_id, started_at=self._started_at)
 
+    def by_signal_of_operator(self) -> e.AttemptCancelled:
+        """Handle the SIGKILL that a cancellation has asked for, as Celery's ``revoke`` can."""
+        return self._build_cancellation()
+
     def by_crash(self, exit_code: int) -> e.AttemptCrashed:
         """Handle an exit that Backwave has not caused."""
         job = self._job

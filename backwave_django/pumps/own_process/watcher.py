@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import threading
 import time
 from contextlib import closing
@@ -174,6 +175,9 @@ class AttemptWatcher:
             return death.after_grace_period()
         if self._process.exit_code is None:
             return death.with_fork_server()
+        is_cancelled = self._assignment.signals.cancel_reason is CancelReason.OPERATOR
+        if is_cancelled and self._process.exit_code == -signal.SIGKILL:
+            return death.by_signal_of_operator()
         return death.by_crash(self._process.exit_code)
 
     def _should_report_before_exit(self) -> bool:

@@ -1,5 +1,6 @@
 """The sample project's Celery configuration."""
 
+import json
 import os
 
 from celery.schedules import crontab
@@ -22,3 +23,4 @@ beat_schedule = {
         "options": {"headers": {"shift": "early"}},
     }
 }
+globals().update(json.loads(os.environ.get("MILL_CONFIG", "{}")))
