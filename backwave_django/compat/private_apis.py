@@ -285,7 +285,8 @@ PROCESS_CHANGES: Final = {
             what="`Logger.isEnabledFor`, `Logger.handle` and `Logger.callHandlers` are wrapped.",
             processes="Workers and job processes",
             why="To store each attempt's log, including `INFO` lines that no handler wants. "
-            "Lines outside jobs are handled as before.",
+            "Lines outside jobs are handled as before. loguru's `InterceptHandler` recipe takes a "
+            "wrapper for the caller, so have it use the record's `name`, `funcName` and `lineno`.",
             apis=tuple(
                 _apis_from_paths(
                     "attempts do not keep all their log lines",
@@ -340,6 +341,12 @@ PROCESS_CHANGES: Final = {
             what="`RLIMIT_DATA` is lowered.",
             processes="The process of a job with a `memory_limit`",
             why="To enforce that limit.",
+        ),
+        ProcessChange(
+            what="`oom_score_adj` is raised to 1000. The programs that a job starts inherit it.",
+            processes="Job processes on Linux",
+            why="So that the kernel kills a job's process rather than the worker when memory runs "
+            "out.",
         ),
     ),
     "Django": (

@@ -88,6 +88,8 @@ class ActionAnswer:
 
     After ``JobHandle.send``, ``accepted`` says whether the job has this event with an equal value,
     and got it in time, now or earlier. It is false for other actions, and ``==`` ignores it.
+    It needs READ COMMITTED. At a stricter level, a transaction can't see an event that was sent
+    after it began, so ``accepted`` may be false for the second of two simultaneous clicks.
 
     With ``with_parts``, ``parts`` has the results for the jobs of its ``ctx.gather`` calls.
     Otherwise, ``parts_left`` has the IDs of those that the action would have included.

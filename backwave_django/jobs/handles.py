@@ -658,6 +658,10 @@ def progress_of(
     Each job weighs the same. One that reports no total counts as its gathered parts do. In a list,
     superseded jobs don't count, and deleted ones count fully but turn ``succeeded`` into ``gone``.
 
+    If a workflow's step was a duplicate, the existing job is not part of the workflow, which can
+    then be ``succeeded`` while that job is still running. To count the job, pass the handles that
+    ``flow.add`` returned, or add a last step that runs after the duplicate.
+
     >>> backwave.progress_of([add.enqueue(1, 2).wait(5), add.enqueue(3, 4)])
     {'state': 'running', 'finished': False, 'percent': 50, 'message': ''}
     """

@@ -124,7 +124,9 @@ def _resolve_celery_task_runs(
 ) -> dict[str, tuple[ScheduledRun, ...]]:
     """Replace the job in each run of a ``beat_schedule`` entry with its Celery task.
 
-    The run gets the ID and the state of the task's job.
+    The run gets the ID and the state of the task's job. A schedule's last job outlives the
+    retention period, but its task does not. That run then looks successful even if the task failed,
+    unless the ``DEAD_LETTERED`` retention is longer than the time between two runs.
     """
     task_ids = {
         run.id: derive_celery_task_id(run.id)

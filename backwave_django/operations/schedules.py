@@ -73,6 +73,9 @@ def trigger_schedule(
 
     The response is as for ``pause_schedule``, and has the ``job_id``.
 
+    The schedule's page reads all stored runs that were started this way. If you need many thousands
+    of them, enqueue the job directly instead.
+
     >>> backwave.save_schedule("sum", every="1 hour", job=add.s(1, 2))
     >>> backwave.operations.trigger_schedule("sum", actor="maria").result
     <ActionResult.DONE: 'done'>

@@ -214,6 +214,9 @@ class JobLog:
                 message += f"\n{exception}"
             if not is_masked:
                 room = _MAX_LINE_CHARS - len(prefix)
+                # This searches the whole line, although only its start and end are stored. So a
+                # megabyte of escaped text can take seconds. So can thousands of flushes of a line
+                # without spaces, if a secret is as long as a private key.
                 message = self.secrets.mask_for_storage(message, max_chars=room)
         except Exception as error:  # the handlers report it
             if type(error) in interruption_errors:
@@ -355,6 +358,10 @@ def install_job_log_capture() -> None:
     """Patch ``Logger`` once, so that each attempt stores the lines that it logs.
 
     Jobs can then log ``INFO`` lines while other code cannot.
+
+    A subclass of ``Logger`` may make several records from one such call, as by calling ``_log`` for
+    each line. All but the first then reach the handlers, because they look like records that the
+    job passes to ``handle``. A level of ``WARNING`` on that logger or on the handlers stops them.
     """
     is_enabled = logging.Logger.isEnabledFor
     handle = logging.Logger.handle

@@ -26,7 +26,8 @@ from backwave_django.jobs.payload.codec import DISPLAY_DECODER, decode_call
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.telemetry.sentry import is_celery_task
 
-#: Sentry refuses a whole event if it is too large.
+#: Sentry refuses a whole event if it is too large. So if a job's arguments are longer than this,
+#: its event has none of them. Its ``job_id`` tag leads to the job in the admin, which shows them.
 _MAX_PAYLOAD_CHARS: Final = 16_000
 _STREAM_OPTIONS: Final = ("before_send_span", "before_send_log", "before_send_metric")
 #: The fields of Sentry's protocol that hold no values of a job, and that a mask would make invalid.

@@ -93,7 +93,7 @@ def suppress_tracing() -> AbstractContextManager[None]:
 def flush() -> None:
     """Wait up to 2 seconds for pending events, spans, logs and metrics to be sent.
 
-    Call this before ``os._exit()``.
+    Call this before ``os._exit()``. A process that is killed loses what it has not sent yet.
     """
     providers = [
         getattr(api, getter)()

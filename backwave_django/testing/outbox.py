@@ -45,7 +45,11 @@ def remove_from_outbox(messages: Sequence[mail.EmailMessage]) -> None:
 
 
 def _would_enqueue(substitute: EmailBackend) -> bool:
-    """Return whether the backend that the test runner has replaced would enqueue mail now."""
+    """Return whether the backend that the test runner has replaced would enqueue mail now.
+
+    A job may bypass the queue with ``get_connection(backend)``. If a test replaces that backend
+    with the in-memory one too, its mail counts as queued, and the harness misses the duplicate.
+    """
     replaced = getattr(getattr(utils, "_TestState", None), "saved_data", None)
     if mailers := getattr(replaced, "mailers", None):
         path = mailers.get(getattr(substitute, "alias", None), {}).get("BACKEND", "")

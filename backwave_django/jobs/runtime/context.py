@@ -174,6 +174,10 @@ class JobContext:
 
         Use it as in ``call_command("clearsessions", stdout=ctx.stdout)``. It has no file
         descriptor, so a subprocess cannot write to it. Outside any job, it is ``sys.stdout``.
+
+        Only the last state of a progress bar is kept. A line counts as a bar if it starts with a
+        carriage return, or if you write it in pieces and several of them contain one. To keep data
+        of that form, replace its carriage returns, or write its ``repr()``.
         """
         return sys.stdout if self._log is None else cast("TextIO", self._log.stream)
 
@@ -291,7 +295,8 @@ class JobContext:
         Handles and the admin show it within a second, and keep showing it. A ``message`` is cut to
         200 characters, with a warning. Without ``done``, what you leave out stays as it was.
         Fractions are rounded down, except that ``progress(0.75, 1)`` becomes 75 of 100. The message
-        of a failed attempt is erased when a retry succeeds, waits or uses a step.
+        of a failed attempt is erased when a retry succeeds, waits or uses a step. A message from
+        before a snooze can stay even after the job has succeeded, so report a new one.
 
         ``data``, such as partial output, can be anything that a job can return, up to 64 KiB. It is
         kept until you pass other data, also across waits. Raises ``UnserializableValue`` and

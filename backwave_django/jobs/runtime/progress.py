@@ -77,7 +77,11 @@ class AttemptProgress:
         self._last = done, total, message
 
     def drop_failure_message(self) -> None:
-        """Erase the message of a failed attempt, if it is still shown. Its count stays."""
+        """Erase the message of a failed attempt, if it is still shown. Its count stays.
+
+        A job that has failed before also loses a message that it reported just before a snooze,
+        unless the attempt that finishes the job reports that message again.
+        """
         if not self._shows_failure_message:
             return
         self._shows_failure_message = False

@@ -79,6 +79,7 @@ class ProcessLauncher:
         return None
 
     def _request_process(self, files: ExitStack) -> JobProcess | None:
+        # If ``TMPDIR`` is full, the job has no live log, and no stored log after a crash.
         trace = files.enter_context(TemporaryFile())  # noqa: SIM115 - The stack closes it.
         job_socket, child_job_socket = map(files.enter_context, socket.socketpair())
         control, server_control = map(files.enter_context, socket.socketpair())

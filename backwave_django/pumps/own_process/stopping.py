@@ -9,6 +9,11 @@ The pump escalates in three steps:
 After a stop request, the first step follows a grace period. Under a hard time limit
 (``timeout_mode="kill"``) it follows at once. All steps together then take less than a second,
 unless the database is slow to cancel a running statement.
+
+If the job is fetching rows with ``iterator()``, the first step raises a database error in it. So
+its ``except`` and ``finally`` blocks can begin to run, and be cut off by the kill. After the kill,
+nothing removes the named semaphores of a ``multiprocessing`` pool that uses ``spawn``. On Linux,
+they stay as ``/dev/shm/sem.mp-*``, and can be deleted while no program uses ``multiprocessing``.
 """
 
 import math

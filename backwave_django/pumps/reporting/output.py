@@ -29,6 +29,10 @@ class LineStream(TextIOBase):
     when it is flushed. A progress bar starts its line again with carriage returns, so each of its
     states is shown, and only the last one is added.
 
+    If flushed output ends with what could be the start of a secret, even one letter, that end is
+    held back until more follows. A crash just then loses it. If the job fails just then, an end of
+    three or more characters is masked, even if it was an ordinary word.
+
     Only the process ``pid`` can write. A fork may have inherited the lock while it was held.
     """
 

@@ -212,6 +212,8 @@ class BorrowedConnection:
                 return Obstacle.UNCLEAN
             if obstacle := session.prepare_for_reuse():
                 return obstacle
+            # A job that still holds a raw cursor may go on using the session. So each of its calls
+            # of ``connection.close()`` costs a new session, even with Django's pool.
             if session.has_other_references():
                 return Obstacle.UNCLEAN
             session.idle_since = self._last_used_at
@@ -247,7 +249,7 @@ def _close_and_wait_for_server(wrapper: BaseDatabaseWrapper) -> None:
     """Close a connection, and wait a moment until the server's side of it is gone as well.
 
     Otherwise the next attempt could open a session while this one is closing, and the server would
-    count more sessions than there are workers.
+    count more sessions than the pump has slots.
     """
     if wrapper.connection is not None and (database := backend_for_connection(wrapper)):
         database.end_session(wrapper.connection)

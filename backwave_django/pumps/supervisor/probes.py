@@ -31,7 +31,8 @@ _HEALTHY_LIVENESS_STATES: Final = frozenset({PumpLiveness.LIVE, PumpLiveness.LAT
 REQUEST_TIME: Final = timedelta(seconds=10)
 #: Each connection has a thread.
 MAX_CONNECTIONS: Final = 64
-#: How many requests may wait for the database. The other connections stay free for ``/livez``.
+#: How many requests for ``/readyz`` and ``/metrics`` may wait for the database. Further ones get a
+#: 503, so that the other connections stay free for ``/livez``.
 MAX_QUERIES: Final = 8
 
 

@@ -229,6 +229,7 @@ def _store_texts(
 ) -> T:
     """Store what jobs have reported, in ASCII if the database's encoding lacks a character.
 
+    Each character outside ASCII then becomes an escape, which only a UTF-8 database avoids.
     An error would halt the pump, although these texts are only there to be looked at.
     """
     try:

@@ -85,6 +85,7 @@ def assert_follows_redirects(site, page):
         "explanation/shortcuts",
         "explanation/throughput#large-tables",
         "explanation/architecture#packages",
+        "reference/known-limitations#two-pgbouncers-that-are-not-peers-lose-cancellations",
     ):
         page.open(url_of(link))
         page.wait_for(f"location.href == {url_of(REDIRECTS[link])!r}")
