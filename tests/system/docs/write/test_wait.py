@@ -128,3 +128,16 @@ def test_job_goes_on_with_the_parts_that_finish_in_ten_minutes(
     assert sorted(job.refresh().output) == prices
     harness.advance(hours=1)
     assert carriers.quote.call_count == 3
+
+
+@pytest.mark.usefixtures("jobs")
+def test_requeued_job_reads_only_the_prices_of_its_new_parts(project, harness):
+    harness.raises = False
+    carriers = Mock(**{"quote.side_effect": [5, backwave.Snooze(3600), 6, 8]})
+    project.module("orders", carriers=carriers)
+    job = project.run(GUIDE.block("def collect_quotes")).collect_quotes.enqueue(["post", "bike"])
+    harness.advance(minutes=1)
+    job.cancel(actor="maria")
+    backwave.operations.requeue([job.id], from_beginning=True, actor="maria")
+    harness.advance(minutes=1)
+    assert sorted(job.refresh().output) == [6, 8]
