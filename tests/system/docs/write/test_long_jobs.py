@@ -34,6 +34,50 @@ def test_interrupted_import_writes_each_row_once(jobs, harness, settings, tmp_pa
     assert_shows(GUIDE.block("import_products", "text"), caplog.text)
 
 
+@pytest.fixture
+def import_with(jobs, harness, settings, tmp_path):
+    """Return a function that imports 600 products, with the given bytes as line 551."""
+    harness.raises = False
+    settings.MEDIA_ROOT = tmp_path
+
+    def run(line):
+        lines = [b"sku,name,unit_price", *(b"S%d,Tea,4.50" % number for number in range(600))]
+        lines[550] = line
+        (tmp_path / "products.csv").write_bytes(b"\n".join(lines))
+        job = jobs.import_products.enqueue("products.csv")
+        harness.run_until_idle()
+        return job.refresh()
+
+    return run
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize(
+    "line",
+    [b"X,Tea,cheap", b"X,Tea", b"X,Tea,4,50", b"S1,Tea,4.50", b"S540,Tea,4.50", b"X,Th\xe9,4.50"],
+    ids=["price", "too few", "too many", "duplicate", "duplicate in the chunk", "encoding"],
+)
+def test_import_gives_up_at_once_and_names_the_bad_line(import_with, line):
+    job = import_with(line)
+    assert (job.state, job.record.run) == ("dead_lettered", 1)
+    progress = backwave.progress_of(job)
+    assert (progress["finished"], progress["message"]) == (True, "Line 551 is not valid.")
+    assert Product.objects.count() == 500
+
+
+def test_import_gives_up_at_once_on_a_file_that_is_not_csv(import_with):
+    job = import_with(b'X,"' + b"a" * 200_000)
+    assert (job.state, job.record.run) == ("dead_lettered", 1)
+
+
+def test_import_resumes_once_the_bad_line_is_corrected(import_with, tmp_path):
+    job = import_with(b"X,Tea,cheap")
+    file = tmp_path / "products.csv"
+    file.write_bytes(file.read_bytes().replace(b"cheap", b"1"))
+    backwave.operations.requeue([job.id], actor="maria")
+    assert (job.wait(1).state, Product.objects.count()) == ("succeeded", 600)
+
+
 def test_only_the_bad_chunk_is_skipped(jobs, harness):
     products = [{"sku": str(number), "unit_price": 1} for number in range(210)]
     products[150]["sku"] = "0"
