@@ -136,6 +136,18 @@ def test_burst_runs_once(run, harness):
     assert harness.advance(minutes=1) == 1
 
 
+def test_click_during_a_sync_is_not_lost(run, harness, api):
+    sync_stock = run(SHEET.block("def sync_stock")).sync_stock
+
+    def click():
+        api.sync.side_effect = None
+        sync_stock.enqueue()
+
+    api.sync.side_effect = click
+    sync_stock.enqueue()
+    assert harness.advance(minutes=1) == 2
+
+
 def test_lock_lets_a_pump_take_one_job(run, harness):
     run(SHEET.block("def sync_inventory")).sync_inventory.enqueue_many([(), ()])
     assert harness.crash_pump() == 1

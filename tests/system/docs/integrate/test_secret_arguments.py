@@ -1,4 +1,5 @@
 import shlex
+from unittest.mock import Mock
 
 import pytest
 
@@ -44,3 +45,21 @@ def test_preflight_fails_while_a_waiting_job_needs_the_old_key(handle, settings,
     assert "sync_shop" in manage(preflight, exits=1)
     Job.objects.update(state="dead_lettered", cause="failed", terminal_at=handle.created_at)
     manage(preflight)
+
+
+@pytest.mark.usefixtures("handle")
+def test_token_from_the_database_stays_out_of_the_error(project, harness, admin_client, caplog):
+    def push(token):
+        raise ConnectionError(f"no answer from /shops/{token}/stock")
+
+    harness.raises = False
+    project.module("orders.marketplace", push=push, sync=Mock(), Error=ConnectionError)
+    project.module("orders.models", Shop=Mock(**{"objects.get.return_value.token": "ali-baba"}))
+    push_stock = project.run(GUIDE.block("def push_stock")).push_stock
+    job = push_stock.enqueue(1)
+    harness.run_until_idle()
+    page = admin_client.get(f"/admin/backwave/job/{job.id}/change/").text
+    for text in (page, caplog.text):
+        assert ("ali-baba" in text, "ConnectionError" in text) == (False, True)
+    project.module("orders.marketplace", push=Mock())
+    assert job.wait(3600).state == "succeeded"

@@ -1,12 +1,16 @@
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from decimal import Decimal
+from itertools import pairwise
 from threading import Barrier
 from unittest.mock import Mock, call
 
 import pytest
+from django.core.management import call_command
 from django.db import connection, transaction
 
 import backwave_django as backwave
+from backwave_django.testing import Harness
 from testproject.bench.models import Row
 from tests.support.store.races import in_threads
 from tests.system.docs.pages import Guide
@@ -150,3 +154,43 @@ def test_transfer_is_not_started_again(accounts, harness):
     assert (killed.wait(120).state, killed.cause) == ("dead_lettered", "interrupted")
     assert accounts.transfer.enqueue(2).wait(1).state == "succeeded"
     accounts.bank.transfer.assert_called_once_with(2)
+
+
+@pytest.fixture
+def stock(project):
+    project.module("stock", supplier=Mock(**{"sync.return_value": None}))
+    return project.run(GUIDE.block("def sync_stock"))
+
+
+def test_clicks_during_a_sync_cause_one_more_sync_after_it(stock, harness):
+    states = []
+
+    def click_twice():
+        stock.supplier.sync.side_effect = None
+        states.extend(stock.sync_stock.enqueue().refresh().state for _click in range(2))
+
+    stock.supplier.sync.side_effect = click_twice
+    stock.sync_stock.enqueue()
+    harness.advance(minutes=1)
+    assert (stock.supplier.sync.call_count, states) == (2, ["awaiting"] * 2)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_stock_is_synced_every_four_hours(stock):
+    call_command("migrate", verbosity=0)
+    with Harness(now=datetime(2025, 3, 1, 0, 30, tzinfo=UTC)) as harness:
+        harness.advance(days=1)
+    assert stock.supplier.sync.call_count == 6
+
+
+def test_equal_debounce_and_max_wait_throttle_a_job(harness):
+    starts = []
+
+    @backwave.job("stock.throttled", unique="throttled", debounce=5, max_wait=5)
+    def throttled():
+        starts.append(harness.now)
+
+    for _ in range(20):
+        throttled.enqueue()
+        harness.advance(seconds=1)
+    assert [(later - first).total_seconds() for first, later in pairwise(starts)] == [5] * 3

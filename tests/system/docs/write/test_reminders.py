@@ -1,4 +1,4 @@
-"""The recipe for a reminder before an appointment."""
+"""The recipes for a reminder before an appointment, and for a series of reminders."""
 
 from datetime import timedelta
 
@@ -109,3 +109,55 @@ def test_late_job_sends_nothing_once_the_appointment_has_begun(jobs, move, harne
     harness.run_until_idle()
     harness.assert_ran(jobs.remind)
     assert mailoutbox == []
+
+
+@pytest.fixture
+def invoice(transactional_db):
+    with isolate_apps("testproject.shop"):
+
+        class Invoice(models.Model):
+            email = models.EmailField(default="ada@example.com")
+            sent_at = models.DateTimeField(default=timezone.now)
+            is_paid = models.BooleanField(default=False)
+
+            class Meta:
+                app_label = "shop"
+                db_table = "billing_invoice"
+
+            def __str__(self):
+                return self.email
+
+    with connection.schema_editor() as editor:
+        editor.create_model(Invoice)
+    yield Invoice.objects.create()
+    with connection.schema_editor() as editor:
+        editor.delete_model(Invoice)
+
+
+@pytest.fixture
+def billing(project, invoice):
+    """A harness in which the invoice's reminders have been enqueued."""
+    project.module("billing.models", Invoice=type(invoice))
+    jobs = project.run(GUIDE.block("def enqueue_reminders"))
+    with Harness(virtual_now=True) as opened:
+        jobs.enqueue_reminders(invoice)
+        yield opened
+
+
+def test_reminders_come_until_the_invoice_is_paid(billing, invoice, mailoutbox):
+    billing.advance(days=6)
+    assert mailoutbox == []
+    billing.advance(days=9)
+    invoice.is_paid = True
+    invoice.save()
+    billing.advance(days=30)
+    assert [mail.subject for mail in mailoutbox] == ["Unpaid for 7 days", "Unpaid for 14 days"]
+
+
+@pytest.mark.parametrize(("outage", "sent"), [(8, [7, 14, 28]), (15, [14, 28]), (40, [28])])
+def test_only_the_latest_due_reminder_follows_an_outage(billing, mailoutbox, outage, sent):
+    operations.pause("default", actor="maria")
+    billing.advance(days=outage)
+    operations.resume("default", actor="maria")
+    billing.advance(days=30)
+    assert [mail.subject for mail in mailoutbox] == [f"Unpaid for {days} days" for days in sent]
