@@ -1,9 +1,15 @@
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
+from io import StringIO
 from unittest.mock import Mock, call
 
 import pytest
+from django.contrib.auth.models import User
+from django.core.management import call_command
 from django.db.models.signals import post_delete
+from django.test.utils import isolate_apps
+from django.utils import timezone
 
+import backwave_django as backwave
 from backwave_django.core.cron import normalize_timezone_name
 from backwave_django.models import Schedule
 from backwave_django.testing import Harness
@@ -103,3 +109,65 @@ def test_deleted_user_gets_neither_a_retry_nor_further_reports(jobs, choose, har
     harness.advance(days=2)
     assert jobs.exports.send_to.call_count == 1
     assert not Schedule.objects.filter(name__startswith="report:").exists()
+
+
+def test_user_who_is_deleted_through_a_proxy_model_loses_the_schedule(
+    jobs, choose, harness, admin_user
+):
+    with isolate_apps("testproject.shop"):
+
+        class Staff(User):
+            class Meta:
+                app_label = "shop"
+                proxy = True
+
+    choose("08:00")
+    Staff.objects.get(pk=admin_user.pk).delete()
+    harness.advance(hours=2)
+    assert not Schedule.objects.filter(name__startswith="report:").exists()
+    jobs.exports.send_to.assert_not_called()
+
+
+@pytest.mark.parametrize(("retention", "reports"), [("3 hours", 2), ("1 day", 1)])
+def test_key_of_a_report_needs_a_day_of_retention(jobs, choose, settings, retention, reports):
+    settings.BACKWAVE = {"RETENTION": {"SUCCEEDED": retention}}
+    with Harness(now=datetime(2025, 2, 28, 22, tzinfo=UTC)) as harness:
+        choose("08:00")
+        harness.advance(hours=2)
+        choose("23:00")
+        harness.advance(hours=13)
+        call_command("backwave_purge", stdout=StringIO())  # The harness itself deletes nothing.
+        harness.advance(hours=2)
+    assert jobs.exports.send_to.call_count == reports
+
+
+def test_waiting_reports_run_with_and_without_a_date(project, jobs, harness, admin_user):
+    def send_report(user_id): ...
+
+    send_report.__module__, send_report.__qualname__ = "reports.jobs", "send_report"
+    dated = jobs.send_report.options(delay=60).enqueue(admin_user.pk, date(2025, 1, 1))
+    undated = backwave.job(send_report).options(delay=120).enqueue(admin_user.pk)
+    project.run(GUIDE.block("def send_report"))
+    project.run(GUIDE.block("def add_day"))
+    harness.advance(minutes=3)
+    assert {dated.refresh().state, undated.refresh().state} == {"succeeded"}
+    days = [each.args[1] for each in jobs.exports.send_to.mock_calls]
+    assert days == [date(2025, 1, 1), timezone.localdate()]
+
+
+def test_job_type_with_a_unique_key_gets_no_schedule(jobs, admin_user):
+    job = jobs.send_report.s(admin_user.pk, date(2025, 3, 1))
+    for create in (backwave.add_schedule, backwave.save_schedule):
+        with pytest.raises(backwave.UsageError, match="unique"):
+            create("report", "0 8 * * *", job=job)
+
+
+def test_run_that_makes_up_for_several_has_the_latest_time(project, mailoutbox):
+    project.run(GUIDE.block("def nightly"))
+    manage(GUIDE.command("migrate"))
+    start = datetime(2025, 3, 1, 0, 30, tzinfo=UTC)
+    with Harness(now=start) as harness:
+        harness.advance(hours=1)
+    with Harness(now=start + timedelta(days=3, hours=6)) as harness:
+        harness.run_until_idle()
+    assert [mail.subject for mail in mailoutbox] == ["Report of 2025-03-01", "Report of 2025-03-04"]
