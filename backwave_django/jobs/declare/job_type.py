@@ -149,12 +149,20 @@ class JobType(Generic[P, R]):
     Call it to run the function immediately, as plain Python. Use ``enqueue`` to run it in the
     background.
 
+    The ``timeout`` and ``timeout_mode`` attributes have the values of those options, after
+    ``JOB_OPTIONS`` has been applied. The harness enforces no timeouts, so assert on these two to
+    test that a job is protected from hangs.
+
     mypy ignores class decorators, so for a class, write ``build = job("reports.build")(Report)``.
 
     >>> add(1, 2)
     3
     >>> add.enqueue(1, 2).state
     <JobState.SCHEDULED: 'scheduled'>
+    >>> @backwave.job("convert", timeout=60, timeout_mode="kill")
+    ... def convert(): ...
+    >>> convert.timeout, convert.timeout_mode == "kill"
+    (datetime.timedelta(seconds=60), True)
     """
 
     #: Receives the start and result of attempts. Only tasks have one.
