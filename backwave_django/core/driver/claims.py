@@ -116,6 +116,8 @@ class ClaimBuilder:
         #: Whether the pump was told to stop claiming. Unlike ``open``, this never changes back.
         self._is_finished = False
         self.open = True
+        #: Whether the pump stops when idle, and its last claim has shown that no job is left.
+        self.is_out_of_work = False
 
     def record_hints(self, hints: Sequence[JobsDueHinted]) -> None:
         """Remember the queues and priorities of wake-up notifications, to search them first."""
@@ -210,21 +212,25 @@ class ClaimBuilder:
         # The jobs that have just been claimed get going first.
         return max(budget.rests_until or now, now + HINT_THROTTLE_WINDOW)
 
-    def record_result(self, answer: ClaimResult, *, idle: bool, now: datetime) -> None:
+    def record_result(
+        self, answer: ClaimResult, *, idle: bool, has_callbacks: bool = False, now: datetime
+    ) -> None:
         """Count the claimed jobs, and decide whether the pump goes on claiming (``open``).
 
-        ``idle`` is true if the pump holds no jobs.
+        ``idle`` is true if the pump holds no jobs. While it ``has_callbacks`` of atomic jobs, it
+        does not stop as idle, because they may enqueue more.
         """
         self._jobs_claimed += len(answer.jobs)
         nothing_due = answer.next_due is None or answer.next_due > now or answer.awaits_operator
         has_seen_all = answer.exhausted and not answer.may_have_overlooked
-        is_out_of_work = idle and has_seen_all and not answer.jobs and nothing_due
+        has_found_nothing = has_seen_all and not answer.jobs and nothing_due
+        self.is_out_of_work = self._stops_when_idle and idle and has_found_nothing
         has_reached_max_jobs = self._max_jobs is not None and self._jobs_claimed >= self._max_jobs
         # A pump stops claiming for one of three reasons: ``once``, ``max_jobs`` or ``when_idle``.
         is_poll_over = self._config.stop.once and answer.exhausted
         may_find_more = answer.jobs or not answer.exhausted
         may_reopen = not (self._is_finished or self._config.stop.once)
-        if is_poll_over or has_reached_max_jobs or (self._stops_when_idle and is_out_of_work):
+        if is_poll_over or has_reached_max_jobs or (self.is_out_of_work and not has_callbacks):
             self.open = False
         elif may_find_more and may_reopen:
             # With weights, a poll has several claims, and an earlier one may have found nothing.

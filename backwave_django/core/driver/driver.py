@@ -191,6 +191,7 @@ class Driver:
             case e.SettleHinted(is_urgent=is_urgent):
                 self._maintenance.early_sweeps.record_hint(is_urgent=is_urgent, now=self._now)
             case e.HeartbeatReturned():
+                self._held.callbacks.record_doubts(event.may_have_committed, now=self._now)
                 return self._on_heartbeat_returned(event.answer)
             case e.SweepReturned():
                 self._on_sweep_returned(event.answer)
@@ -214,6 +215,8 @@ class Driver:
                 self._slots.batching.threads = threads
             case e.ProgressSaved(lease_id=lease_id, failure_counts=failure_counts):
                 self._slots.update_failure_counts(lease_id, failure_counts=failure_counts)
+            case e.CallbacksBegan(lease_id=lease_id):
+                self._slots.record_commit(lease_id)
             case e.DeadPumpsFound(pumps=pumps):
                 self._maintenance.queue_command_first(c.ExpireDeadPumpLeases(pumps=pumps))
             case e.LostJobsFound():
@@ -236,12 +239,13 @@ class Driver:
 
     def _on_attempts_ended(self, *ends: e.AttemptEnded) -> None:
         for event in ends:
+            if self._held.callbacks:
+                self._held.callbacks.record_end(event.lease_id)
+                self._pending_sweeps.record_jobs_ran()  # A callback may have cancelled a parent.
             if self._trials.running:
                 self._trials.record_end(event.lease_id, now=self._now)
             if self._permits:
-                if isinstance(event, e.AttemptReleased) and not event.ran:
-                    self._permits.refund(event.lease_id, now=self._now)
-                self._permits.forget(event.lease_id)
+                self._settle_permit(event)
             if isinstance(event, e.AttemptReleased) and event.config is not None:
                 self._reconfigure(event.config)
             if isinstance(event, e.AttemptCommitted):
@@ -249,6 +253,11 @@ class Driver:
                 self._pacing.request_poll(now=self._now)
             elif attempt := self._held.pop_running(event.lease_id):
                 self._record_attempt_end(event, attempt)
+
+    def _settle_permit(self, event: e.AttemptEnded) -> None:
+        if isinstance(event, e.AttemptReleased) and not event.ran:
+            self._permits.refund(event.lease_id, now=self._now)
+        self._permits.forget(event.lease_id)
 
     def _record_attempt_end(self, event: e.ReportableAttemptEnd, attempt: RunningAttempt) -> None:
         # The lease is lost, or a timeout or the shutdown has already decided the outcome.
@@ -298,7 +307,9 @@ class Driver:
         elif has_no_work:
             for sweep in self._pending_sweeps.take():
                 self._maintenance.queue_command(sweep)
-        self._claiming.record_result(result, idle=is_idle, now=self._now)
+        self._claiming.record_result(
+            result, idle=is_idle, has_callbacks=bool(self._held.callbacks), now=self._now
+        )
         jobs = result.jobs
         # A job that was lost with its last process may kill this one too. It waits in its slot for
         # a trial; see ``core.lifecycle.trials``.
@@ -339,6 +350,7 @@ class Driver:
         return (
             self._config.stop.when_idle
             and self._held.is_empty()
+            and not self._held.callbacks
             and not self._in_flight.reserved
             and self._maintenance.is_stuck_on(self._pending_sweeps.pending_commands())
         )
@@ -501,6 +513,7 @@ class Driver:
             self._permits.refund(self._held.never_started.pop(), now=self._now)
         if self._permits:
             commands += self._permits.refuse_hopeless(self._must_stop_waiting, now=self._now)
+        self._update_wait_for_callbacks()
         if self._drain_ends_at is not None:
             commands += self._cut_drain_short_if_asked(self._drain_ends_at)
             commands += self._advance_drain(self._drain_ends_at)
@@ -516,6 +529,17 @@ class Driver:
             if any(each.finished_at == self._now for each in self._held.pending_timeouts()):
                 self._contact.record_hint(now=self._now)
         return commands
+
+    def _update_wait_for_callbacks(self) -> None:
+        """Count down the shutdown timeout while only callbacks keep the pump from stopping."""
+        callbacks = self._held.callbacks
+        # The announcement of a commit may be waiting in the inbox.
+        if callbacks and not self._rounds.must_read_inbox:
+            callbacks.drop_expired_doubts(now=self._now)
+        if not (callbacks and self._held.is_empty()):
+            callbacks.cancel_countdown()
+        elif not self.draining and (self.finishing or self._claiming.is_out_of_work):
+            callbacks.start_countdown(until=self._now + self._config.shutdown_timeout)
 
     def _cut_drain_short_if_asked(self, ends_at: datetime) -> tuple[c.Command, ...]:
         if not self._is_drain_cut_short:
@@ -535,13 +559,16 @@ class Driver:
         """Take the shutdown through its stages, and exit as soon as nothing is left to do.
 
         Shortly before ``ends_at``, the running jobs are asked to stop. At the release time, their
-        leases are given back. ``EXIT_GRACE`` later, the pump exits even without the store's answer.
+        leases are given back, and the wait for callbacks ends. ``EXIT_GRACE`` later, the pump exits
+        even without the store's answer.
         """
+        release_at = self._get_release_time(ends_at)
+        is_time_up = release_at and self._now >= release_at
         has_refunds = self._permits.refunds and not self._has_released
-        is_drained = self._held.is_empty() and not (self._in_flight or has_refunds)
+        has_callbacks = self._held.callbacks and not is_time_up
+        is_drained = self._held.is_empty() and not (self._in_flight or has_refunds or has_callbacks)
         if is_drained:
             return self._exit_gracefully()
-        release_at = self._get_release_time(ends_at)
         is_grace_over = release_at and self._now >= release_at + EXIT_GRACE
         # After a slow round or a suspension, the pump has not had its chance to release yet. So it
         # exits only if it has tried, or if the store is not answering.
@@ -553,7 +580,7 @@ class Driver:
         if self._now >= ends_at - DRAIN_CANCEL_LEAD_TIME:
             commands += self._slots.request_cancel_all(c.CancelReason.DRAIN)
         # Releasing a job whose end is still in the inbox would make it run again.
-        is_due = release_at and self._now >= release_at and not self._rounds.may_have_missed_ends
+        is_due = is_time_up and not self._rounds.may_have_missed_ends
         if is_due and self._may_begin_round():
             commands += self._release_leases()
         return commands
@@ -607,6 +634,7 @@ class Driver:
             if self._slots.next_progress_at is not None:
                 yield self._slots.next_progress_at
         yield self._contact.next_heartbeat_at
+        yield from self._held.callbacks.iter_deadlines()
         if self._held.waiting:
             yield self._trials.check_at
         if self._busy_retry.at is not None:
@@ -659,11 +687,17 @@ class Driver:
             or self._has_released
         )
 
+    def _is_finished(self) -> bool:
+        """Return whether a pump that stops by itself has nothing left to wait for."""
+        if self._held.callbacks:
+            return self._held.callbacks.has_run_out(now=self._now)
+        has_work = not self._held.is_empty() or self._permits.refunds
+        return self.finishing and not (has_work or self._maintenance.is_starting)
+
     def _issue_store_commands(self, event: e.Event) -> tuple[c.Command, ...]:
         if self._has_stopped or not self._may_begin_round():
             return ()
-        is_finished = self.finishing and self._held.is_empty() and not self._permits.refunds
-        if is_finished and not self._maintenance.is_starting:
+        if self._is_finished():
             return self._exit_gracefully()
         if self._contact.next_heartbeat_at <= self._now:
             # After a fault leases are renewed before any other command is sent.

@@ -224,8 +224,14 @@ class JobTypesMeasured(Struct, frozen=True):
     threads: Mapping[str, int]
 
 
+class CallbacksBegan(Struct, frozen=True, kw_only=True):
+    """An atomic job has committed its success, and its ``on_commit`` callbacks are running."""
+
+    lease_id: UUID
+
+
 class AttemptCommitted(Struct, frozen=True, kw_only=True):
-    """An atomic job function returned, and its success was committed with its writes."""
+    """An atomic job has committed its success with its writes, and its callbacks have ended."""
 
     lease_id: UUID
 
@@ -250,9 +256,13 @@ class ReportReturned(Struct, frozen=True, kw_only=True):
 
 
 class HeartbeatReturned(Struct, frozen=True, kw_only=True):
-    """The store answered a heartbeat."""
+    """The store answered a heartbeat.
+
+    ``may_have_committed`` has those of the lost leases that a running atomic job may have ended.
+    """
 
     answer: HeartbeatResult
+    may_have_committed: tuple[UUID, ...] = ()
 
 
 class SweepReturned(Struct, frozen=True, kw_only=True):
@@ -359,6 +369,7 @@ Event: TypeAlias = (
     | PermitsWanted
     | JobTypesMeasured
     | ProgressSaved
+    | CallbacksBegan
     | JobsDueHinted
     | HintsReceived
     | CancelHinted
@@ -378,10 +389,12 @@ Event: TypeAlias = (
 def merge_events(events: Iterable[Event]) -> list[Event]:
     """Merge a pump's events, in this order: progress, attempts' ends, others, notifications.
 
-    Progress comes first, because it decides whether a failure uses the last attempt. All ends
-    become one event, so that the pump decides about them together. All wake-up notifications become
-    one event too, so that they cause one claim, and so do all wishes for permits. Other events lose
-    their duplicates.
+    Progress comes first, because it decides whether a failure uses the last attempt. A commit
+    counts as progress, because it decides whether the pump may exit after the ends.
+
+    All ends become one event, so that the pump decides about them together. All wake-up
+    notifications become one event too, so that they cause one claim, and so do all wishes for
+    permits. Other events lose their duplicates.
     """
     progress: list[Event] = []
     ends: list[AttemptEnded] = []
@@ -393,7 +406,7 @@ def merge_events(events: Iterable[Event]) -> list[Event]:
             hints[event] = None
         elif isinstance(event, AttemptEnded):
             ends.append(event)
-        elif isinstance(event, ProgressSaved):
+        elif isinstance(event, ProgressSaved | CallbacksBegan):
             progress.append(event)
         elif isinstance(event, PermitsWanted):
             permits += event.lease_ids

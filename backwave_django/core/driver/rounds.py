@@ -14,7 +14,13 @@ from backwave_django.core.driver import events as e
 MAX_TIME_AWAY_FROM_INBOX: Final = timedelta(milliseconds=250)
 #: The inbox may have any number of these events ahead of the ends of attempts. So receiving one
 #: does not prove that the pump has caught up with its inbox.
-_NOTES: Final = (e.AttemptBegan, e.ProgressSaved, e.OverdueAttemptsChecked, e.JobTypesMeasured)
+_NOTES: Final = (
+    e.AttemptBegan,
+    e.ProgressSaved,
+    e.CallbacksBegan,
+    e.OverdueAttemptsChecked,
+    e.JobTypesMeasured,
+)
 
 
 class RoundTimer:

@@ -12,6 +12,7 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.batching import ShortJobBatcher
+from backwave_django.core.driver.callbacks import CallbackWait
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
@@ -28,8 +29,9 @@ class RunningAttempt(Struct):
     """A job function that occupies a slot.
 
     ``discarded`` means that its result will be discarded, because its lease is lost or the pump has
-    already decided its outcome, as after a timeout. Such an attempt keeps its slot until it ends,
-    or until a new worker takes the slot.
+    already decided its outcome, as after a timeout. An atomic job that has committed has no result
+    to report either. Such an attempt keeps its slot until it ends, or until a new worker takes the
+    slot.
     """
 
     job: LeasedJob
@@ -91,6 +93,8 @@ class HeldLeases:
         self.replaced: set[UUID] = set()
         #: Leases of exclusive jobs that were still running at the end of the shutdown.
         self.left_to_expire: list[UUID] = []
+        #: The atomic jobs whose leases have ended, but whose callbacks may be running.
+        self.callbacks = CallbackWait()
 
     def pop_running(self, lease_id: UUID) -> RunningAttempt | None:
         """Remove and return an ended attempt, or ``None`` if it has already lost its slot.
@@ -103,6 +107,11 @@ class HeldLeases:
         if attempt is None:
             self.replaced.discard(lease_id)
         return attempt
+
+    def drop_outcome(self, lease_id: UUID) -> None:
+        """Forget the unrecorded outcome of a lease that has ended, if there is one."""
+        for outcomes in (self.withheld, self.buffered, self.busy):
+            outcomes.pop(lease_id, None)
 
     def buffer_withheld(self, lease_id: UUID) -> None:
         """Let the next report record the withheld outcome of a lease, if it has one."""
@@ -329,9 +338,7 @@ class Slots:
         """Drop any outcome of a lost lease, and return the commands that stop its job."""
         if self._held.waiting.pop(lease_id, None):
             self._held.never_started.append(lease_id)
-        self._held.withheld.pop(lease_id, None)
-        self._held.buffered.pop(lease_id, None)
-        self._held.busy.pop(lease_id, None)
+        self._held.drop_outcome(lease_id)
         # This returns no command if the attempt is not running, or is already being discarded.
         commands = self.request_cancel(lease_id, c.CancelReason.LEASE_LOST)
         if not commands:
@@ -339,12 +346,17 @@ class Slots:
         self._held.running[lease_id].discarded = True
         return (*commands, c.AbandonAttempt(lease_id=lease_id))
 
+    def record_commit(self, lease_id: UUID) -> None:
+        """Let an atomic job that has committed run its callbacks, without a lease or an outcome."""
+        self._held.drop_outcome(lease_id)
+        self._held.callbacks.committed.add(lease_id)
+        if attempt := self._held.running.get(lease_id):  # It may have lost its slot.
+            attempt.discarded = True
+
     def forget_committed(self, lease_id: UUID) -> None:
         """Forget an atomic job that has committed its success, and any other outcome for it."""
-        holdings = self._held
-        for by_lease in (holdings.running, holdings.withheld, holdings.buffered, holdings.busy):
-            by_lease.pop(lease_id, None)
-        holdings.replaced.discard(lease_id)
+        self._held.drop_outcome(lease_id)
+        self._held.pop_running(lease_id)
 
     def update_failure_counts(self, lease_id: UUID, *, failure_counts: FailureCounts) -> None:
         """Update a running job's failure counts."""
@@ -440,6 +452,7 @@ class Slots:
         self.batching.until = None
         for withheld in self._held.withheld.values():
             withheld.until += delta
+        self._held.callbacks.shift_deadlines(delta)
         for attempt in self._held.running.values():
             if attempt.timeout_at is not None:
                 attempt.timeout_at += delta
@@ -450,6 +463,9 @@ class Slots:
         job = attempt.job
         attempt.timeout_at = None
         attempt.replace_at = now + TIMEOUT_GRACE_PERIOD
+        if job.lease_id in self._held.callbacks.committed:
+            # The success stands, but a process that hangs in a callback must still be killed.
+            return (c.SignalCancel(lease_id=job.lease_id, reason=c.CancelReason.TIMEOUT),)
         commands = self.request_cancel(job.lease_id, c.CancelReason.TIMEOUT)
         timeout = self._config.resolve_timeout(job)
         assert timeout is not None, "without a timeout there is no time for it"

@@ -35,6 +35,7 @@ from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.signals import CancelReason
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
@@ -79,6 +80,8 @@ class Assignment(Struct, eq=False):
     config: DriverConfig | None = None
     #: Sends the pump an event while the job function is running.
     send_to_pump: Callable[[e.ProgressSaved], object] = lambda _event: None
+    #: Tells the pump that the atomic job of a lease has committed.
+    announce_commit: Callable[[UUID], object] = lambda _lease_id: None
     #: Whether the attempt runs on the event loop.
     is_task: bool = False
     #: The tasks of an attempt on the event loop. The attempt clears this field when it ends.
@@ -136,6 +139,8 @@ class Assignment(Struct, eq=False):
     #: lease does not then mean that the job has lost it. A job's own process reports this only
     #: once the commit has succeeded.
     committing: bool = False
+    #: Whether that commit has succeeded, so that only the job's callbacks are left.
+    has_committed: bool = False
     #: Set before ``thread`` takes its next job. Whoever reads that thread's stack or connections
     #: checks this afterwards, and drops what it has read if the attempt has ended.
     has_ended: bool = False
@@ -177,6 +182,14 @@ class Assignment(Struct, eq=False):
         )
 
     @property
+    def may_have_committed(self) -> bool:
+        """Whether an atomic job has committed, or may have without the pump's knowledge."""
+        if not self.is_in_other_process:
+            return self.committing
+        job_type = registry.declared(self.job.wire_name)
+        return job_type is not None and job_type.atomic
+
+    @property
     def leased_until(self) -> datetime:
         """The time before which no other pump can take the job."""
         expires_at = self.renewed_until or self.job.expires_at
@@ -191,6 +204,12 @@ class Assignment(Struct, eq=False):
         """Note that an atomic job is ``STILL_WAITING`` for its transaction, or when it got it."""
         self.waited_until = at
         self.report_stage(waited_until=at)
+
+    def note_commit(self) -> None:
+        """Note that an atomic job has committed, so that a stopping pump awaits its callbacks."""
+        self.committing = self.has_committed = True
+        self.report_stage(committed=True)
+        self.announce_commit(self.job.lease_id)
 
     @contextmanager
     def fenced_transaction(self, wrapper: BaseDatabaseWrapper) -> Iterator[None]:

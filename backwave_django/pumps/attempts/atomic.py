@@ -107,18 +107,12 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         store = self.open_store()
         using = store.executor.using
         wire_name = assignment.job.wire_name
-        committed: list[bool] = []
-
-        def note_commit() -> None:
-            committed.append(True)
-            assignment.report_stage(committed=True)
-
         try:
             with ExitStack() as stack:
                 self._begin_or_release(stack, store, assignment)
                 # This hook comes first, because the job function's hooks may raise after the
                 # commit.
-                transaction.on_commit(note_commit, using=using)
+                transaction.on_commit(assignment.note_commit, using=using)
                 with (
                     assignment.fenced_transaction(connections[using]),
                     warn_on_other_database_writes(
@@ -132,7 +126,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         except _ReportFailed as refusal:
             return _build_event_for_failed_report(store, assignment.job, refusal, failed)
         except BaseException as error:
-            if not committed:
+            if not assignment.has_committed:
                 return self._on_transaction_error(store, assignment, error, failed=failed)
             message = "committed job %s, but a step after the commit failed"
             log_error_without_secrets(

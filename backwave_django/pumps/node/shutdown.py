@@ -1,14 +1,15 @@
 """How a process ends.
 
 SIGTERM or SIGINT begins a graceful shutdown, and a second request ends the process immediately.
-The process exits as soon as its jobs have ended. Otherwise, with T for ``SHUTDOWN_TIMEOUT``:
+The process exits as soon as its jobs have ended, and the ``on_commit`` callbacks of atomic jobs too
+(``core.driver.callbacks``). Otherwise, with T for ``SHUTDOWN_TIMEOUT``:
 
 ========  ==========================================================================================
 0         Pumps stop claiming, and jobs see that the worker is stopping.
 T - 2 s   Jobs are cancelled (``DRAIN_CANCEL_LEAD_TIME``). A job's own process is killed from a
           second later (``own_process.stopping``).
 T         Pumps release the jobs that still run, except exclusive ones, and give them half a second
-          more to end (``pump.thread``).
+          more to end (``pump.thread``). Callbacks that run any longer are cut off.
 T + 1 s   A pump gives up on outcomes that the database has not taken (``EXIT_GRACE``).
 T + 3 s   The node gives up on a pump that is stuck in a database call (``_PUMP_STUCK_AFTER``). It
           checks once per second, so it can be up to 2 s late.

@@ -129,9 +129,9 @@ class ProcessStopper:
             self._process.kill()
 
     def _plan_halt(self, reason: CancelReason, now: float) -> None:
-        if reason is CancelReason.LEASE_LOST and self._assignment.committing:
-            # The job's own commit has ended the lease, so its ``on_commit`` callbacks may go on.
-            # But the pump announces no timeout for a job without a lease.
+        if self._assignment.committing and reason not in {CancelReason.TIMEOUT, CancelReason.HALT}:
+            # The request came too late, because the job has succeeded. Its ``on_commit`` callbacks
+            # may go on until its timeout, which would not replace this first reason.
             self._halt_at = self._timeout_at + _GRACE_SECONDS_BY_REASON[CancelReason.TIMEOUT]
         else:
             self._halt_at = min(self._halt_at, now + _GRACE_SECONDS_BY_REASON[reason])

@@ -212,7 +212,7 @@ class AttemptWatcher:
         elif "waited_until" in message:
             self._on_wait_for_transaction(datetime.fromisoformat(message["waited_until"]))
         elif "committed" in message:
-            self._assignment.committing = True
+            self._assignment.note_commit()
         elif "event" in message:
             self._event = decode_end_event(message["event"])
             if self._process.is_reusable and (message["is_last"] or not self._has_ended_normally()):

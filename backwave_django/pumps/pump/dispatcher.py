@@ -95,6 +95,7 @@ class Dispatcher:
                 job,
                 pump_id=self._pump.info.id,
                 send_to_pump=self._pump.inbox.put_with_batched_wakeup,
+                announce_commit=self._worker.announce_commit,
                 config=config,
             )
             if job.lease_id in command.need_permits:

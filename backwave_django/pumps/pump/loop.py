@@ -201,6 +201,7 @@ class PumpLoop:
         event = self._client.run_command(command)
         if isinstance(event, e.HeartbeatReturned):
             self._record_renewed_leases(event.answer, sent_at=sent_at)
+            event = replace(event, may_have_committed=self._find_possible_commits(event))
             if is_stopping:
                 self._expect_takeover(seen_at=sent_at)
         elif isinstance(event, e.ReportReturned) and self._driver.draining:
@@ -238,6 +239,14 @@ class PumpLoop:
         renewed = [r.lease_id for r in result.renewals if r.health is RenewalStatus.RENEWED]
         until = sent_at + self._pump.info.lease_duration
         self._dispatcher.record_lease_renewals(renewed, until=until)
+
+    def _find_possible_commits(self, event: e.HeartbeatReturned) -> tuple[UUID, ...]:
+        """Return the lost leases that their own jobs may have ended, by committing."""
+        return tuple(
+            lease_id
+            for lease_id in extract_lost_lease_ids(event)
+            if (assignment := self._assignments.find(lease_id)) and assignment.may_have_committed
+        )
 
     def _handle_store_result(self, event: e.Event) -> None:
         """Pass the result of a database call to the pump's ``Driver``."""

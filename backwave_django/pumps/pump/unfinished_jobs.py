@@ -28,6 +28,8 @@ def log_unfinished_jobs(pump: PumpState) -> None:
         name = f"{assignment.job.wire_name} {job_id}"
         if job_id in pump.dead_lettered_by_shutdown:
             fate = "they were dead-lettered"
+        elif assignment.has_committed:
+            fate = "they had succeeded, but their on_commit callbacks were cut off"
         else:
             fate = _describe_unfinished_job_fate(assignment, now=pump.clock.now())
         jobs_by_consequence.setdefault(fate, []).append(name)

@@ -15,6 +15,7 @@ from backwave_django.core.driver.events import (
     AttemptCrashed,
     AttemptEnded,
     AttemptLost,
+    CallbacksBegan,
     PermitsWanted,
     Ticked,
 )
@@ -99,6 +100,10 @@ class Worker:
     def announce_start(self, lease_id: UUID, at: datetime) -> None:
         """Tell the pump when a job began that had to wait for a process."""
         self._pump.inbox.put(AttemptBegan(lease_id=lease_id, at=at))
+
+    def announce_commit(self, lease_id: UUID) -> None:
+        """Tell the pump that an atomic job has committed, and that its callbacks begin."""
+        self._pump.inbox.put_with_batched_wakeup(CallbacksBegan(lease_id=lease_id))
 
     def ask_for_permit(self, lease_id: UUID, _answer: PermitAnswer) -> None:
         """Ask the pump when the function of a job under a strict rate may be called."""

@@ -134,6 +134,8 @@ class Plan:
     workflows: list[int] = field(default_factory=list)
     #: The job types whose job functions are atomic.
     atomic: list[str] = field(default_factory=list)
+    #: The fraction of commits that are followed by ``on_commit`` callbacks.
+    callbacks: float = 0.0
     #: The job types whose functions must not start twice by themselves.
     at_most_once: list[str] = field(default_factory=list)
     #: The job types whose functions are async.

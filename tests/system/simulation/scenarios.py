@@ -143,7 +143,7 @@ def with_checkpoints(rng: Random, plan: Plan) -> Plan:
 
 
 def with_atomic(rng: Random, plan: Plan) -> Plan:
-    """Make some job types atomic, and add faults to some of their commits."""
+    """Make some job types atomic, and add faults and callbacks to some of their commits."""
     if rng.random() < 0.6:
         return plan
     atomic = [name for name in WIRE_NAMES if name != "unknown" and rng.random() < 0.6]
@@ -154,7 +154,7 @@ def with_atomic(rng: Random, plan: Plan) -> Plan:
         what, how = rng.choice(ATOMIC_FAULTS)
         node, nth = rng.randrange(len(plan.nodes)), rng.choice((0, 0, 1, rng.randint(0, 8)))
         faults.append(Fault(kind="round trip", node=node, what=what, nth=nth, how=how))
-    return Plan(**{**vars(plan), "atomic": atomic, "faults": faults})
+    return replace(plan, atomic=atomic, faults=faults, callbacks=rng.choice((0.0, 0.3, 0.6)))
 
 
 def with_observers_and_workflows(rng: Random, plan: Plan) -> Plan:

@@ -68,6 +68,11 @@ class Execution:
         return self.transaction is not None and self.transaction.is_finalizing
 
     @property
+    def is_in_callbacks(self) -> bool:
+        """Whether an atomic job has committed, and only its callbacks are left."""
+        return self.transaction is not None and self.transaction.has_committed
+
+    @property
     def has_started(self) -> bool:
         return self.kind not in KINDS_THAT_NEVER_START
 

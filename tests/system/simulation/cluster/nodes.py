@@ -13,7 +13,7 @@ from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.leases import PumpInfo
+from backwave_django.core.lifecycle.leases import PumpInfo, RenewalStatus
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
 from tests.support.values import replace
@@ -334,13 +334,24 @@ class Node:
     def _step_driver(self, event: e.Event) -> None:
         assert self.driver is not None
         self._timer_version += 1
-        if isinstance(event, e.HeartbeatReturned) and event.answer.drain_requested:
-            self._note_drain_request()
+        if isinstance(event, e.HeartbeatReturned):
+            event = replace(event, may_have_committed=self._find_possible_commits(event))
+            if event.answer.drain_requested:
+                self._note_drain_request()
         for single_event in event.ends if isinstance(event, e.AttemptsEnded) else (event,):
             self.world.observer.on_event_received(self, single_event)
         for next_event in (*self._check_overdue_attempts(), event):
             if not self.driver.has_stopped:
                 self._pending.extendleft(reversed(self.driver.step(next_event, now=self.now())))
+
+    def _find_possible_commits(self, event: e.HeartbeatReturned) -> tuple[UUID, ...]:
+        return tuple(
+            renewal.lease_id
+            for renewal in event.answer.renewals
+            if renewal.health is RenewalStatus.LOST
+            and (execution := self.executions.get(renewal.lease_id))
+            and execution.is_finalizing
+        )
 
     def _check_overdue_attempts(self) -> tuple[e.OverdueAttemptsChecked, ...]:
         """Put off the timeouts of attempts that have not started, or whose end is in the inbox."""

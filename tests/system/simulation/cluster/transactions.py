@@ -4,7 +4,8 @@ Like a real worker, it lets ``core.driver.atomic`` interpret each response. It c
 without noticing, and the session can outlive the worker.
 """
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
 
 #: The fraction of sessions that survive when their node is cut off.
 SESSION_SURVIVAL_RATE = 0.5
+#: How long the callbacks of a job take, and how long its worker takes to announce them.
+CALLBACK_SECONDS = (0.01, 2.0, 2.0, 14.0)
+ANNOUNCEMENT_SECONDS = (0.0, 0.0, 0.4)
 ROLLBACK_REASONS = {
     e.AttemptReleased: "abandoned",
     e.AttemptCancelled: "cancelled",
@@ -61,6 +65,14 @@ class Transaction:
         self._deferred_callback: Callable[[], object] | None = None
         #: Whether the function has ended, so that only the worker's statements are left.
         self.is_finalizing = False
+        #: The virtual time at which the worker sent the commit.
+        self.commit_sent_at = math.inf
+        self.has_committed = self._has_announced_commit = False
+
+    @property
+    def has_timed_out_unannounced(self) -> bool:
+        """Whether the job has timed out, and its pump knows of no commit."""
+        return self._body.cancel_reason is CancelReason.TIMEOUT and not self._has_announced_commit
 
     def finalize(self) -> None:
         """Apply the outcome of a function that has returned or raised, or roll back its writes."""
@@ -96,15 +108,34 @@ class Transaction:
             return
         commit = partial(self._session.commit, node=self._node, now=self._node.now())
         self._commit = self._build_statement("Commit", commit, self._on_commit_response)
+        self.commit_sent_at = self._world.time
         self._commit.send()
 
     def _on_commit_response(self, response: bool | None) -> None:  # noqa: FBT001 - an answer, not an option
-        if response:
-            self._report_end(
-                e.AttemptCommitted(lease_id=self._body.job.lease_id), is_committed=True
-            )
-        else:
+        plan, job = self._world.plan, self._body.job
+        if not response:
             self._check_commit()
+        elif plan.roll("has callbacks", job.job_id.int) < plan.callbacks:
+            self.has_committed = True
+            self._continue_after(ANNOUNCEMENT_SECONDS, self._announce_callbacks)
+        else:
+            self._report_success()
+
+    def _announce_callbacks(self) -> None:
+        if self._body.discarded:
+            self._world.record_situation("atomic: lease missed before the announcement")
+        self._has_announced_commit = True
+        self._node.post_event(e.CallbacksBegan(lease_id=self._body.job.lease_id))
+        self._continue_after(CALLBACK_SECONDS, self._report_success)
+
+    def _continue_after(self, choices: Sequence[float], step: Callable[[], object]) -> None:
+        """Take the worker's next step after one of these delays, unless its process has ended."""
+        roll = self._world.plan.roll("callbacks", self._body.job.job_id.int, choices)
+        seconds = choices[int(roll * len(choices))]
+        self._world.call_later(seconds, partial(self._deliver_response, lambda _: step(), None))
+
+    def _report_success(self) -> None:
+        self._report_end(e.AttemptCommitted(lease_id=self._body.job.lease_id), is_committed=True)
 
     def _check_commit(self) -> None:
         """Ask on another connection whether the commit took effect."""

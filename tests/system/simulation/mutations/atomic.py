@@ -43,13 +43,25 @@ ATOMIC = (
     Mutation(
         "a committed body keeps its slot",
         "driver.slots:Slots.forget_committed",
-        "(holdings.running, holdings.withheld, holdings.buffered, holdings.busy)",
-        "(holdings.withheld, holdings.buffered, holdings.busy)",
+        "self._held.pop_running(lease_id)",
+        "pass",
     ),
     Mutation(
         "what was decided without a committed body is reported",
         "driver.slots:Slots.forget_committed",
-        "(holdings.running, holdings.withheld, holdings.buffered, holdings.busy)",
-        "(holdings.running,)",
+        "self._held.drop_outcome(lease_id)",
+        "pass",
+    ),
+    Mutation(
+        "a drain does not wait for callbacks",
+        "driver.driver:Driver._advance_drain",
+        "self._held.callbacks and not is_time_up",
+        "False",
+    ),
+    Mutation(
+        "a pump that stops by itself does not wait for callbacks",
+        "driver.callbacks:CallbackWait.has_run_out",
+        " and self._gives_up_at <= now",
+        "",
     ),
 )

@@ -157,7 +157,7 @@ class NodeChecker:
                         {renewal.lease_id} if renewal.cancel_requested else set()
                     )
                 return
-            case e.InboxEmpty() | e.Ticked():
+            case e.InboxEmpty() | e.Ticked() | e.CallbacksBegan():
                 return
             case e.SweepReturned(answer=answer) if not answer.count:
                 return
@@ -362,16 +362,13 @@ class NodeChecker:
         world.record_situation("pump drained")
         if command.unrecorded:
             world.record_situation("outcomes unrecorded at exit")
+        self._check_callbacks_had_their_time(node)
         if node.drain_requested_at is None:
             self._check_idle_exit(node, command)
             return
         took = world.time - node.drain_requested_at
         longest = node.group.shutdown + EXIT_GRACE.total_seconds() + 2 * world.max_wait + 0.1
-        since = node.drain_requested_at - 2 * world.max_wait
-        had_timing_fault = (
-            max(node.last_clock_fault_at, node.last_slow_trip_at, self._observer.clock_stepped_at)
-            >= since
-        )
+        had_timing_fault = self._had_timing_fault_since(node.drain_requested_at, node)
         self._require(
             "drain-in-time", took <= longest or had_timing_fault, f"{node} took {took:.1f} s"
         )
@@ -391,6 +388,28 @@ class NodeChecker:
             self._require(
                 "drain-leaves-nothing", not leftover, f"{node} left {len(leftover)} leases"
             )
+
+    def _check_callbacks_had_their_time(self, node: "Node") -> None:
+        """Check that an exit cuts callbacks off only after the shutdown timeout."""
+        for execution in node.executions.values():
+            if execution.transaction is None or not execution.is_in_callbacks:
+                continue
+            self._world.record_situation("atomic: callbacks cut off")
+            sent_at = execution.transaction.commit_sent_at
+            since = min(sent_at, node.drain_requested_at or sent_at)
+            has_waited = self._world.time >= since + node.group.shutdown - 0.1
+            # A pump gives up on a job that times out before its commit is announced.
+            is_given_up = execution.transaction.has_timed_out_unannounced
+            self._require(
+                "callbacks-awaited",
+                has_waited or is_given_up or self._had_timing_fault_since(since, node),
+                f"{node}: job {execution.job.job_id.int}",
+            )
+
+    def _had_timing_fault_since(self, time: float, node: "Node") -> bool:
+        stepped_at = self._observer.clock_stepped_at
+        last_fault_at = max(node.last_clock_fault_at, node.last_slow_trip_at, stepped_at)
+        return last_fault_at >= time - 2 * self._world.max_wait
 
     def _check_idle_exit(self, node: "Node", command: c.Exit) -> None:
         """Check that a pump that stopped when idle has recorded each job that it claimed."""

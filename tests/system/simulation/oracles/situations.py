@@ -118,6 +118,8 @@ REQUIRED_SITUATIONS = (
     "atomic: answer lost, not committed",
     "atomic: answer lost, not seen",
     "atomic: committed when given up",
+    "atomic: lease missed before the announcement",
+    "atomic: callbacks cut off",
     "checkpoint: attempts counted anew",
     "checkpoint: cancelled",
     "checkpoint: committed without an answer",

@@ -12,12 +12,14 @@ import socket
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from asgiref.sync import async_to_sync, sync_to_async
 from django.contrib.auth.models import Group
 from django.db import transaction
 
 import backwave_django as backwave
+from tests.support.waiting import until
 from tests.system.processes.app.jobs import ONCE
 
 logger = logging.getLogger(__name__)
@@ -199,6 +201,17 @@ def hard_atomic_regex():
 def slow_callback(seconds):
     transaction.on_commit(lambda: threading.Event().wait(seconds))
     transaction.on_commit(lambda: Group.objects.create(name="called back"))
+
+
+def _mail_at_gate(gate):
+    Group.objects.create(name="began")
+    until(Path(gate).exists, seconds=600)
+    Group.objects.create(name="called back")
+
+
+@backwave.job("evidence.gated_callback", atomic=True)
+def gated_callback(gate):
+    transaction.on_commit(lambda: _mail_at_gate(gate))
 
 
 @backwave.job("evidence.crashing_callback", retry=ONCE, own_process=True, atomic=True)
