@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
+from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import Cause, JobState
@@ -80,12 +81,7 @@ class BackwaveJobsAdminMixin:
         except InvalidOption:  # its key is too long for any job to be about it
             return response
         page = response.resolve_template(response.template_name)
-        section = _jobs_section_context(
-            self.admin_site,
-            reference,
-            pauses=has_perm(request, "view_queue"),
-            sensitive=can_view_sensitive_data(request),
-        )
+        section = _jobs_section_context(self.admin_site, request, reference)
         response.context_data = {
             **(response.context_data or {}),
             "backwave": {"page": page, **section},
@@ -95,19 +91,18 @@ class BackwaveJobsAdminMixin:
 
 
 def _jobs_section_context(
-    site: admin.AdminSite, reference: str, *, pauses: bool, sensitive: bool
+    site: admin.AdminSite, request: HttpRequest, reference: str
 ) -> dict[str, Any]:
-    """Return the template context for the jobs about the row that ``reference`` names.
-
-    ``pauses`` and ``sensitive`` say whether the user may see the details of pauses, and job data.
-    """
+    """Return the template context for the jobs about the row that ``reference`` names."""
+    pauses = has_perm(request, "view_queue")
     clock = monitor.database_clock()
     related_jobs: Sequence[monitor.JobWithStateReason] | None = None
     texts = _SensitiveTexts()
     with suppress(StatementTimeout), statement_timeout():
         related_jobs = monitor.read_jobs_about_subject(reference, clock=clock, pauses=pauses)
-        if sensitive:
-            texts = _read_sensitive_texts([each.job for each in related_jobs])
+        if can_view_sensitive_data(request):
+            jobs = [each.job for each in related_jobs]
+            texts = _read_sensitive_texts(filter_visible_jobs(site, request, jobs))
     labels = monitor.read_wait_labels(
         [each.job for each in related_jobs or () if each.job.state == JobState.AWAITING],
         clock=clock,

@@ -5,12 +5,14 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
+from django.contrib.admin import AdminSite
 from django.core.paginator import Paginator
 from django.http import HttpRequest
 from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
+from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
 from backwave_django.core.lifecycle.progress import JobReport
 from backwave_django.core.lifecycle.states import JobState
@@ -46,7 +48,7 @@ class WorkflowJobRow(Struct, frozen=True, kw_only=True):
 
 
 def build_job_list_context(
-    request: HttpRequest, record: WorkflowRecord, *, clock: datetime
+    site: AdminSite, request: HttpRequest, record: WorkflowRecord, *, clock: datetime
 ) -> dict[str, Any]:
     """Return the template's variables for the ``state`` and the ``page`` in the URL."""
     wanted = request.GET.get("state", "").strip()
@@ -58,7 +60,7 @@ def build_job_list_context(
     members = read_workflow_members(
         record, state=state, start=(page.number - 1) * PAGE_SIZE, count=len(page)
     )
-    rows = list(_build_rows(request, members, clock=clock))
+    rows = list(_build_rows(site, request, members, clock=clock))
     return {
         "state": state or wanted,
         "tabs": [
@@ -73,15 +75,17 @@ def build_job_list_context(
 
 
 def _build_rows(
-    request: HttpRequest, members: Sequence[WorkflowMember], *, clock: datetime
+    site: AdminSite, request: HttpRequest, members: Sequence[WorkflowMember], *, clock: datetime
 ) -> Iterator[WorkflowJobRow]:
     jobs = [member.job for member in members]
     waits = monitor.read_wait_labels(jobs, clock=clock)
     sees_messages = can_view_sensitive_data(request)
     sees_arguments = sees_messages and has_perm(request, "view_job")
-    errors = read_last_errors(jobs, messages=sees_messages)
-    previews = read_payload_and_error_previews([job.pk for job in jobs]) if sees_arguments else {}
-    progress = _read_progress(jobs, with_messages=sees_messages)
+    visible = filter_visible_jobs(site, request, jobs)
+    errors = read_last_errors(visible, messages=sees_messages)
+    ids = [job.pk for job in visible]
+    previews = read_payload_and_error_previews(ids) if sees_arguments else {}
+    progress = _read_progress(visible, with_messages=sees_messages)
     for member in members:
         job = member.job
         payload, _message = previews.get(job.pk, (None, None))
@@ -91,7 +95,9 @@ def _build_rows(
             member=member,
             name=member.step or readable_job_name(job.wire_name),
             badge=cells.job_badge(job, now=clock, waiting=waits.get(job.pk, "")),
-            arguments=render_arguments_preview(payload, job.wire_name) if sees_arguments else "",
+            arguments=render_arguments_preview(payload, job.wire_name)
+            if job.pk in previews
+            else "",
             error=error,
             message=message,
             cause=monitor.cause_label(job.cause) if has_problem else "",

@@ -225,7 +225,7 @@ class WorkflowAdmin(RowActionsAdmin):
         sees_log = has_perm(request, "view_operatoraction")
         graph = monitor.read_workflow_graph(record.id, record.steps)
         return {
-            **build_job_list_context(request, record, clock=clock),
+            **build_job_list_context(self.admin_site, request, record, clock=clock),
             "picture": self._draw_diagram(graph, request) if graph.edges else None,
             "title": record.name,
             "detail": target,

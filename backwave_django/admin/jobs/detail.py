@@ -18,6 +18,7 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.base.actions import RowActionsAdmin
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
+from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.timeline import draw_attempts_timeline
 from backwave_django.admin.jobs.selection import JobSelection
@@ -228,8 +229,9 @@ class JobPageBuilder:
 
     def _build_part_rows(self, parts: Sequence[Job]) -> Iterator[PartRow]:
         labels = read_line_labels(parts)
-        errors = read_last_errors(parts, messages=self._may_see_sensitive)
-        ids = [part.pk for part in parts]
+        visible = filter_visible_jobs(self._admin.admin_site, self._request, parts)
+        errors = read_last_errors(visible, messages=self._may_see_sensitive)
+        ids = [part.pk for part in visible]
         previews = read_payload_and_error_previews(ids) if self._may_see_sensitive else {}
         for part in parts:
             payload, _message = previews.get(part.pk, (None, None))

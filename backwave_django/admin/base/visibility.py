@@ -1,0 +1,22 @@
+"""Which jobs a project's own ``JobAdmin`` hides from a user.
+
+Pages that list related jobs still name such a job and its state, because they would otherwise
+misreport the progress of a parent or a workflow. But they show none of its data.
+"""
+
+from collections.abc import Sequence
+
+from django.contrib.admin import AdminSite
+from django.http import HttpRequest
+
+from backwave_django.conf import get_config
+from backwave_django.models import Job
+
+
+def filter_visible_jobs(site: AdminSite, request: HttpRequest, jobs: Sequence[Job]) -> list[Job]:
+    """Return those of ``jobs`` that are in the ``get_queryset`` of the site's admin for jobs."""
+    if not site.is_registered(Job):
+        return list(jobs)
+    rows = site.get_model_admin(Job).get_queryset(request).using(get_config().database)
+    visible = set(rows.filter(pk__in=[job.pk for job in jobs]).values_list("pk", flat=True))
+    return [job for job in jobs if job.pk in visible]
