@@ -17,6 +17,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.retries import RetryDecision
 from backwave_django.core.signals import (
+    AttemptSignal,
     Cancelled,
     Released,
     SavedByNewerVersion,
@@ -217,7 +218,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
             holds=holds,
             tags=tags,
             output=self.context.stored_output,
-            log=self.log.text(),
+            log=self.log.text(is_complete=True),
         )
 
     def _is_interpreter_exiting(self, error: BaseException) -> bool:
@@ -281,7 +282,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
         self.assignment.report_exception(error, is_final=True)
         if self.assignment.is_result_valid:
             self._notify_failure(error)
-        log_text = self.log.text()
+        log_text = self.log.text(is_complete=True)
         job = self.assignment.job
         now = self._get_end_time()
         failure = failure_from_exception(error, job)
@@ -379,7 +380,10 @@ def make_failure_event(
     has_timed_out: bool = False,
 ) -> e.AttemptFailed:
     """Return the event for an attempt that ``error`` has ended, and log it."""
-    log_text = log.text() if log else None  # before our own line about the failure
+    # A job raises a signal on purpose, whereas any other error may have broken its output off.
+    is_complete = isinstance(error, AttemptSignal)
+    # The log is read before our own line about the failure.
+    log_text = log.text(is_complete=is_complete) if log else None
     holds, invalid_hold = collect_requested_limit_pauses(error, job=job, now=now)
     failure = failure_from_exception(invalid_hold or error, job)
     kind = OutcomeKind.TIMED_OUT if has_timed_out else OutcomeKind.FAILED

@@ -286,6 +286,21 @@ def test_output_that_ends_like_the_start_of_a_secret(text, fails, stored):
     assert messages(log_of(job, API_KEY, secret=["key"])) == [stored]
 
 
+@pytest.mark.parametrize(
+    "signal",
+    [backwave.Snooze(60), backwave.RetryAfter(60), backwave.GiveUp("no"), None],
+    ids=["Snooze", "RetryAfter", "GiveUp", "refused output"],
+)
+def test_output_is_complete_if_the_job_ends_its_attempt_on_purpose(signal):
+    def job(api_key):
+        backwave.current().stdout.write("30 sec")
+        if signal is not None:
+            raise signal
+        return object()
+
+    assert messages(log_of(job, "secret_4eC39HqLyjWDarjt")) == ["30 sec"]
+
+
 def live_log_of(pieces, secret):
     def run():
         harness = AttemptHarness()
