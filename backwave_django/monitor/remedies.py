@@ -73,7 +73,10 @@ def hanging_job_advice(job: Job) -> str:
             "An async job is cancelled at its current await. If it hangs in synchronous code or "
             "ignores the cancellation, restart its worker."
         )
+    # Only the worker knows which job types it has moved.
     return _(
-        "A job that hangs keeps its slot until you restart its worker, and is then cancelled. To "
-        "have such jobs killed in future, declare them with own_process=True and a timeout."
+        "A job that hangs is killed within 5 s if its worker has moved its type to separate "
+        "processes, as it does for an hour after an ignored timeout or a crash. Otherwise, the job "
+        "keeps its slot until you restart its worker, and is then cancelled. To have such jobs "
+        "always killed, declare them with own_process=True and a timeout."
     )

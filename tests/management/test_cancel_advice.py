@@ -56,6 +56,11 @@ def test_advice_fits_the_job(admin_client, function, options, advice):
         assert [each for each in (KILLED, AWAIT, DECLARE) if each in text] == [advice]
 
 
+def test_advice_allows_for_a_type_that_its_worker_has_moved_to_processes():
+    output = output_of("backwave_cancel", start("hung", render, timeout=60))
+    assert "killed within 5 s if its worker has moved its type to separate processes" in output
+
+
 def test_each_job_type_gets_its_own_advice():
     ids = [start("plain", render), start("isolated", render, own_process=True)]
     output = output_of("backwave_cancel", *ids)
