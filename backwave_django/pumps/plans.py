@@ -86,6 +86,11 @@ def adapt_plan_to_debugger(plan: NodePlan) -> NodePlan:
     return structs.replace(plan, groups=(group,), is_debugging=True)
 
 
+def has_prefork_pool() -> bool:
+    """Return whether the project uses Celery's prefork pool, where a process runs one job."""
+    return registry.source is not None and registry.source.get_prefork_settings() is not None
+
+
 def adapt_plan_to_prefork(
     plan: NodePlan, pool: PreforkPoolSettings, *, has_max_time: bool
 ) -> NodePlan:
@@ -141,6 +146,10 @@ def build_driver_config(
 
 def pump_info(group: GroupSettings, identity: ProcessIdentity, *, now: datetime) -> PumpInfo:
     """Return the data with which a new pump of ``group`` registers itself."""
+    shown_settings = group.formatted_values(changed=True)
+    if has_prefork_pool():
+        # This is an option of Celery, so no settings of a group show it.
+        shown_settings["pool"] = "prefork"
     return PumpInfo(
         **structs.asdict(identity),
         id=new_id(),
@@ -150,7 +159,7 @@ def pump_info(group: GroupSettings, identity: ProcessIdentity, *, now: datetime)
         pool_size=group.pool_size,
         lease_duration=group.lease_duration,
         wire_names=registry.payload_versions(),
-        settings=group.formatted_values(changed=True),
+        settings=shown_settings,
         limit_keys=registry.limit_keys(),
         started_at=now,
     )

@@ -71,6 +71,7 @@ from backwave_django.pumps.own_process.client import (
 from backwave_django.pumps.plans import (
     NodePlan,
     adapt_plan_to_prefork,
+    has_prefork_pool,
 )
 from backwave_django.pumps.pump.dead_pumps import (
     find_dead_pump_pids,
@@ -354,7 +355,7 @@ class Command(BaseCommand):
                 f"  group {group.name}: {pumps} {'pump' if pumps == 1 else 'pumps'} of "
                 f"{group.pool_size} {'slot' if group.pool_size == 1 else 'slots'}, "
                 f"queues {_format_queues(group.queues, group.weights)}, "
-                f"{'in processes' if group.uses_processes else 'on threads'}"
+                f"{_describe_where_jobs_run(group)}"
             )
             if options["dry_run"]:
                 for key, value in sorted(group.formatted_values().items()):
@@ -444,6 +445,12 @@ def _has_lingering_threads() -> bool:
     """Return whether threads are alive that the interpreter would wait for."""
     main = threading.main_thread()
     return any(not thread.daemon and thread is not main for thread in threading.enumerate())
+
+
+def _describe_where_jobs_run(group: GroupSettings) -> str:
+    if has_prefork_pool():
+        return "one job per process"
+    return "in processes" if group.uses_processes else "on threads"
 
 
 def _format_queues(queues: Iterable[str], weights: Any) -> str:

@@ -149,6 +149,15 @@ def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(m
 
 
 @pytest.mark.not_on_pool("uses Celery's prefork pool")
+def test_prefork_pool_is_not_said_to_run_on_threads(mill, admin_client):
+    pump = mill.start(MILL_POOL="prefork", processes=1)
+    mill.runner.until(Pump.objects.exists)
+    for text in (pump.log, admin_client.get("/admin/backwave/pump/").text):
+        assert "on threads" not in text
+        assert "one job per process" in text
+
+
+@pytest.mark.not_on_pool("uses Celery's prefork pool")
 def test_a_pool_answers_ping_while_it_replaces_its_only_process(mill, conf):  # noqa: F811 - a fixture
     conf.update(broker_transport_options={"pool": "prefork"}, worker_max_tasks_per_child=3)
     mill.start(MILL_POOL="prefork", processes=1)
