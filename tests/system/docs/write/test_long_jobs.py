@@ -4,7 +4,8 @@ from unittest.mock import Mock
 import pytest
 
 import backwave_django as backwave
-from testproject.shop.models import Product
+from backwave_django.testing import Harness
+from testproject.shop.models import Order, Product
 from tests.system.docs.pages import Guide, assert_shows
 
 GUIDE = Guide("write/long-jobs.md")
@@ -104,3 +105,15 @@ def test_new_code_gets_the_converted_position(project, jobs, harness):
     fetch_products.__module__, fetch_products.__qualname__ = "catalog.jobs", "fetch_products"
     project.run(GUIDE.block("upcast_position"), fetch_products=backwave.job(fetch_products))
     assert job.wait(60).output == {"page": "2"}
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.django_db(transaction=True)
+def test_import_gives_up_at_once_on_a_bad_foreign_key(jobs, settings, tmp_path):
+    settings.MEDIA_ROOT = tmp_path
+    jobs.Product = Order
+    (tmp_path / "orders.csv").write_text("number,customer_id,placed_at\n1,999,2025-03-01T00:00Z")
+    with Harness(raises=False) as harness:
+        job = jobs.import_products.enqueue("orders.csv")
+        harness.run_until_idle()
+    assert (job.refresh().state, job.record.run) == ("dead_lettered", 1)
