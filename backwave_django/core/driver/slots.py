@@ -30,8 +30,8 @@ class RunningAttempt(Struct):
 
     ``discarded`` means that its result will be discarded, because its lease is lost or the pump has
     already decided its outcome, as after a timeout. An atomic job that has committed has no result
-    to report either. Such an attempt keeps its slot until it ends, or until a new worker takes the
-    slot.
+    to report either. Such an attempt keeps its slot until it ends, or until the slot is given to
+    another job.
     """
 
     job: LeasedJob

@@ -21,7 +21,7 @@ class AssignmentTable:
     def __init__(self, *, slots: int) -> None:
         #: The jobs that have a slot.
         self.running: Final[dict[UUID, Assignment]] = {}
-        #: The jobs that have ignored their timeouts, and whose slots have gone to new workers.
+        #: The jobs that have ignored their timeouts, and whose slots have gone to other jobs.
         self._replaced: dict[UUID, Assignment] = {}
         self._recently_ended: deque[LeasedJob] = deque(maxlen=_ENDED_JOBS_KEPT_PER_SLOT * slots)
         # Held for a moment when a job function ends and when its slot is given away: either the
@@ -51,7 +51,7 @@ class AssignmentTable:
 
     @property
     def executing(self) -> int:
-        """How many jobs are running, not counting stuck jobs whose slots went to new workers."""
+        """How many jobs are running, not counting stuck jobs whose slots went to other jobs."""
         return len(self.running)
 
     @property
@@ -69,7 +69,7 @@ class AssignmentTable:
     def list_all(self) -> tuple[Assignment, ...]:
         """Return all jobs that still run.
 
-        This includes stuck jobs whose slots went to new workers.
+        This includes stuck jobs whose slots went to other jobs.
         """
         return (*tuple(self.running.values()), *tuple(self._replaced.values()))
 
