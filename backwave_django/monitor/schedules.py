@@ -125,8 +125,7 @@ def _resolve_celery_task_runs(
     """Replace the job in each run of a ``beat_schedule`` entry with its Celery task.
 
     The run gets the ID and the state of the task's job. A schedule's last job outlives the
-    retention period, but its task does not. That run then looks successful even if the task failed,
-    unless the ``DEAD_LETTERED`` retention is longer than the time between two runs.
+    retention period, but its task does not. That run then keeps the state of the schedule's job.
     """
     task_ids = {
         run.id: derive_celery_task_id(run.id)

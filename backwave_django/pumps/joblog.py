@@ -216,7 +216,8 @@ class JobLog:
                 room = _MAX_LINE_CHARS - len(prefix)
                 # This searches the whole line, although only its start and end are stored. So a
                 # megabyte of escaped text can take seconds. So can thousands of flushes of a line
-                # without spaces, if a secret is as long as a private key.
+                # without spaces, if a secret is as long as a private key. A job avoids that by
+                # logging an excerpt.
                 message = self.secrets.mask_for_storage(message, max_chars=room)
         except Exception as error:  # the handlers report it
             if type(error) in interruption_errors:

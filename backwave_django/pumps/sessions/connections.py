@@ -213,7 +213,8 @@ class BorrowedConnection:
             if obstacle := session.prepare_for_reuse():
                 return obstacle
             # A job that still holds a raw cursor may go on using the session. So each of its calls
-            # of ``connection.close()`` costs a new session, even with Django's pool.
+            # of ``connection.close()`` costs a new session, even with Django's pool. The job need
+            # not make that call, because the worker returns the connection for it.
             if session.has_other_references():
                 return Obstacle.UNCLEAN
             session.idle_since = self._last_used_at

@@ -31,7 +31,7 @@ if sys.platform == "win32":
         """A worker that shares this console. The pipe's handle is appended to ``command``.
 
         A Windows *job object* collects all programs that the worker starts, even detached ones.
-        So a reload ends them all, and a program that must outlive one needs a worker without it.
+        So a reload ends them all. If a program must outlive the worker, don't use ``--reload``.
         """
 
         def __init__(self, command: Sequence[str], child_socket: socket.socket) -> None:
