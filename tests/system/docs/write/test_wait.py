@@ -130,14 +130,19 @@ def test_job_goes_on_with_the_parts_that_finish_in_ten_minutes(
     assert carriers.quote.call_count == 3
 
 
+@pytest.mark.parametrize(
+    ("start", "prices"),
+    [({"from_beginning": True}, [6, 8]), ({"from_step": "quotes"}, [5, 6, 8])],
+    ids=["beginning", "step"],
+)
 @pytest.mark.usefixtures("jobs")
-def test_requeued_job_reads_only_the_prices_of_its_new_parts(project, harness):
+def test_only_a_requeue_from_the_beginning_drops_the_old_prices(project, harness, start, prices):
     harness.raises = False
     carriers = Mock(**{"quote.side_effect": [5, backwave.Snooze(3600), 6, 8]})
     project.module("orders", carriers=carriers)
     job = project.run(GUIDE.block("def collect_quotes")).collect_quotes.enqueue(["post", "bike"])
     harness.advance(minutes=1)
     job.cancel(actor="maria")
-    backwave.operations.requeue([job.id], from_beginning=True, actor="maria")
+    backwave.operations.requeue([job.id], actor="maria", **start)
     harness.advance(minutes=1)
-    assert sorted(job.refresh().output) == [6, 8]
+    assert sorted(job.refresh().output) == prices
