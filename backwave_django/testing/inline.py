@@ -82,8 +82,9 @@ class _ErrorCollectingLogger(AttemptLogger):
         failure: Failure,
         *,
         decision: RetryDecision | None = None,
+        is_expected: bool = False,
     ) -> None:
-        super().failed(end, error, failure, decision=decision)
+        super().failed(end, error, failure, decision=decision, is_expected=is_expected)
         # GiveUp and RetryAfter are decisions, not mistakes, unless a step has raised one.
         is_from_step = isinstance(error, CannotReplay | PartFailed)
         if is_from_step or not isinstance(error, GiveUp | RetryAfter):

@@ -516,6 +516,10 @@ class JobType(Generic[P, R]):
         """Return the timeout of one job. A subclass may read it from ``payload()``."""
         return self.timeout
 
+    def _expects(self, error: BaseException) -> bool:  # noqa: ARG002 - for subclasses
+        """Return whether a failure with ``error`` is routine, and is logged as information."""
+        return False
+
     def decode(self, payload: str, version: int) -> Call:
         """Return the arguments in a ``payload`` of this ``version``, as the caller passed them.
 

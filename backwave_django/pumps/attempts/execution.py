@@ -268,6 +268,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
             log=self.log,
             on_loop=self.assignment.is_task,
             has_timed_out=self.assignment.signals.timed_out,
+            is_expected=self.job_type._expects(error),  # noqa: SLF001 - not for the authors of jobs
         )
 
     def _notify_failure(self, error: BaseException) -> None:
@@ -378,6 +379,7 @@ def make_failure_event(
     log: JobLog | None = None,
     on_loop: bool = False,
     has_timed_out: bool = False,
+    is_expected: bool = False,
 ) -> e.AttemptFailed:
     """Return the event for an attempt that ``error`` has ended, and log it."""
     # A job raises a signal on purpose, whereas any other error may have broken its output off.
@@ -388,7 +390,9 @@ def make_failure_event(
     failure = failure_from_exception(invalid_hold or error, job)
     kind = OutcomeKind.TIMED_OUT if has_timed_out else OutcomeKind.FAILED
     end = AttemptEnd(job, kind, started_at, now)
-    attempt_logger.failed(end, invalid_hold or error, failure, decision=decision)
+    attempt_logger.failed(
+        end, invalid_hold or error, failure, decision=decision, is_expected=is_expected
+    )
     attempt_logger.clear_exception_frames(error, on_loop=on_loop)
     return e.AttemptFailed(
         lease_id=job.lease_id,

@@ -124,6 +124,9 @@ class AttemptLogger(AttemptObserver):
         self._failure_limiter = _LogRateLimiter(
             logging.WARNING, "%d more attempts failed, see their job pages in the admin"
         )
+        self._expected_failure_limiter = _LogRateLimiter(
+            logging.INFO, "%d more attempts failed with an expected error"
+        )
 
     def on_attempt_started(self, job: LeasedJob) -> None:
         """Log the start of an attempt, which helps to find one that never ends."""
@@ -181,17 +184,20 @@ class AttemptLogger(AttemptObserver):
         failure: Failure,
         *,
         decision: RetryDecision | None = None,
+        is_expected: bool = False,
     ) -> None:
         """Log the exception of a job function, once, and what happens next.
 
         Without a ``decision``, there is no further attempt. A broken log handler does no harm.
-        After a timeout, which has its own line, another exception is only a warning.
+        After a timeout, which has its own line, another exception is only a warning. An
+        exception that ``is_expected`` is only information, and has no traceback.
         """
         # Two exceptions need no line here: the retry of a Celery task, which is marked as already
         # logged, and the ``JobTimedOut`` of a timeout that has its own line.
         is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - not for the authors of jobs
         is_logged |= end.kind is OutcomeKind.TIMED_OUT and isinstance(error, JobTimedOut)
-        if is_logged or not self._failure_limiter.try_acquire():
+        limiter = self._expected_failure_limiter if is_expected else self._failure_limiter
+        if is_logged or not limiter.try_acquire():
             return
         job = end.job
         traceback = get_attempt_secrets(job).mask_quotes(failure.traceback)
@@ -202,19 +208,20 @@ class AttemptLogger(AttemptObserver):
         is_final = not next_attempt
         if end.kind is OutcomeKind.TIMED_OUT:
             next_attempt = "after its timeout"
+        level = logging.WARNING if next_attempt else logging.ERROR
         with hide_frame_locals(error, job):
             logger.log(
-                logging.WARNING if next_attempt else logging.ERROR,
+                logging.INFO if is_expected else level,
                 "job %s (%s) failed on attempt %d, %s: %s, queue %s, waited %.2f s, ran %.2f s",
                 job.job_id,
                 job.wire_name,
                 job.attempt,
                 next_attempt or "no further attempt",
-                failure.error_class if printable else traceback,
+                failure.error_class if printable or is_expected else traceback,
                 job.queue,
                 end.wait_seconds,
                 end.run_seconds,
-                exc_info=error if printable else None,
+                exc_info=error if printable and not is_expected else None,
                 extra=failure_log_fields(job, pump=self.pump, is_final=is_final),
             )
 
@@ -238,6 +245,7 @@ class AttemptLogger(AttemptObserver):
         """Log how many lines the limit per second has suppressed. Call it regularly."""
         self._info_limiter.log_suppressed_count()
         self._failure_limiter.log_suppressed_count()
+        self._expected_failure_limiter.log_suppressed_count()
 
 
 class _LogRateLimiter:
