@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import Any, Final
 
 import celery
 from celery import signals
-from celery.app.defaults import DEFAULTS
+from celery.app.defaults import DEFAULTS, NAMESPACES, flatten
 from celery.utils.functional import maybe_list
 from django.apps import apps
 from django.conf import settings
@@ -26,8 +27,10 @@ from backwave_django.celery_broker.apps import (
 from backwave_django.celery_broker.connections import jobs_connection
 from backwave_django.celery_broker.job_type import CeleryTaskJobType
 from backwave_django.celery_broker.source import CeleryTaskSource
+from backwave_django.celery_broker.time_limits import get_time_limits
 from backwave_django.celery_broker.worker import get_custom_boot_steps, get_prefork_settings
 from backwave_django.conf import get_config
+from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.strings import CELERY_JOB_PREFIX
 from backwave_django.jobs.declare.overrides import matches_any_name
@@ -58,11 +61,14 @@ def check_celery_apps() -> list[CheckMessage]:
     """Return the system check messages for all Celery apps that use Backwave."""
     registry.load()
     jobs = [job_type for job_type in registry.all() if isinstance(job_type, CeleryTaskJobType)]
-    messages = list(_check_project())
+    messages = [*_check_project(), *_check_shutdown_timeouts(jobs)]
     for app in backwave_celery_apps():
         messages += [
             *_check_unsupported_settings(app),
             *_check_risky_settings(app, jobs),
+            *_check_redirected_output(app),
+            *_check_broker_tuning(app),
+            *_check_queue_named_default(app),
             *_check_external_beat_scheduler(app),
             *_check_outside_transaction_option(app),
         ]
@@ -167,7 +173,9 @@ def _check_risky_settings(app: Any, jobs: list[CeleryTaskJobType]) -> Iterator[C
     ):
         yield Warning(
             f"Pumps ignore these parts of your Celery setup: {ignored}.",
-            hint="Remove them. The Celery compatibility page lists what replaces them.",
+            hint="The Celery compatibility page lists what replaces them. If a part belongs to an "
+            'installed application, so that you cannot remove it, add "backwave.W041" to '
+            "SILENCED_SYSTEM_CHECKS.",
             id="backwave.W041",
         )
     has_threads = not all(group.uses_processes for group in get_config().groups.values())
@@ -243,6 +251,85 @@ def _ignored_task_options(jobs: list[CeleryTaskJobType]) -> Iterator[str]:
             yield f"Strategy of {job.task.name}"
         for option in sorted(job.overridden_by.keys() & {"retry", "retry_on", "give_up_on"}):
             yield f"{option} in JOB_OPTIONS for {job.task.name}"
+
+
+def _check_shutdown_timeouts(jobs: list[CeleryTaskJobType]) -> Iterator[CheckMessage]:
+    """Report the tasks that may outlast the shutdown of a pool of processes."""
+    own_jobs = [job for job in jobs if not job.task.name.startswith("celery.")]
+    for name, group in get_config().groups.items():
+        if not group.uses_processes:
+            continue
+        limits = {job.task.name: _time_limit(job) for job in own_jobs if job.queue in group.queues}
+        longest = max(sorted(limits), key=limits.__getitem__, default=None)
+        if longest is not None and limits[longest] > group.shutdown_timeout:
+            yield Info(
+                f"The Celery task {longest} may run for {format_exact_duration(limits[longest])}, "
+                f'but a shutdown of group "{name}" waits only '
+                f"{format_exact_duration(group.shutdown_timeout)}.",
+                hint="Raise the group's SHUTDOWN_TIMEOUT. Otherwise, a deploy fails such a task "
+                "with WorkerLostError, unless it has acks_late.",
+                id="backwave.I041",
+            )
+
+
+def _time_limit(job: CeleryTaskJobType) -> timedelta:
+    """Return a task's hard time limit, or else its soft one, or zero."""
+    return job.timeout or timedelta(seconds=get_time_limits(job.task).soft or 0)
+
+
+def _is_set(app: Any, name: str) -> bool:
+    """Return whether the project has set a Celery setting, if only to its default."""
+    # Celery's own ``value_set_for`` knows neither namespaces nor the names of Celery 3.
+    old_names = dict(flatten(NAMESPACES))[name].old
+    keys = {name, django_setting_name(app, name), *map(str.upper, old_names)}
+    *sources, _defaults = app.conf.maps
+    return any(key in source for source in sources for key in keys)
+
+
+def _check_redirected_output(app: Any) -> Iterator[CheckMessage]:
+    is_prefork = app.conf.broker_transport_options.get("pool") == "prefork"
+    # W041 names any value but the default.
+    is_wanted = app.conf.worker_redirect_stdouts is True and _is_set(app, "worker_redirect_stdouts")
+    if is_wanted and not is_prefork:
+        yield Info(
+            "Only the prefork pool follows worker_redirect_stdouts, so what your Celery tasks "
+            "print does not reach the celery.redirected logger.",
+            hint="Use a logger in your tasks, or set "
+            f'"pool": "prefork" in {django_setting_name(app, "broker_transport_options")}.',
+            id="backwave.I042",
+        )
+
+
+def _check_broker_tuning(app: Any) -> Iterator[CheckMessage]:
+    if ignored := ", ".join(_ignored_broker_tuning(app)):
+        yield Info(
+            f"These Celery settings have no effect on backwave://: {ignored}.",
+            hint="The Celery compatibility page lists what replaces them.",
+            id="backwave.I043",
+        )
+
+
+def _ignored_broker_tuning(app: Any) -> Iterator[str]:
+    if _is_set(app, "task_publish_retry_policy"):
+        yield "task_publish_retry_policy"
+    if app.conf.result_backend_always_retry and is_backwave_url(app.conf.result_backend):
+        yield "result_backend_always_retry"
+    declared_queues = app.amqp.Queues(app.conf.task_queues) if app.conf.task_queues else {}
+    for name, queue in declared_queues.items():
+        # This argument tells us in which order the project expects its priorities.
+        if arguments := sorted((queue.queue_arguments or {}).keys() - {"x-max-priority"}):
+            yield f"queue_arguments of queue {name!r} ({', '.join(arguments)})"
+
+
+def _check_queue_named_default(app: Any) -> Iterator[CheckMessage]:
+    # Celery adds each queue to which it has routed a task, as for the task's declaration.
+    if app.conf.task_default_queue != "default" and "default" in app.amqp.queues:
+        yield Info(
+            f"Celery's default queue, {app.conf.task_default_queue!r}, is called 'default' in "
+            "Backwave, so it merges with your own queue 'default'.",
+            hint="Rename your queue if its tasks need workers or a priority of their own.",
+            id="backwave.I044",
+        )
 
 
 def _check_external_beat_scheduler(app: Any) -> Iterator[CheckMessage]:

@@ -24,6 +24,7 @@ from backwave_django.celery_broker.apps import BrokerOptions, primary_celery_app
 from backwave_django.celery_broker.job_type import CeleryTaskJobType
 from backwave_django.celery_broker.messages import Message, revocation_key, termination_signal_key
 from backwave_django.celery_broker.publishing import publish
+from backwave_django.celery_broker.results import patch_result_backend
 from backwave_django.celery_broker.task_attempts import (
     TaskAttempt,
     current_task_attempt,
@@ -31,6 +32,7 @@ from backwave_django.celery_broker.task_attempts import (
     insert_jobs,
     task_ended_marker_key,
 )
+from backwave_django.celery_broker.time_limits import get_time_limits
 from backwave_django.core.errors import BackwaveError, UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import Cause, JobState
@@ -38,7 +40,10 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.runtime.context import current
+from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
+
+logger = SafeLogger("backwave.job")
 
 #: The errors that end a process of Celery's pool.
 _PROCESS_EXIT_ERRORS: Final = {"SystemExit", "KeyboardInterrupt"}
@@ -107,11 +112,17 @@ def _report_and_enqueue_follow_ups(
 
     ctx = current()
     assert ctx is not None, "an observer has a context"
+    patch_result_backend(request.task.backend)
     step = TaskAttempt(ctx, request)
     request.on_reject = on_reject
     token = current_task_attempt.set(step)
     try:
         report(request, event)
+    except Exception:
+        if not step.has_reported_failure:
+            raise
+        # Only the project's hooks run this late. Another attempt would call the errbacks again.
+        logger.exception("a failure hook of task %s failed", request.id)
     finally:
         current_task_attempt.reset(token)
         if step.held_messages:
@@ -157,7 +168,7 @@ def _report_unregistered_task(request: Any, _event: OutcomeEvent) -> None:
 
 
 def _report_time_limit(request: Any, _event: OutcomeEvent) -> None:
-    seconds = request.time_limits[0] or request.task.time_limit
+    seconds = get_time_limits(request.task, request.time_limits).hard
     info = _make_exception_info(error := exceptions.TimeLimitExceeded(seconds))
     # A Celery worker makes both of these calls, and each stores the failure. So the errbacks are
     # called twice, here as in a worker.
@@ -178,8 +189,6 @@ def _report_failure(request: Any, event: OutcomeEvent) -> None:
     backend = request.task.backend
     has_results = not isinstance(backend, DisabledBackend)
     state = backend.get_state(request.id) if has_results else states.PENDING
-    if event.error_class == "celery.exceptions.Reject" and state == states.FAILURE:
-        return  # Newer versions of Celery fail a rejected task themselves.
     if state == states.SUCCESS and not has_follow_up_tasks(request):
         return  # Only the job's outcome was lost.
     text = f"{event.error_class}: {event.message}" if event.error_class else f"job {event.cause}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from fractions import Fraction
 from typing import Any, Final
@@ -12,6 +13,7 @@ from celery.utils.time import rate
 
 from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_queue_name
 from backwave_django.celery_broker.messages import Message, task_wire_name
+from backwave_django.celery_broker.time_limits import get_time_limits
 from backwave_django.celery_broker.tracing import CeleryTaskRunner
 from backwave_django.core.lifecycle.crashes import MAX_CRASHES
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
@@ -46,8 +48,16 @@ class CeleryTaskJobType(JobType[..., Any]):
         """Return a task's timeout: the hard time limit, or else the soft one, or ``None``."""
         if self.timeout is not None:
             return self.timeout
-        _hard, soft = Message.from_payload(payload()).headers.get("timelimit") or (None, None)
-        return timedelta(seconds=soft or self.task.soft_time_limit or 0) or None
+        limits = get_time_limits(
+            self.task, Message.from_payload(payload()).headers.get("timelimit")
+        )
+        return timedelta(seconds=limits.soft or 0) or None
+
+    def _expects(self, error: BaseException) -> bool:
+        """Return whether the task's ``throws`` has this error."""
+        with suppress(TypeError):  # Celery has already failed the task for such a ``throws``.
+            return isinstance(error, self.task.throws)
+        return False
 
     def retries(self, kind: type[BaseException]) -> bool:  # noqa: ARG002 - as for any job type
         """Return false for any exception.
@@ -122,7 +132,7 @@ def _build_task_declaration(task: Any) -> Declaration:
         retry=Retry(max_attempts=min(attempts, MAX_ATTEMPTS), initial=1),
         retry_on=(),
         at_most_once=not task.acks_late,
-        timeout=task.time_limit or None,
+        timeout=get_time_limits(task).hard,
         timeout_mode="raise",
         limit=_convert_rate_limit(task, name),
         schedulable=not task.name.startswith("celery."),

@@ -22,7 +22,7 @@ from backwave_django.celery_broker.connections import (
     is_test_harness_active,
     jobs_connection,
 )
-from backwave_django.celery_broker.job_type import get_task_job_type
+from backwave_django.celery_broker.job_type import CeleryTaskJobType, get_task_job_type
 from backwave_django.celery_broker.messages import Message, shorten_with_hash, task_wire_name
 from backwave_django.celery_broker.results import patch_result_backend, record_uncommitted_task
 from backwave_django.celery_broker.task_attempts import (
@@ -142,8 +142,8 @@ def _build_job_from_message(
 ) -> NewJob:
     # Options that only repeat the task's own are not set, so that JOB_OPTIONS can override them.
     limit = (message.headers.get("timelimit") or [None])[0]
-    declared = job_type.code_declaration.timeout
-    overrides_timeout = limit and (declared is None or limit != declared.total_seconds())
+    own_limit = job_type.task.time_limit if isinstance(job_type, CeleryTaskJobType) else None
+    overrides_timeout = limit and limit != own_limit
     target: Any = _PreEncodedJobType(job_type, message.to_payload(job_type.parameters.ordered))
     bound: BoundOptions[..., Any] = BoundOptions(target).options(
         queue=None if queue == job_type.code_declaration.queue else queue,

@@ -24,6 +24,7 @@ from backwave_django.celery_broker.connections import (
     is_test_harness_active,
     jobs_connection,
 )
+from backwave_django.celery_broker.errbacks import patch_errbacks
 from backwave_django.celery_broker.task_attempts import get_running_attempt
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
@@ -56,6 +57,8 @@ def patch_result_backend(backend: Any) -> None:
     # The instance has this attribute only if it has been patched before.
     if "mark_as_done" not in vars(backend):
         backend.mark_as_done = partial(_mark_as_done_with_follow_ups, backend.mark_as_done)
+        backend.mark_as_failure = partial(_mark_as_failure_and_note_it, backend.mark_as_failure)
+        patch_errbacks(backend)
         for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
             setattr(backend, name, partial(_mark_result_now_or_after_hooks, getattr(backend, name)))
         backend.store_result = partial(
@@ -151,6 +154,14 @@ def _mark_as_done_with_follow_ups(
             _is_storing_final_result.reset(token)
     else:
         call()
+
+
+def _mark_as_failure_and_note_it(
+    original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
+) -> None:
+    original(task_id, *args, **kwargs)
+    if (step := get_running_attempt(task_id)) is not None:
+        step.has_reported_failure = True
 
 
 def _has_success_hooks(request: Any) -> bool:

@@ -85,6 +85,8 @@ class TaskAttempt:
         #: Whether the task's function has been called, and whether it has returned.
         self.has_begun = False
         self.has_returned = False
+        #: Whether Celery has stored the task's failure and called its errbacks.
+        self.has_reported_failure = False
         #: Whether the task has passed new ``headers`` to ``retry``.
         self.changes_headers = False
         #: The messages that are held back until the attempt ends, each with its job.

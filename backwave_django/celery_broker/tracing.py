@@ -43,6 +43,7 @@ from backwave_django.celery_broker.task_attempts import (
     get_running_attempt,
     task_ended_marker_key,
 )
+from backwave_django.celery_broker.time_limits import get_time_limits
 from backwave_django.celery_broker.worker import FakeWorker
 from backwave_django.core.errors import UsageError
 from backwave_django.core.signals import Cancelled, RetryAfter, Snooze
@@ -201,7 +202,7 @@ def _wrap_task_function(task: Any, run: Callable[..., Any]) -> Callable[..., Any
             return run(*args, **kwargs)
         step.has_begun = True
         call = partial(_call_and_exit_if_forked, partial(run, *args, **kwargs))
-        seconds = step.request.time_limits[1] or task.soft_time_limit
+        seconds = get_time_limits(task, step.request.time_limits).soft
         if seconds and not is_test_harness_active():
             announce = partial(step.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
             call = partial(run_with_soft_time_limit, call, seconds, announce)
@@ -288,7 +289,8 @@ def _finish_attempt(step: TaskAttempt, info: Any) -> str | None:
         note = f"retried as job {step.held_messages[0][0].id}"
     if step.held_messages or step.replacements:
         step.commit_result_and_messages(is_final=not has_failed)
-    if state == states.FAILURE:
+    # Whether a rejection counts as a failure depends on the version of Celery.
+    if state == states.FAILURE or (has_failed and step.has_reported_failure):
         ctx.add_tags({HANDLED_RUN_TAG: ctx.lease_token})
     if has_failed:
         raise info.retval

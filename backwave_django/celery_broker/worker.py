@@ -25,6 +25,7 @@ from django.db import connections
 
 from backwave_django.celery_broker import broadcasts
 from backwave_django.celery_broker.apps import BrokerOptions
+from backwave_django.celery_broker.fallback_log import add_fallback_handler, has_handler
 from backwave_django.celery_broker.messages import HOSTNAME
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.registry import PreforkPoolSettings, ShutdownNotifier
@@ -67,6 +68,7 @@ def get_custom_boot_steps(app: Any) -> list[Any]:
 @cache
 def run_worker_init(app: Any) -> FakeWorker:
     """Send the signals and load the steps that a Celery worker does before its pool starts."""
+    add_fallback_handler()
     worker = FakeWorker(app)
     signals.celeryd_init.send(sender=HOSTNAME, instance=worker, conf=app.conf, options={})
     app.loader.init_worker()
@@ -93,16 +95,16 @@ def _set_up_logging(app: Any) -> None:
     conf = app.conf
     log_format = conf.worker_log_format
     task_format = conf.worker_task_log_format
-    if signals.after_setup_logger.receivers and not _has_handler(root):
+    if signals.after_setup_logger.receivers and not has_handler(root):
         _add_handler(root, log_format)
         # Our lines now reach the root logger's handler, so our fallback would print them twice.
         backwave_logger = logging.getLogger("backwave")
         backwave_logger.handlers = [
             handler for handler in backwave_logger.handlers if handler.name != FALLBACK_HANDLER
         ]
-    if not (_has_handler(root) or _has_handler(celery_logger)):
+    if not (has_handler(root) or has_handler(celery_logger)):
         _add_handler(celery_logger, log_format).setLevel(level)
-    if signals.after_setup_task_logger.receivers and not _has_handler(task_logger):
+    if signals.after_setup_task_logger.receivers and not has_handler(task_logger):
         _add_handler(task_logger, task_format)
         task_logger.propagate = False
     signal_kwargs = {"sender": None, "loglevel": level, "logfile": None, "colorize": False}
@@ -110,12 +112,8 @@ def _set_up_logging(app: Any) -> None:
     signals.after_setup_task_logger.send(logger=task_logger, format=task_format, **signal_kwargs)
 
 
-def _has_handler(logger: logging.Logger) -> bool:
-    return not all(isinstance(handler, logging.NullHandler) for handler in logger.handlers)
-
-
 def _add_handler(logger: logging.Logger, log_format: str) -> logging.Handler:
-    """Give a logger a handler for standard error, in place of any ``NullHandler``."""
+    """Give a logger a handler for standard error, in place of any placeholder."""
     handler = logging.StreamHandler(sys.__stderr__)
     handler.setFormatter(TaskFormatter(log_format, use_color=False))
     logger.handlers = [handler]

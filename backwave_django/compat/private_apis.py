@@ -529,14 +529,16 @@ PROCESS_CHANGES: Final = {
             ),
         ),
         ProcessChange(
-            what="The result backend's methods that store, read and wait for results are wrapped.",
+            what="The result backend's methods that store, read and wait for results, or call "
+            "errbacks, are wrapped.",
             processes="Every process that sends or runs a task through Backwave, or uses its "
             "result backend",
-            why="To respect transactions and the harness, and to count each member of a chord "
-            "once.",
+            why="To respect transactions and the harness, to count each member of a chord "
+            "once, and to call each errback once.",
             apis=tuple(
                 _apis_from_paths(
                     "Celery's results cannot be stored or read",
+                    "celery.backends.base:BaseBackend.chord_error_from_stack",
                     "celery.backends.base:BaseBackend.get_task_meta",
                     "celery.backends.base:BaseBackend.iter_native",
                     "celery.backends.base:BaseBackend.mark_as_done",
@@ -570,6 +572,11 @@ PROCESS_CHANGES: Final = {
                     "click:Command.callback",
                 )
             ),
+        ),
+        ProcessChange(
+            what="The `celery` logger gets a handler for errors that no other handler would get.",
+            processes="Workers that run Celery's tasks",
+            why="To show the exceptions that Celery only logs, as from a signal's receiver.",
         ),
         ProcessChange(
             what="SIGUSR1 gets a handler, unless it has one.",

@@ -1,7 +1,7 @@
 """Fixtures that connect the sample project's Celery app to Backwave in the test process."""
 
 import pytest
-from celery import _state
+from celery import Celery, _state
 
 from backwave_django.celery_broker import job_type, source
 from backwave_django.jobs.declare.registry import registry
@@ -43,3 +43,30 @@ def conf(app):
     yield app.conf
     app.conf.changes.clear()
     app.conf.changes.update(before)
+
+
+@pytest.fixture
+def make_app(app):
+    """Return a function that replaces the sample project's app by a new one with some settings.
+
+    A task copies settings when it is declared, so the sample project's tasks would not see them.
+    """
+    made = []
+
+    def make_app(**settings):
+        new = Celery("forge", set_as_current=False)
+        options = {"pool": "threads"}
+        new.config_from_object(
+            {"broker_url": "backwave://", "result_backend": "backwave://"}
+            | {"broker_transport_options": options}
+            | settings
+        )
+        new.set_default()
+        made.append(new)
+        return new
+
+    _state._deregister_app(app)
+    yield make_app
+    for each in made:
+        each.close()
+    _state._register_app(app)

@@ -46,6 +46,8 @@ CHECK_MEANINGS = {
     ),
     "E071": "Workers cannot run one of your Celery tasks or schedules.",
     "I001": "A setting has a [deprecated form](../how-to/operate/upgrade.md#deprecated-forms).",
+    "I041": "A Celery task's time limit exceeds the `SHUTDOWN_TIMEOUT` of its pool of processes.",
+    "I044": "Your Celery queue named `default` merges with Celery's default queue.",
     "W002": 'SQLite is not set up for multiple threads, and can fail with "database is locked".',
     "W005": "Django's connection pool allows fewer connections than a group's jobs may need.",
     "W011": "A backend in `TASKS` lists a queue that no group serves.",

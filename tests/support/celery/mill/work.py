@@ -66,6 +66,11 @@ def jam(value=None):
     return value
 
 
+@task("sell", throws=(Jam,))
+def sell():
+    raise Jam("sold out")
+
+
 @task("stubborn", bind=True, max_retries=2)
 def stubborn(self, **changes):
     NOTES.append((self.request.retries, self.request.headers))
@@ -89,6 +94,12 @@ def shy(self):
 @task("refusing")
 def refusing():
     raise Reject("no", requeue=False)
+
+
+@task("pager")
+def pager(request, error, traceback):
+    record_event(f"paged {type(error).__name__}")
+    raise Jam("the pager is down")
 
 
 @task("broken_errback")
@@ -252,6 +263,8 @@ if "MILL_START" in os.environ:  # A file says whether a process can load the pro
 
 def record_signal(signal, **_):
     record_event(signal.name)
+    if signal.name == os.environ.get("MILL_BROKEN_SIGNAL"):
+        raise Jam(f"no oil for {signal.name}")
     if signal.name == "worker_ready" and "MILL_BOOK" in os.environ:
         Path(f"{os.environ['MILL_BOOK']}.pump").write_text(str(os.getpid()))
 
@@ -260,7 +273,7 @@ for name in ("init", "process_init", "ready", "shutting_down", "process_shutdown
     getattr(signals, f"worker_{name}").connect(record_signal)
 
 
-@app.task(name="mill.sift", acks_late=True)
+@task("sift", acks_late=True)
 def sift(gate):
     """Run a program until the gate opens."""
     script = 'touch "$0.begun"; until [ -e "$0" ]; do sleep 0.05; done'
