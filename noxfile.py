@@ -239,6 +239,18 @@ def oldest(session: nox.Session) -> None:
     run_tests(session, "--database=sqlite", "--tier=everyday", "tests/core/test_cron.py", *others)
 
 
+@nox.session(python=OLDEST)
+@nox.parametrize(
+    "version",
+    [nox.param("5.5", id="5.5", tags=["ci"]), nox.param("5.6", id="5.6", tags=["matrix"])],
+)
+def celery(session: nox.Session, version: str) -> None:
+    """Test the broker, and a few real workers, with an older Celery than the lock file's."""
+    install(session, f"celery=={version}.*", f"kombu=={version}.*", extras="test")
+    run_tests(session, "--database=sqlite", "--quick", "tests/celery_broker", part="quick")
+    run_tests(session, "--database=sqlite", "tests/system/processes/features/test_celery_pools.py")
+
+
 @nox.session(tags=["matrix"])
 @nox.parametrize("python,database", ON_EACH_DATABASE)
 def repeats(session: nox.Session, database: str) -> None:
