@@ -59,7 +59,9 @@ def _call_errbacks(
                 errback(request, error, traceback)
         except Exception:
             logger.exception("errback %s of task %s failed", errback.name, request.id)
-    original(Context(vars(request), errbacks=to_publish), error, traceback)
+    if to_publish:
+        fields = {name: getattr(request, name) for name in ("id", "root_id", "delivery_info")}
+        original(Context(fields, errbacks=to_publish), error, traceback)
 
 
 def _is_called_directly(errback: Any) -> bool:
