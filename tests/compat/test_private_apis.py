@@ -47,6 +47,7 @@ OURS = {
         "_set_enqueued",
         "_set_record",
         "_get_job_timeout",
+        "_expects",
     ),
     *("_parts", "_walk_parts_with_parents", "_is_parallel"),
     *("_payload_version", "_stored_data", "_takes_typed_values", "_wire_name"),
