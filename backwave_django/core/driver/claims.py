@@ -118,6 +118,9 @@ class ClaimBuilder:
         self.open = True
         #: Whether the pump stops when idle, and its last claim has shown that no job is left.
         self.is_out_of_work = False
+        #: Jobs that were claimed long before they could begin would use up their rates meanwhile,
+        #: and would count as lost if the worker were killed.
+        self.awaits_first_process = config.awaits_first_process
 
     def record_hints(self, hints: Sequence[JobsDueHinted]) -> None:
         """Remember the queues and priorities of wake-up notifications, to search them first."""
@@ -143,7 +146,9 @@ class ClaimBuilder:
 
     def claimable_count(self, free: int) -> int:
         """Return how many of ``free`` slots the next claims may fill."""
-        size = min(free, self._config.max_claim_batch) if self.open else 0
+        if not self.open or self.awaits_first_process:
+            return 0
+        size = min(free, self._config.max_claim_batch)
         if self._max_jobs is not None:
             size = min(size, self._max_jobs - self._jobs_claimed)
         return max(0, size)

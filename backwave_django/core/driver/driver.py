@@ -224,6 +224,8 @@ class Driver:
             case e.Registered(reachable_since=since, purges=purges):
                 self._contact.record_peer_contact_since(since, now=self._now)
                 self._maintenance.start(purges=purges, now=self._now)
+            case e.FirstStartEnded():
+                self._claiming.awaits_first_process = False
             case e.DrainRequested():
                 return self._on_drain_requested()
             case e.ProcessExiting():

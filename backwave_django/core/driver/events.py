@@ -311,6 +311,10 @@ class Registered(Struct, frozen=True, kw_only=True):
     purges: bool
 
 
+class FirstStartEnded(Struct, frozen=True, kw_only=True):
+    """The first process of the pump's pool has started, or has failed to."""
+
+
 class LostJobsFound(Struct, frozen=True, kw_only=True):
     """The pump has seen expired leases, or leased jobs without a lease."""
 
@@ -377,6 +381,7 @@ Event: TypeAlias = (
     | DeadPumpsFound
     | LostJobsFound
     | Registered
+    | FirstStartEnded
     | Ticked
     | InboxEmpty
     | DrainRequested
