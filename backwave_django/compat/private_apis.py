@@ -316,6 +316,11 @@ PROCESS_CHANGES: Final = {
             why="To stop gracefully. A job process leaves that decision to its worker.",
         ),
         ProcessChange(
+            what="SIGTERM, SIGINT, SIGPIPE and SIGCHLD get their handlers back after each job.",
+            processes="Job processes that are reused",
+            why="So that one job's handlers can't kill the next job, or hide its exit codes.",
+        ),
+        ProcessChange(
             what="SIGTERM is blocked during a fork, and the child gets its default action back.",
             processes="Workers and job processes",
             why="So that `multiprocessing` can end the processes that a job has started.",

@@ -72,10 +72,12 @@ def is_process_dead(pid: int) -> bool:
     return _is_zombie(pid)
 
 
-def memory_bytes() -> int:
-    """Return the resident memory of this process, or 0 where the system does not report it."""
+def memory_bytes(pid: int | None = None) -> int:
+    """Return the resident memory of a process, by default of this one, or 0 if it is unknown."""
     try:
-        pages = Path("/proc/self/statm").read_text().split()[_STATM_RESIDENT_PAGES_INDEX]
+        pages = (
+            Path(f"/proc/{pid or 'self'}/statm").read_text().split()[_STATM_RESIDENT_PAGES_INDEX]
+        )
     except OSError:
         return 0
     return int(pages) * os.sysconf("SC_PAGE_SIZE")

@@ -9,7 +9,7 @@ import atexit
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Final
 
 from django.core.signals import setting_changed
@@ -120,7 +120,13 @@ def registry() -> svcs.Registry:
     Raises ``ConfigurationError`` when the function cannot be imported; what the function itself
     raises passes through, and the next call tries again.
     """
-    return _registry_cache.registry()
+    # The caller may be a job, which must not get a language that the function activates.
+    return copy_context().run(_registry_cache.registry)
+
+
+def build_registry() -> None:
+    """Build the registry when a process starts, which keeps the context that its function sets."""
+    _registry_cache.registry()
 
 
 def close_registry() -> None:

@@ -94,7 +94,8 @@ EPILOG: Final = f"""\
 exit codes:
   0    shut down: each running job has finished or was released
   1    invalid usage or configuration, or no database at startup
-  3    pumps halted five times in ten minutes, or the database got another ENVIRONMENT
+  3    pumps halted five times in ten minutes, the database got another ENVIRONMENT, or
+       --drain left jobs because no process for them could start
   4    shut down, but some jobs were still running at SHUTDOWN_TIMEOUT, or a pump had halted
   5    a child process died during the shutdown, or five times in a minute or at startup
   130  stopped by a second SIGINT; without a terminal, it must come over 1 s after the first
@@ -236,6 +237,7 @@ class Command(BaseCommand):
                     pids=runner.pids,
                     pumps=pump_count,
                     is_replacing_child=partial(_is_replacing_child, runner),
+                    are_pools_ready=partial(_are_pools_ready, runner, plan),
                 )
                 stack.enter_context(probes.serving_probes(health_probes, options["http_bind"]))
             _start_supervisor_threads(runner, plan, config, stack)
@@ -308,7 +310,7 @@ class Command(BaseCommand):
         plan = replace(plan, checks_alerts=not is_parent_supervisor)
         node = self._create_node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
-            watch_files(parent.report_file_changed)
+            watch_files(parent.report_file_changed, has_fork_server=node.has_fork_server)
             parent.report_pumps([pump.info.id for pump in node.pumps])
         parent.handle_parent_requests(
             drain=node.drain,
@@ -387,6 +389,11 @@ class Command(BaseCommand):
 
 def _is_replacing_child(runner: Reloader | Supervisor | Node) -> bool:
     return isinstance(runner, Supervisor) and runner.is_replacing_child()
+
+
+def _are_pools_ready(runner: Reloader | Supervisor | Node, plan: NodePlan) -> bool:
+    # A child reports only once per second, which must not delay a worker without such pools.
+    return not any(group.uses_processes for group in plan.groups) or runner.are_pools_ready()
 
 
 def _start_supervisor_threads(

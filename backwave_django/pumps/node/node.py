@@ -41,6 +41,7 @@ from backwave_django.pumps.identity import get_process_identity, memory_bytes
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.pumps.node.abandoned_jobs import abandon_running_jobs
+from backwave_django.pumps.node.job_processes import tend_job_processes
 from backwave_django.pumps.node.notifications import forward_hints_to_pumps
 from backwave_django.pumps.node.restarts import RestartBackoff
 from backwave_django.pumps.node.shutdown import (
@@ -152,7 +153,8 @@ class Node:
             self._environment.capture(SentryTracker())
             self._start_hint_and_alert_threads(stack)
             self._manager.report_alive()  # The first job may freeze this process.
-            self._start_pools_and_pumps()
+            for pump in self.pumps:
+                self._start_pump(pump)
             remaining = set(self.pumps)
             supervise = partial(
                 self._supervise_pumps,
@@ -177,12 +179,11 @@ class Node:
                 self._own_processes.close()
         return self._exit_code(has_stuck_pumps=bool(remaining))
 
-    def _start_pools_and_pumps(self) -> None:
-        # A worker that runs only briefly may never need a process.
-        if self._own_processes and not (self._plan.stop.once or self._plan.stop.when_idle):
-            self._own_processes.start_pools()
-        for pump in self.pumps:
-            pump.start()
+    def _start_pump(self, pump: Pump) -> None:
+        if self._own_processes is not None and pump.config.awaits_first_process:
+            pool = self._own_processes.by_pump[pump.name].pool
+            pool.keep_a_process(on_first_start_ended=pump.allow_claims)
+        pump.start()
 
     def _supervise_pumps(
         self,
@@ -205,7 +206,7 @@ class Node:
             for pump in remaining:
                 pump.sample_stacks()
             if self._own_processes is not None:
-                self._own_processes.tend_pools()
+                tend_job_processes(self._own_processes, self.pumps)
             self._report_status()
         if ends_process:
             abandon_running_jobs(self.pumps, using=self._config.database)
@@ -241,6 +242,14 @@ class Node:
         # replacement would count its jobs from zero, so the command might never end.
         has_max_jobs = self._plan.stop.max_jobs is not None
         return not self._shutdown.is_requested and (has_max_jobs or not self._is_retiring)
+
+    def are_pools_ready(self) -> bool:
+        """Return whether each group of processes can run a job. Safe from any thread."""
+        return self._own_processes is None or self._own_processes.are_pools_ready
+
+    def has_fork_server(self) -> bool:
+        """Return whether the project is loaded in another process too. Safe from any thread."""
+        return self._own_processes is not None and self._own_processes.has_fork_server
 
     def end_when_idle(self) -> None:
         """Let each pump stop once it is idle, or has run its ``max_jobs``.
@@ -328,7 +337,7 @@ class Node:
             self._scheduled_restarts.remove((at, halted))
             index = self.pumps.index(halted)
             pump = self.pumps[index] = self._pump_factories[index]()
-            pump.start()
+            self._start_pump(pump)
             if self._shutdown.is_requested:  # a signal came before the pump was in the list
                 pump.drain()
             elif self._ends_when_idle:
@@ -342,6 +351,7 @@ class Node:
         This also logs how many log lines the rate limit has suppressed.
         """
         self._manager.report_alive()
+        self._manager.report_pools(are_ready=self.are_pools_ready())
         if self._shutdown.is_requested:
             self._manager.stopping()
         elif all(pump.health_tracker.is_healthy() for pump in self.pumps):
@@ -355,6 +365,13 @@ class Node:
 
     def _exit_code(self, *, has_stuck_pumps: bool) -> int:
         if self._has_given_up:
+            return EXIT_HALTED
+        if (
+            self._plan.stop.when_idle
+            and self._own_processes
+            and self._own_processes.has_put_job_back
+        ):
+            logger.error("jobs were left in their queues, because no process for them could start")
             return EXIT_HALTED
         endings = [pump.exit_result for pump in self.pumps if pump.exit_result is not None]
         has_unfinished_work = any(
@@ -370,7 +387,7 @@ class Node:
         progress = ProgressBuffer()
         deferred_writes = DeferredWrites()
         if self._config.services is not None:
-            services.registry()  # an invalid registry ends the command, not the first job
+            services.build_registry()  # an invalid registry ends the command, not the first job
         processes = self._own_processes
         main_thread = self._main_thread
         info = pump_info(group, self._identity, now=clock.now())
@@ -392,10 +409,17 @@ class Node:
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
         run_in_process = None
         if processes is not None:
-            pool = processes.create_pool(
-                name, group, pump_id=info.id, max_memory=self._plan.max_memory
-            )
-            run_in_process = partial(processes.run, pool=pool, clock=clock, progress=progress)
+            run_in_process = processes.add_pump(
+                name,
+                group,
+                pump_id=info.id,
+                max_memory=self._plan.max_memory,
+                clock=clock,
+                progress=progress,
+            ).run
+            # A worker that runs only briefly may never need a process.
+            is_brief = self._plan.stop.once or self._plan.stop.when_idle
+            config = replace(config, awaits_first_process=group.uses_processes and not is_brief)
         observers = [attempt_counter, TracingObserver(group=group.name)]
         if self._plan.max_memory is not None:
             observers.append(_AttemptEndCallback(self._retire_if_over_memory_limit))

@@ -15,6 +15,9 @@ class StatusReporter(Protocol):
     def stopping(self) -> None:
         """Report that the process is shutting down."""
 
+    def report_pools(self, *, are_ready: bool) -> None:
+        """Report, every second, whether each group of processes can run a job."""
+
     def report_alive(self) -> None:
         """Report, every second, that the process still supervises its pumps."""
 
@@ -37,6 +40,9 @@ class SystemdNotifier:
     def stopping(self) -> None:
         """Report that the service is shutting down."""
         self._send_once("STOPPING=1")
+
+    def report_pools(self, *, are_ready: bool) -> None:
+        """Do nothing, because systemd would kill a service whose pool is slow to start."""
 
     def report_alive(self) -> None:
         """Reset systemd's watchdog timer. Call it every second."""

@@ -1,5 +1,13 @@
 """The start and the exit of a job's process. In between, ``workers`` runs its attempts.
 
+Each process starts in the same steps, so that a job finds the same in all of them as on a thread:
+
+1. ``load_project`` imports what the worker has imported. A fork inherits this from the fork server.
+2. ``run_and_exit`` ties the process to its parent, and asks the pump what the process is for.
+3. ``_serve_pump`` sets it up in the worker's order: the database settings, ``SERVICES``, Celery's
+   signals, and last the snapshot of what jobs inherit.
+4. ``ProcessWorker`` prepares the thread in a new context, and tells the pump that a job can begin.
+
 The messages to and from the pump are dicts; see ``protocol``. The pump's side is in ``client``.
 """
 
@@ -20,8 +28,9 @@ from django.core import checks
 from django.db import connections
 
 from backwave_django import telemetry
-from backwave_django.conf import get_config
+from backwave_django.conf import GroupSettings, get_config
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.environment import InheritedEnvironment
 from backwave_django.pumps.attempts.setup import (
@@ -62,6 +71,12 @@ def load_project() -> None:
         registry.source.run_worker_init()
     for alias in connections:
         connections[alias]  # imports its driver, which each child would have to do otherwise
+    preload_store()
+
+
+def preload_store() -> None:
+    """Import the store now. By a job's first write, its files could be of another version."""
+    import backwave_django.store.store  # noqa: F401, PLC0415
 
 
 def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
@@ -77,7 +92,9 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         job_socket.set_inheritable(False)
         faulthandler.enable(trace)
         channel = Channel(job_socket)
-        channel.send(ready=os.getpid(), databases=database_addresses(), can_be_reused=True)
+        channel.send(
+            ready=os.getpid(), databases=database_addresses(), can_be_reused=True, can_set_up=True
+        )
         messages: list[dict[str, Any]] = []
         while not (messages or channel.closed):
             messages = channel.wait_for_messages()
@@ -93,22 +110,43 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
 
 
 def _serve_pump(channel: Channel, messages: list[dict[str, Any]], *, trace: int) -> None:
-    """Run the job that the pump's first message has, or all jobs if it says to join a pool."""
-    pool_settings = messages[0].get("join_pool")
-    if pool_settings:  # This comes first, because the receivers of Celery's signals may connect.
-        close_connections()
-        set_default_network_timeouts()
+    """Set up this process as the pump's first message says, and run one job or those of a pool."""
+    request = messages[0]
+    pool_settings = request.get("join_pool")
+    group = get_config().group((pool_settings or request)["group"])
+    # This comes first, because the project's own setup may connect.
+    close_connections()
+    set_default_network_timeouts()
+    if pool_settings:
         shrink_django_pools()
         close_connections_on_thread_exit()
-    with default_sigterm_in_forks(), registry.worker_lifecycle(is_main=False):
-        environment = InheritedEnvironment()
-        environment.capture(SentryTracker())
-        worker = ProcessWorker(channel, environment, trace=trace)
-        # As on a worker thread, jobs start without this thread's context variables.
-        if pool_settings:
-            Context().run(worker.run_jobs_of_pool, pool_settings)
-        else:
-            Context().run(worker.run_one_job, *messages)
+    with default_sigterm_in_forks():
+        if _needs_services_at_start(group, databases_of_worker=request.get("databases")):
+            services.build_registry()
+            if pool_settings:
+                shrink_django_pools()  # It may have added a database.
+        with registry.worker_lifecycle(is_main=False):
+            environment = InheritedEnvironment()
+            environment.capture(SentryTracker())
+            worker = ProcessWorker(channel, group, environment, trace=trace)
+            # As on a worker thread, jobs start without this thread's context variables.
+            if pool_settings:
+                Context().run(worker.run_jobs_of_pool, pool_settings)
+            else:
+                Context().run(worker.run_one_job, messages)
+
+
+def _needs_services_at_start(
+    group: GroupSettings, *, databases_of_worker: dict[str, str] | None
+) -> bool:
+    """Return whether to call ``SERVICES`` now, rather than when a job first uses a service.
+
+    In a group of threads, the project may not expect that function to run in further processes. It
+    may bind a port, for example. But no job can do without the databases that it adds.
+    """
+    if get_config().services is None:
+        return False
+    return group.uses_processes or databases_of_worker not in (None, database_addresses())
 
 
 def _die_with_parent() -> None:

@@ -8,11 +8,11 @@ the other side, and ``protocol`` for what the two say to each other.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
-from contextlib import closing
+import threading
+from collections.abc import Iterable
 from functools import partial
 from logging.handlers import RotatingFileHandler, TimedRotatingFileHandler
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from django.core import mail
@@ -25,16 +25,16 @@ from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
-from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher
+from backwave_django.pumps.own_process.backoff import MAX_WAIT_FOR_RETRY_SECONDS, StartBackoff
+from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher, Purpose
 from backwave_django.pumps.own_process.pool import ProcessPool
-from backwave_django.pumps.own_process.process import JobProcess
+from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
 from backwave_django.pumps.own_process.watcher import AttemptWatcher
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 logger = SafeLogger("backwave.job")
-
-_NewWatcher: TypeAlias = Callable[[JobProcess], AttemptWatcher]
 
 _NO_PROCESS_FAILURE: Final = Failure(
     "backwave_django.core.errors.ConfigurationError",
@@ -77,118 +77,205 @@ def _warn_of_rotating_log_files() -> None:
 
 
 class OwnProcessRunner:
-    """Finds a process for each attempt that needs one.
+    """The job processes of a node: its fork server, and the processes of each of its pumps.
 
-    The workers of all pumps call ``run``. The other methods are for the node, and only they use
-    its list of pools.
+    Only the node calls the methods. Any thread may read the properties.
     """
 
     def __init__(self, *, started_by_runpumps: bool) -> None:
         self._launcher = ProcessLauncher(started_by_runpumps=started_by_runpumps)
-        self._pools: list[tuple[str, ProcessPool]] = []
+        #: The processes of each current pump, by its name.
+        self.by_pump: Final[dict[str, PumpProcesses]] = {}
+        self._pools_of_halted_pumps: list[ProcessPool] = []
 
-    def create_pool(
-        self, pump_name: str, group: GroupSettings, *, pump_id: UUID, max_memory: int | None
-    ) -> ProcessPool:
-        """Return an empty pool for a pump, and close that of any halted pump which it replaces."""
-        for name, pool in self._pools:
-            if name == pump_name:
-                pool.close()
-        pool = ProcessPool(self._launcher, group, pump_id=pump_id, max_memory=max_memory)
-        self._pools.append((pump_name, pool))
-        return pool
+    @property
+    def has_fork_server(self) -> bool:
+        """Whether the project has been loaded into another process."""
+        return self._launcher.has_fork_server
 
-    def start_pools(self) -> None:
-        """Give each pump in a group of processes its first process."""
-        for _name, pool in self._pools:
-            if pool.group.uses_processes:
-                pool.start_first_process()
+    @property
+    def are_pools_ready(self) -> bool:
+        """Whether each pump in a group of processes can get a process for a job."""
+        return all(each.is_ready for each in self.by_pump.values())
+
+    @property
+    def has_put_job_back(self) -> bool:
+        """Whether any pump has found no process for the last job that needed one."""
+        return any(each.has_put_job_back or not each.is_ready for each in self.by_pump.values())
+
+    def add_pump(
+        self,
+        name: str,
+        group: GroupSettings,
+        *,
+        pump_id: UUID,
+        max_memory: int | None,
+        clock: Clock,
+        progress: ProgressBuffer,
+    ) -> PumpProcesses:
+        """Prepare for a pump's jobs, and close the pool of any halted pump which it replaces."""
+        if halted := self.by_pump.get(name):
+            halted.pool.close()
+            self._pools_of_halted_pumps.append(halted.pool)
+        pool = ProcessPool(
+            self._launcher, group, pump_id=pump_id, max_memory=max_memory, clock=clock
+        )
+        self.by_pump[name] = PumpProcesses(
+            self._launcher, pool, group, clock=clock, progress=progress
+        )
+        return self.by_pump[name]
 
     def tend_pools(self) -> None:
         """Let the spare processes of all pools exit. Call it every second."""
-        for _name, pool in self._pools:
+        for pool in self._list_pools():
             pool.tend()
 
     def close(self) -> None:
         """Let the idle processes exit. Then end the fork server, which kills all others."""
-        for _name, pool in self._pools:
+        for pool in self._list_pools():
             pool.close()
-        for _name, pool in self._pools:
+        for pool in self._list_pools():
             pool.wait_until_closed()
         self._launcher.close()
 
-    def run(
-        self, assignment: Assignment, *, pool: ProcessPool, clock: Clock, progress: ProgressBuffer
-    ) -> e.AttemptEnded | None:
+    def _list_pools(self) -> list[ProcessPool]:
+        return [*self._pools_of_halted_pumps, *(each.pool for each in self.by_pump.values())]
+
+
+class PumpProcesses:
+    """Finds a process for each attempt of one pump that needs one. Safe from any thread."""
+
+    def __init__(
+        self,
+        launcher: ProcessLauncher,
+        pool: ProcessPool,
+        group: GroupSettings,
+        *,
+        clock: Clock,
+        progress: ProgressBuffer,
+    ) -> None:
+        self.pool: Final = pool
+        self._launcher = launcher
+        self._group = group
+        self._clock = clock
+        self._progress = progress
+        #: The running processes that are not in the pool, and the failures to start such processes.
+        self._new_processes: set[JobProcess] = set()
+        self._backoff = StartBackoff(clock)
+        #: Whether the last job that had to have a process went back to its queue for lack of one.
+        self.has_put_job_back = False
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the pool is ready, or the group runs its jobs on threads."""
+        return self.pool.is_ready or not self._group.uses_processes
+
+    def measure_largest_process(self) -> int:
+        """Return the resident memory of the largest process in bytes, or 0 without any."""
+        processes = [*self.pool.list_processes(), *self._new_processes.copy()]
+        return max((memory_bytes(process.pid) for process in processes), default=0)
+
+    def run(self, assignment: Assignment) -> e.AttemptEnded | None:
         """Run an attempt in a process of its own.
 
         Returns how it ended. ``None`` means that it must run in this process instead, unless it has
         been asked to stop.
         """
         job = assignment.job
-        signals = assignment.signals
-        job_type = registry.declared(job.wire_name)
-        is_declared = job_type is not None and job_type.own_process
-        new_watcher = partial(AttemptWatcher, assignment, clock=clock, progress=progress)
+        purpose = self._find_purpose(assignment)
         try:
             if assignment.is_pooled:
-                event = _run_in_pool(pool, signals, new_watcher)
+                event = self._run_in_pool(assignment)
             else:
-                # A job whose type asks for a process, or that has crashed before, always gets one.
-                # Any other job gets one only if there is enough memory.
-                event = self._run_in_new_process(
-                    signals, new_watcher, checks_memory=not (is_declared or job.crashed)
-                )
+                event = self._run_in_new_process(assignment, purpose)
         except MemoryIsShort:
-            if not pool.group.uses_processes:
+            if not self._group.uses_processes:
                 message = "job %s (%s) runs in the worker's process: there is no memory for another"
                 logger.warning(message, job.job_id, job.wire_name)
                 return None
             # A group of processes never uses a thread, so the job makes do with a used process.
             assignment.is_pooled = True
-            event = _run_in_pool(pool, signals, new_watcher)
+            event = self._run_in_pool(assignment)
         if event is not None:
+            self.has_put_job_back = False
             return event
-        if signals.stopping or signals.cancel_reason:
+        if _must_stop(assignment.signals):
             return None  # The job has not begun, and the caller releases it.
-        if not (is_declared or pool.group.uses_processes):
-            return None  # No process has started, but it was only a precaution.
+        if purpose is Purpose.PRECAUTION:
+            return None  # No process has started, but the job can do without one.
+        self.has_put_job_back = True
         return e.AttemptUnroutable(
             lease_id=job.lease_id,
-            started_at=clock.now(),
+            started_at=self._clock.now(),
             reason=UnroutableReason.UNKNOWN_TYPE,
             failure=_NO_PROCESS_FAILURE,
         )
 
+    def _find_purpose(self, assignment: Assignment) -> Purpose:
+        assert assignment.config is not None, "a pump has claimed the job"
+        if assignment.job.wire_name in assignment.config.own_process:
+            return Purpose.OWN_PROCESS
+        return Purpose.GROUP_OF_PROCESSES if self._group.uses_processes else Purpose.PRECAUTION
+
     def _run_in_new_process(
-        self, signals: AttemptSignals, new_watcher: _NewWatcher, *, checks_memory: bool
+        self, assignment: Assignment, purpose: Purpose
     ) -> e.AttemptEnded | None:
+        job = assignment.job
+        signals = assignment.signals
+        if not self._wait_for_next_try(signals):
+            return None
+        job_type = registry.declared(job.wire_name)
+        is_declared = job_type is not None and job_type.own_process
         process = self._launcher.launch(
-            checks_memory=checks_memory,
-            should_give_up=lambda: signals.stopping or signals.cancel_reason,
+            purpose,
+            group=self._group.name,
+            # A job whose type asks for a process, or that has crashed before, always gets one. Any
+            # other job gets one only if there is enough memory.
+            checks_memory=not (is_declared or job.crashed),
+            should_give_up=partial(_must_stop, signals),
         )
         if process is None:
+            if not _must_stop(signals):
+                self._backoff.record_failure()
             return None
-        with closing(process):
-            return new_watcher(process).run()
-
-
-def _run_in_pool(
-    pool: ProcessPool, signals: AttemptSignals, new_watcher: _NewWatcher
-) -> e.AttemptEnded | None:
-    """Offer a job to the pool's processes until one has begun it. Return ``None`` if none has."""
-    # All the idle processes may have died, so this allows for one more.
-    for _ in range(pool.group.pool_size + 1):
-        if (process := pool.acquire(signals)) is None:
-            break
-        is_reusable = False
+        self._backoff.record_success()
+        self._new_processes.add(process)
         try:
-            if signals.stopping or signals.cancel_reason:
-                is_reusable = True
-                break
-            if event := new_watcher(process).run():
-                is_reusable = process.prepare_for_next_job()
-                return event
+            return self._watch(assignment, process)
         finally:
-            pool.release(process, is_reusable=is_reusable)
-    return None
+            self._new_processes.remove(process)
+            process.close()
+
+    def _wait_for_next_try(self, signals: AttemptSignals) -> bool:
+        """Wait briefly if new processes have failed to start. Return whether to try again now."""
+        give_up_at = self._clock.monotonic() + MAX_WAIT_FOR_RETRY_SECONDS
+        while self._backoff.is_waiting:
+            if _must_stop(signals) or self._clock.monotonic() >= give_up_at:
+                return False
+            threading.Event().wait(POLL_INTERVAL_SECONDS)
+        return True
+
+    def _run_in_pool(self, assignment: Assignment) -> e.AttemptEnded | None:
+        """Offer a job to the pool's processes until one has begun it, or return ``None``."""
+        # All the idle processes may have died, so this allows for one more.
+        for _ in range(self._group.pool_size + 1):
+            if (process := self.pool.acquire(assignment.signals)) is None:
+                break
+            is_reusable = False
+            try:
+                if _must_stop(assignment.signals):
+                    is_reusable = True
+                    break
+                if event := self._watch(assignment, process):
+                    is_reusable = process.prepare_for_next_job()
+                    return event
+            finally:
+                self.pool.release(process, is_reusable=is_reusable)
+        return None
+
+    def _watch(self, assignment: Assignment, process: JobProcess) -> e.AttemptEnded | None:
+        return AttemptWatcher(assignment, process, clock=self._clock, progress=self._progress).run()
+
+
+def _must_stop(signals: AttemptSignals) -> bool:
+    return bool(signals.stopping or signals.cancel_reason)

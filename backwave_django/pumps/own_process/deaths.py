@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import signal
 from datetime import datetime
 from typing import Final
 
@@ -13,6 +12,7 @@ from backwave_django.core.lifecycle.retries import plan_retry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.own_process.evidence import RelayedEvidence
+from backwave_django.pumps.own_process.process import JobProcess
 from backwave_django.pumps.reporting.attempt_log import failure_log_fields, job_log_fields
 from backwave_django.pumps.reporting.tracebacks import failure_from_crash, truncate_middle
 from backwave_django.pumps.retries import is_final_timeout
@@ -20,27 +20,43 @@ from backwave_django.pumps.retries import is_final_timeout
 logger = SafeLogger("backwave.job")
 
 _MAX_LOGGED_TRACEBACK_CHARS: Final = 8_000
+#: How ``faulthandler`` begins the stack of an aborted process.
+_ABORT_HEADING: Final = "Fatal Python error: Aborted\n\n"
 
 
 class ProcessDeath:
-    """The end of an attempt's process. Each method returns the event for one possible cause."""
+    """The end of an attempt's process. Each method returns the event for one possible cause.
 
-    def __init__(self, assignment: Assignment, evidence: RelayedEvidence, *, now: datetime) -> None:
+    ``was_forced`` means that the pump has aborted or killed the process.
+    """
+
+    def __init__(
+        self,
+        assignment: Assignment,
+        process: JobProcess,
+        evidence: RelayedEvidence,
+        *,
+        was_forced: bool,
+        now: datetime,
+    ) -> None:
         evidence.read_log(is_final=True)
         self._assignment = assignment
         self._job = assignment.job
+        self._process = process
         self._evidence = evidence
         self._dump = evidence.read_dump()
+        if was_forced:  # Python has not crashed, so the log must not say so.
+            self._dump = self._dump.removeprefix(_ABORT_HEADING)
         self._now = now
         self._started_at = min(assignment.began_at or now, now)
 
-    def after_commit(self, exit_code: int | None) -> e.AttemptCommitted:
+    def after_commit(self) -> e.AttemptCommitted:
         """Handle the death of an atomic job that has already succeeded.
 
         Nothing retries its callbacks, and no failure is stored, so this reports an error.
         """
         sample = self._assignment.timeout_sample
-        description = "the process was lost" if exit_code is None else _describe_exit(exit_code)
+        description = self._process.describe_end()
         if reporter := self._assignment.reporter:
             failure = failure_from_crash(f"{description} after the job had committed", self._dump)
             reporter.on_died_after_commit(self._job, failure)
@@ -49,7 +65,7 @@ class ProcessDeath:
             "finished; its stack follows\n%s",
             self._job.job_id,
             self._job.wire_name,
-            description,
+            self._process.describe_end_with_pid(),
             _shorten(sample.frames if sample else self._dump),
             extra=failure_log_fields(self._job, pump=None, is_final=True),
         )
@@ -64,24 +80,24 @@ class ProcessDeath:
         """Handle the kill of a job that was asked to stop, and did not."""
         self._evidence.receive_dump(self._dump, is_at_timeout=False)
         self._warn(
-            "job %s (%s) did not stop, and its process was killed; its stack follows\n%s",
+            "job %s (%s) did not stop, and its process was killed (pid %d); its stack follows\n%s",
+            self._process.pid,
             _shorten(self._dump),
         )
         return self._build_cancellation()
 
     def with_fork_server(self) -> e.AttemptLost:
         """Handle the death of the fork server, for which the job is not blamed."""
-        self._warn("lost the process of job %s (%s)")
+        self._warn("lost the process of job %s (%s), with pid %d", self._process.pid)
         return e.AttemptLost(lease_id=self._job.lease_id, started_at=self._started_at)
 
     def by_signal_of_operator(self) -> e.AttemptCancelled:
         """Handle the SIGKILL that a cancellation has asked for, as Celery's ``revoke`` can."""
         return self._build_cancellation()
 
-    def by_crash(self, exit_code: int) -> e.AttemptCrashed:
+    def by_crash(self) -> e.AttemptCrashed:
         """Handle an exit that Backwave has not caused."""
         job = self._job
-        description = _describe_exit(exit_code)
         due_at = plan_retry(job, started_at=self._started_at, failed_at=self._now).due_at(self._now)
         is_final = next_state_after_crash(job, due_at=due_at).due_at is None
         logger.log(
@@ -89,10 +105,10 @@ class ProcessDeath:
             "job %s (%s) killed its process: %s",
             job.job_id,
             job.wire_name,
-            description,
+            self._process.describe_end_with_pid(),
             extra=failure_log_fields(job, pump=None, is_final=is_final),
         )
-        failure = failure_from_crash(description, self._dump)
+        failure = failure_from_crash(self._process.describe_end(), self._dump)
         return e.AttemptCrashed(lease_id=job.lease_id, started_at=self._started_at, failure=failure)
 
     def _build_cancellation(self) -> e.AttemptCancelled:
@@ -111,13 +127,3 @@ class ProcessDeath:
 
 def _shorten(stack: str) -> str:
     return truncate_middle(stack, maximum=_MAX_LOGGED_TRACEBACK_CHARS)
-
-
-def _describe_exit(code: int) -> str:
-    """Describe how a process ended. A negative exit code stands for a signal."""
-    if code >= 0:
-        return f"the process ended with exit code {code}"
-    try:
-        return f"the process was ended by {signal.Signals(-code).name}"
-    except ValueError:
-        return f"the process was ended by signal {-code}"

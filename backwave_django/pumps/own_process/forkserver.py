@@ -1,8 +1,11 @@
 """The fork server, which starts the processes for jobs.
 
-The server forks where that is safe. Forks would share open connections, and the locks of other
-threads would stay locked in them. So if importing the project leaves a connection or a thread
-behind, each child is a new interpreter instead, which takes longer to start.
+The server forks where that is safe; see ``fork_safety``. If importing the project leaves a
+connection or a thread behind, each child is a new interpreter instead, which takes longer to start.
+
+A library's native threads are the exception, because many of them do no harm. A job type that asks
+for a new process is still forked then: an import would take each of its jobs from milliseconds to
+seconds, and its authors see at once if it hangs. All other jobs may have only ever run on threads.
 
 Only the fork server kills and reaps its children, so that no signal hits another process. When the
 pump's process ends, all children end too.
@@ -10,42 +13,51 @@ pump's process ends, all children end too.
 
 from __future__ import annotations
 
-import fcntl
 import gc
+import logging
 import os
 import resource
 import selectors
 import signal
 import socket
-import stat
+import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Final, NoReturn
 
 from django.apps import apps
 from django.core.cache import caches, close_caches
 from django.db import connections
 from django.db.models import QuerySet
-from django.utils.autoreload import get_child_arguments
 
 from backwave_django.conf import get_config
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_once
+from backwave_django.pumps.command_line import repeat_command_line
 from backwave_django.pumps.limitations import IS_LINUX
-from backwave_django.pumps.own_process.child import load_project, run_and_exit
-from backwave_django.pumps.own_process.launcher import ATTEMPT_OPTION
+from backwave_django.pumps.own_process import fork_safety
+from backwave_django.pumps.own_process.child import load_project, preload_store, run_and_exit
+from backwave_django.pumps.own_process.launcher import ATTEMPT_OPTION, Purpose
 from backwave_django.pumps.own_process.process import ABORT_REQUEST, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
+from backwave_django.pumps.own_process.workers import flush_output
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
 logger = SafeLogger("backwave.pump")
 
 _FDS_PER_REQUEST: Final = 3
 _EXIT_TIMEOUT_SECONDS: Final = 5.0
-#: The prefix of OpenTelemetry's thread names. Its SDK supports forks, and restarts these threads.
-_FORK_SAFE_THREAD_PREFIX: Final = "Otel"
+_IMPORT_NOTICE: Final = (
+    "each new process for jobs imports the project again, because a fork could not safely share "
+    "what the project has opened or started when it was imported: %s. Such a process starts "
+    "slowly, needs more memory, and runs whatever code is on the disk by then. To avoid that, open "
+    "connections and load models when they are first used"
+)
+_HANG_WARNING: Final = (
+    "jobs that ask for their own process may hang, because that process is a fork, and lacks the "
+    "threads that a library has started when the project was imported: %s. To avoid that, load "
+    'models and data when they are first used, or in BACKWAVE["SERVICES"]'
+)
 
 
 def serve(descriptor: int) -> None:
@@ -53,21 +65,9 @@ def serve(descriptor: int) -> None:
     os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
     load_project()
     prepare_for_forks()
-    fork_unsafe = (
-        [*_list_fork_unsafe_threads(), *_iter_fork_unsafe_files(excluded_fd=descriptor)]
-        if IS_LINUX
-        else []
-    )
-    if fork_unsafe:
-        logger.info(
-            "each new process for jobs imports the project again, because a fork would "
-            "share what the project has opened when it was imported: %s. Such a process starts "
-            "slowly, and runs whatever code is on the disk by then. To avoid that, open these when "
-            "they are first used",
-            ", ".join(fork_unsafe),
-        )
+    policy = _ForkPolicy(request_fd=descriptor)
     gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.
-    _ForkServer(socket.socket(fileno=descriptor), may_fork=IS_LINUX and not fork_unsafe).serve()
+    _ForkServer(socket.socket(fileno=descriptor), policy).serve()
     # If the project has started a thread that never ends, the interpreter would wait for it.
     deadline = threading.Timer(_EXIT_TIMEOUT_SECONDS, os._exit, [0])
     deadline.daemon = True
@@ -76,9 +76,7 @@ def serve(descriptor: int) -> None:
 
 def prepare_for_forks() -> None:
     """Fill the caches that each fork needs, and close connections that forks must not share."""
-    # A fork that imported this for its first write could find the files of another version.
-    import backwave_django.store.store  # noqa: F401, PLC0415
-
+    preload_store()
     _warm_django_caches()
     _close_connections()
 
@@ -106,42 +104,40 @@ def _close_connections() -> None:
     gc.collect()  # Django's client for Redis closes its sockets only when it is freed.
 
 
-def _list_fork_unsafe_threads() -> list[str]:
-    # The first thread is the main one.
-    names = [thread.name for thread in threading.enumerate()[1:]]
-    return [f"thread {name}" for name in names if not name.startswith(_FORK_SAFE_THREAD_PREFIX)]
+class _ForkPolicy:
+    """Decides which processes are forked, and logs once why others are not."""
 
+    def __init__(self, *, request_fd: int) -> None:
+        self._unsafe_files = self._native_threads = list[str]()
+        if IS_LINUX:
+            self._unsafe_files = fork_safety.list_unsafe_files(excluded_fd=request_fd)
+            self._native_threads = fork_safety.list_unsafe_native_threads()
+        self._logged_level = logging.NOTSET
 
-def _iter_fork_unsafe_files(*, excluded_fd: int) -> Iterator[str]:
-    """Yield the names of open sockets and pipes, and of files whose position forks would share."""
-    for path in tuple(Path("/proc/self/fd").iterdir()):
-        descriptor = int(path.name)
-        if descriptor not in {0, 1, 2, excluded_fd}:
-            with suppress(OSError):  # The listing itself is closed by now.
-                if _is_unsafe_to_share_with_fork(descriptor):
-                    yield str(path.readlink())
-
-
-def _is_unsafe_to_share_with_fork(descriptor: int) -> bool:
-    mode = os.fstat(descriptor).st_mode
-    if stat.S_ISSOCK(mode):
-        with socket.socket(fileno=os.dup(descriptor)) as duplicate:
-            return duplicate.type != socket.SOCK_DGRAM  # Logs and metrics expect no answer.
-    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
-    if stat.S_ISFIFO(mode):
-        # Forks would read each other's responses, such as the results of a ProcessPoolExecutor.
-        return flags & os.O_ACCMODE != os.O_WRONLY
-    if Path(f"/proc/self/fd/{descriptor}").readlink().name.startswith("pym-"):
-        return False  # multiprocessing maps this memory, and means it to be shared.
-    # A file that is opened for appending is always written at its end, so its position does not
-    # matter.
-    return stat.S_ISREG(mode) and not flags & os.O_APPEND
+    def allows_fork(self, purpose: bytes) -> bool:
+        if not IS_LINUX:
+            return False
+        # A library may start a Python thread later, for example after the first fork.
+        obstacles = [*fork_safety.list_unsafe_python_threads(), *self._unsafe_files]
+        if purpose == Purpose.OWN_PROCESS.value and not obstacles:
+            if self._native_threads:
+                warn_once(_HANG_WARNING, ", ".join(self._native_threads))
+            return True
+        obstacles += self._native_threads
+        # A group of processes pays for each import with memory, for as long as it runs.
+        level = logging.WARNING if purpose == Purpose.GROUP_OF_PROCESSES.value else logging.INFO
+        if obstacles and level > self._logged_level:
+            self._logged_level = level
+            logger.log(level, _IMPORT_NOTICE, ", ".join(obstacles))
+        return not obstacles
 
 
 class _ForkServer:
-    def __init__(self, requests: socket.socket, *, may_fork: bool) -> None:
+    def __init__(self, requests: socket.socket, policy: _ForkPolicy) -> None:
         self._requests = requests
-        self._can_fork = may_fork
+        self._policy = policy
+        self._command = repeat_command_line()
+        self._projects_sigchld_handler = signal.getsignal(signal.SIGCHLD)
         self._children: dict[int, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
         self._wakeup_writer, self._wakeup_reader = socket.socketpair()
@@ -162,8 +158,8 @@ class _ForkServer:
 
         If the pump is gone, this kills all such processes instead.
         """
-        message, files, _, _ = socket.recv_fds(self._requests, 1, _FDS_PER_REQUEST)
-        if not message:
+        purpose, files, _, _ = socket.recv_fds(self._requests, 1, _FDS_PER_REQUEST)
+        if not purpose:
             for pid in self._children:
                 _kill_child_and_group(pid)
             self._selector.unregister(self._requests)
@@ -172,7 +168,12 @@ class _ForkServer:
         job_socket, control = (socket.socket(fileno=descriptor) for descriptor in files[:2])
         with job_socket, os.fdopen(files[2], "wb") as trace:
             try:
-                pid = self._start_child(job_socket, control, trace=trace.fileno())
+                # Either kind of child gets a session of its own. In the worker's session, using the
+                # terminal would suspend it.
+                if self._policy.allows_fork(purpose):
+                    pid = self._fork(job_socket, control, trace=trace.fileno())
+                else:
+                    pid = self._start_interpreter(job_socket, trace=trace.fileno())
             except OSError as error:
                 logger.warning("could not start a process for a job: %s", error)
                 control.close()
@@ -182,23 +183,29 @@ class _ForkServer:
             control, selectors.EVENT_READ, lambda: self._handle_abort_or_kill_request(pid)
         )
 
-    def _start_child(self, job_socket: socket.socket, control: socket.socket, *, trace: int) -> int:
-        control.set_inheritable(False)
-        if self._can_fork and not _list_fork_unsafe_threads():
-            # ``fork`` returns 0 in the child, and ``_continue_as_child`` never returns.
-            return os.fork() or self._continue_as_child(job_socket, control, trace=trace)
-        for descriptor in (job_socket.fileno(), trace):
-            os.set_inheritable(descriptor, True)  # noqa: FBT003 - the standard library's
-        command = [*get_child_arguments(), ATTEMPT_OPTION, str(job_socket.fileno()), str(trace)]
-        return os.posix_spawn(command[0], list(map(str, command)), os.environ, setpgroup=0)
+    def _fork(self, job_socket: socket.socket, control: socket.socket, *, trace: int) -> int:
+        flush_output()  # Each fork would otherwise repeat what is left in the buffers.
+        # ``fork`` returns 0 in the child, and ``_continue_as_child`` never returns.
+        return os.fork() or self._continue_as_child(job_socket, control, trace=trace)
+
+    def _start_interpreter(self, job_socket: socket.socket, *, trace: int) -> int:
+        files = (job_socket.fileno(), trace)
+        child = subprocess.Popen(  # noqa: S603 - our own command line
+            [*self._command, ATTEMPT_OPTION, *map(str, files)],
+            pass_fds=files,
+            start_new_session=True,
+        )
+        child.returncode = 0  # The server reaps it like a fork, so ``subprocess`` must not.
+        return child.pid
 
     def _continue_as_child(
         self, job_socket: socket.socket, control: socket.socket, *, trace: int
     ) -> NoReturn:
+        """Undo what the server has done since it loaded the project, and run jobs."""
         try:
             os.setsid()
             signal.set_wakeup_fd(-1)
-            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            signal.signal(signal.SIGCHLD, self._projects_sigchld_handler or signal.SIG_DFL)
             self._selector.close()
             for inherited in (
                 control,
@@ -241,7 +248,7 @@ class _ForkServer:
                 control = self._children.pop(pid)
                 with suppress(KeyError):
                     self._selector.unregister(control)
-                Channel(control).send(ended=os.waitstatus_to_exitcode(status))
+                Channel(control).send(ended=os.waitstatus_to_exitcode(status), pid=pid)
                 control.close()
 
 

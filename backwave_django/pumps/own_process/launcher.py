@@ -9,17 +9,15 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
-from pathlib import Path
+from enum import Enum
 from tempfile import TemporaryFile
-from typing import IO, Final, NamedTuple
-
-from django.utils.autoreload import get_child_arguments
+from typing import IO, Final
 
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps import command_line
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.own_process.headroom import read_memory_headroom
 from backwave_django.pumps.own_process.process import JobProcess
@@ -31,6 +29,17 @@ FORKSERVER_OPTION: Final = "--forkserver-of"
 ATTEMPT_OPTION: Final = "--attempt-of"
 
 
+class Purpose(Enum):
+    """Why a process is needed. Its value is the request to the fork server."""
+
+    #: The job's type asks for a new process. An older pump sends this for every process.
+    OWN_PROCESS = b"c"
+    #: The job's group runs its jobs in processes.
+    GROUP_OF_PROCESSES = b"g"
+    #: The job would run on a thread, but it or another of its type may have hung or crashed.
+    PRECAUTION = b"p"
+
+
 class MemoryIsShort(Exception):
     """The container's memory limit leaves no room for another process."""
 
@@ -39,21 +48,33 @@ class ProcessLauncher:
     """The connection to a node's fork server. Safe from any thread."""
 
     def __init__(self, *, started_by_runpumps: bool) -> None:
-        self._by_command_line = started_by_runpumps
+        self._pin_command = (
+            command_line.pin_command_line
+            if started_by_runpumps
+            else command_line.pin_runpumps_of_web_process
+        )
         self._lock = threading.Lock()
         self._is_closed = self._has_launched = False
         self._memory_lock = threading.Lock()
+        #: The size of the largest process that has become ready. At first, this one stands in.
         self._project_bytes = memory_bytes()
         self._fork_server: subprocess.Popen[bytes] | None = None
         self._request_socket: socket.socket | None = None
-        # Read now, because a job may change the working directory.
-        self._command: _LaunchCommand | None = None
+        # Read now, because a job may change the working directory, and a deploy may move a link.
+        self._command: command_line.PinnedCommand | None = None
         with suppress(OSError, RuntimeError):  # The first job that needs a process logs it.
-            self._command = _build_launch_command(started_by_runpumps=started_by_runpumps)
+            self._command = self._pin_command()
+
+    @property
+    def has_fork_server(self) -> bool:
+        """Whether another process has been started to load the project."""
+        return self._fork_server is not None
 
     def launch(
         self,
+        purpose: Purpose,
         *,
+        group: str,
         checks_memory: bool,
         should_give_up: Callable[[], object],
         pool_settings: Mapping[str, object] | None = None,
@@ -66,25 +87,26 @@ class ProcessLauncher:
             if checks_memory and not self._reserve_memory(starting):
                 raise MemoryIsShort
             try:
-                process = self._request_process(files)
+                process = self._request_process(purpose, files)
             except OSError as error:
                 logger.warning("could not start a process for a job: %s", error)
                 return None
             if process and process.wait_until_ready(
-                pool_settings=pool_settings, should_give_up=should_give_up
+                group=group, pool_settings=pool_settings, should_give_up=should_give_up
             ):
                 files.pop_all()
                 self._has_launched = True
+                self._project_bytes = max(self._project_bytes, memory_bytes(process.pid))
                 return process
         return None
 
-    def _request_process(self, files: ExitStack) -> JobProcess | None:
+    def _request_process(self, purpose: Purpose, files: ExitStack) -> JobProcess | None:
         # If ``TMPDIR`` is full, the job has no live log, and no stored log after a crash.
         trace = files.enter_context(TemporaryFile())  # noqa: SIM115 - The stack closes it.
         job_socket, child_job_socket = map(files.enter_context, socket.socketpair())
         control, server_control = map(files.enter_context, socket.socketpair())
         with child_job_socket, server_control:
-            if not self._send_request(child_job_socket, server_control, trace):
+            if not self._send_request(purpose, child_job_socket, server_control, trace):
                 return None
         return JobProcess(job_socket=job_socket, control=control, trace=trace)
 
@@ -117,7 +139,7 @@ class ProcessLauncher:
         return (read_memory_headroom() or 0) >= copies * self._project_bytes
 
     def _send_request(
-        self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]
+        self, purpose: Purpose, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]
     ) -> bool:
         """Request a new process that gets these files. Return whether the request was sent."""
         files = [job_socket.fileno(), control.fileno(), trace.fileno()]
@@ -129,9 +151,7 @@ class ProcessLauncher:
                     if self._request_socket is None:
                         self._start_fork_server()
                     assert self._request_socket is not None
-                    # File descriptors must be sent with at least one byte, whose value does not
-                    # matter.
-                    socket.send_fds(self._request_socket, [b"c"], files)
+                    socket.send_fds(self._request_socket, [purpose.value], files)
                 except (OSError, RuntimeError) as error:
                     logger.warning("could not start a process for a job: %s", error)
                     self._request_socket = None
@@ -140,7 +160,7 @@ class ProcessLauncher:
         return False
 
     def _start_fork_server(self) -> None:
-        command = self._command or _build_launch_command(started_by_runpumps=self._by_command_line)
+        command = self._command or self._pin_command()
         request_socket, server_socket = socket.socketpair()
         with server_socket:
             self._fork_server = subprocess.Popen(  # noqa: S603 - our own command line
@@ -151,21 +171,3 @@ class ProcessLauncher:
                 process_group=0,
             )
         self._request_socket = request_socket
-
-
-class _LaunchCommand(NamedTuple):
-    """How to start ``runpumps`` so that it loads the project as this process has."""
-
-    words: list[str]
-    environ: dict[str, str]
-    folder: Path
-
-
-def _build_launch_command(*, started_by_runpumps: bool) -> _LaunchCommand:
-    if started_by_runpumps:
-        return _LaunchCommand(get_child_arguments(), {}, Path.cwd())
-    python = Path(sys.executable)
-    if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
-        python = Path(sys.exec_prefix, "bin", "python3")
-    environ = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
-    return _LaunchCommand([str(python), "-m", "django", "runpumps"], environ, Path.cwd())

@@ -7,12 +7,15 @@ the pool pauses between starts, or the imports would take the CPU from a burst o
 
 Of the idle processes, the one that was used last is taken first. So the spare ones stay idle, and
 exit after a minute.
+
+The first process starts alone, and so does each try after a failure. Until it is ready, nobody
+knows whether a process can start at all, or how much memory it needs.
 """
 
 import os
 import threading
-import time
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -21,7 +24,9 @@ from uuid import UUID
 from backwave_django.conf import GroupSettings
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger, warn_once
-from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher
+from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.own_process.backoff import MAX_WAIT_FOR_RETRY_SECONDS, StartBackoff
+from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher, Purpose
 from backwave_django.pumps.own_process.process import JobProcess
 
 logger = SafeLogger("backwave.job")
@@ -53,24 +58,58 @@ class ProcessPool:
         *,
         pump_id: UUID,
         max_memory: int | None,
+        clock: Clock,
     ) -> None:
-        self.group: Final = group
+        self._group = group
         self._launcher = launcher
         self._settings = {"group": group.name, "pump_id": pump_id, "max_memory": max_memory}
+        self._clock = clock
         self._lock = threading.Lock()
         #: The requests of the waiting jobs, oldest first. While there are any, no process is idle.
         self._requests: deque[_Request] = deque()
+        #: The processes that are idle or lent.
+        self._processes: set[JobProcess] = set()
         self._idle: list[_IdleProcess] = []
         self._exiting: list[JobProcess] = []
-        #: How many processes are idle or lent, and how many more are starting.
-        self._size = self._starting = 0
+        self._starting = 0
+        self._backoff = StartBackoff(clock)
         self._paused_until = 0.0
+        #: Whether an empty pool starts a process although no job waits.
+        self._keeps_a_process = False
+        #: This is set while the first start is under way, if somebody waits for it.
+        self._on_first_start_ended: Callable[[], object] | None = None
         self._is_memory_short = self._is_closed = False
 
-    def start_first_process(self) -> None:
-        """Load the project now, before a deploy can replace its files. Does not block."""
+    @property
+    def is_ready(self) -> bool:
+        """Whether a job can expect a process, because the first has started and none has failed."""
+        return self._on_first_start_ended is None and not self.failed_tries
+
+    @property
+    def failed_tries(self) -> int:
+        """How many tries in a row have started no process, or 0 while the pool has any."""
         with self._lock:
-            self._begin_start()
+            return 0 if self._processes else self._backoff.failures
+
+    def list_processes(self) -> list[JobProcess]:
+        """Return the processes that are idle or lent."""
+        with self._lock:
+            return list(self._processes)
+
+    def keep_a_process(self, *, on_first_start_ended: Callable[[], object]) -> None:
+        """Start a process now, and another whenever the last one is gone. Does not block.
+
+        The callback follows the first start, whether that succeeds or fails. It must not block.
+        """
+        with self._lock:
+            self._keeps_a_process = True
+            self._on_first_start_ended = on_first_start_ended
+            self._grow()
+
+    def stop_keeping_a_process(self) -> None:
+        """Start processes only for waiting jobs from now on, because the pump claims no more."""
+        with self._lock:
+            self._keeps_a_process = False
 
     def acquire(self, signals: AttemptSignals) -> JobProcess | None:
         """Wait for a process, which the caller must ``release``. It may have died unnoticed.
@@ -81,7 +120,7 @@ class ProcessPool:
         with self._lock:
             if self._idle:
                 return self._idle.pop().process
-            request = _Request(Future(), time.perf_counter())
+            request = _Request(Future(), self._clock.monotonic())
             self._requests.append(request)
             self._grow()
         while not (signals.stopping or signals.cancel_reason):
@@ -102,19 +141,21 @@ class ProcessPool:
                 self._offer(process)
             else:
                 process.close()
-                self._size -= 1
+                self._processes.remove(process)
                 self._is_memory_short = False
                 self._grow()
 
     def tend(self) -> None:
         """Let spare processes exit, and drop those that have ended. Call it every second."""
         with self._lock:
-            min_size = 1 if self.group.uses_processes else 0
             for idle in self._idle.copy():
-                has_expired = time.perf_counter() - idle.since >= _MAX_IDLE_SECONDS
-                if not idle.process.is_alive() or (has_expired and self._size > min_size):
-                    self._idle.remove(idle)
-                    self._retire(idle.process)
+                if not idle.process.is_alive():
+                    message = "lost an idle process of group %s: %s"
+                    logger.warning(message, self._group.name, idle.process.describe_end_with_pid())
+                elif not self._is_spare(idle):
+                    continue
+                self._idle.remove(idle)
+                self._retire(idle.process)
             for process in self._exiting.copy():
                 if process.is_exit_overdue or not process.is_alive():
                     self._exiting.remove(process)
@@ -140,9 +181,11 @@ class ProcessPool:
     def _start_process(self, *, checks_memory: bool) -> None:
         """Start one process, and pass on the result. This runs on a thread of its own."""
         result: JobProcess | MemoryIsShort | None = None
-        began_at = time.perf_counter()
+        began_at = self._clock.monotonic()
         try:
             result = self._launcher.launch(
+                Purpose.GROUP_OF_PROCESSES if self._group.uses_processes else Purpose.PRECAUTION,
+                group=self._group.name,
                 checks_memory=checks_memory,
                 should_give_up=lambda: self._is_closed,
                 pool_settings=self._settings,
@@ -150,32 +193,56 @@ class ProcessPool:
         except MemoryIsShort as shortage:
             result = shortage
         finally:
-            now = time.perf_counter()
+            now = self._clock.monotonic()
             with self._lock:
-                if self._size >= _MAX_STARTING:  # The first starts also wait for the fork server.
+                if len(self._processes) >= _MAX_STARTING:  # A small pool grows without pauses.
                     self._paused_until = now + _PAUSE_FACTOR * (now - began_at)
                 self._finish_start(result)
                 self._grow()
 
     # --- The methods below are called with the lock held.
 
+    def _is_spare(self, idle: _IdleProcess) -> bool:
+        is_last_of_group = self._group.uses_processes and len(self._processes) == 1
+        return self._clock.monotonic() - idle.since >= _MAX_IDLE_SECONDS and not is_last_of_group
+
     def _grow(self) -> None:
-        """Start processes for the waiting jobs, as far as the limits allow."""
-        if not self._requests or self._is_closed or self._is_memory_short or self._is_pausing():
+        """Start the processes that are missing, as far as the limits allow."""
+        if self._is_closed or self._is_memory_short:
             return
-        room = self.group.pool_size - self._size
-        while self._starting < min(len(self._requests), _MAX_STARTING, room):
+        if self._backoff.is_waiting:
+            self._turn_away_waiting_jobs()
+            return
+        for _ in range(self._count_wanted_starts() - self._starting):
             self._begin_start()
+
+    def _count_wanted_starts(self) -> int:
+        """Return how many processes should be starting now."""
+        if not self._processes:
+            return 1 if self._requests or self._keeps_a_process else 0
+        if not self._requests or self._is_pausing():
+            return 0
+        room = self._group.pool_size - len(self._processes)
+        return min(len(self._requests), room, 1 if self._backoff.failures else _MAX_STARTING)
 
     def _is_pausing(self) -> bool:
         """Return whether it is too early for another start. A job's long wait ends the pause."""
-        now = time.perf_counter()
+        now = self._clock.monotonic()
         longest_wait = now - self._requests[0].since
         return now < self._paused_until and longest_wait < _LONG_WAIT_SECONDS
 
+    def _turn_away_waiting_jobs(self) -> None:
+        """Answer the jobs that have waited long enough for the next try, if nothing else can."""
+        if self._processes or self._starting:
+            return
+        # The jobs in a group of threads need not wait, because they can run on a thread instead.
+        max_wait = MAX_WAIT_FOR_RETRY_SECONDS if self._group.uses_processes else 0.0
+        while self._requests and self._clock.monotonic() - self._requests[0].since >= max_wait:
+            self._requests.popleft().answer.set_result(None)
+
     def _begin_start(self) -> None:
         # Without its first process, a group of processes could run no job at all.
-        is_essential = self.group.uses_processes and not (self._size or self._starting)
+        is_essential = self._group.uses_processes and not (self._processes or self._starting)
         self._starting += 1
         try:
             threading.Thread(
@@ -190,22 +257,28 @@ class ProcessPool:
 
     def _finish_start(self, result: JobProcess | MemoryIsShort | None) -> None:
         self._starting -= 1
+        if result is None:
+            self._backoff.record_failure()
         if isinstance(result, JobProcess):
-            self._size += 1
+            self._backoff.record_success()
+            self._processes.add(result)
             self._offer(result)
         elif self._requests:
             self._pass_on_failure(result)
+        if notify := self._on_first_start_ended:
+            self._on_first_start_ended = None
+            notify()
 
     def _pass_on_failure(self, shortage: MemoryIsShort | None) -> None:
         """Tell the oldest waiting job that no process has started, unless it must wait anyway."""
         if shortage is None:
             self._requests.popleft().answer.set_result(None)
-        elif self.group.uses_processes:
+        elif self._group.uses_processes:
             self._is_memory_short = True
             warn_once(
                 "jobs of group %s wait for a busy process, because there is no memory for another: "
                 "lower POOL_SIZE, or give the worker more memory",
-                self.group.name,
+                self._group.name,
             )
         else:
             self._requests.popleft().answer.set_exception(shortage)
@@ -216,9 +289,9 @@ class ProcessPool:
         elif self._requests:
             self._requests.popleft().answer.set_result(process)
         else:
-            self._idle.append(_IdleProcess(process, time.perf_counter()))
+            self._idle.append(_IdleProcess(process, self._clock.monotonic()))
 
     def _retire(self, process: JobProcess) -> None:
-        self._size -= 1
+        self._processes.remove(process)
         process.ask_to_exit()
         self._exiting.append(process)

@@ -12,7 +12,7 @@ import os
 import signal
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import IO, Any, Final
 
@@ -48,6 +48,7 @@ class JobProcess:
         self._has_ended = False
         self.channel: Final = Channel(job_socket)
         self.trace: Final = trace
+        #: This is 0 until the process has loaded the project or has ended.
         self.pid = 0
         #: This stays ``None`` if the fork server has died.
         self.exit_code: int | None = None
@@ -55,34 +56,36 @@ class JobProcess:
         self.is_reusable = False
 
     def wait_until_ready(
-        self, *, pool_settings: Mapping[str, object] | None, should_give_up: Callable[[], object]
+        self,
+        *,
+        group: str,
+        pool_settings: Mapping[str, object] | None,
+        should_give_up: Callable[[], object],
     ) -> bool:
-        """Wait until the process can take a job, and return whether it can.
+        """Wait until the process can begin a job of ``group``, and return whether it can.
 
         With ``pool_settings``, the process is asked to prepare for many jobs.
         """
-        ready = self._wait_for_message("ready", should_give_up)
-        if ready is None:
+        report = self._wait_for_message("ready", should_give_up)
+        if report is None:
             return False
-        if ready["databases"] != database_addresses():
+        self.pid = report["ready"]
+        self.is_reusable = pool_settings is not None and "can_be_reused" in report
+        databases = database_addresses()
+        if self.is_reusable or "can_set_up" in report:
+            request = {"join_pool": pool_settings} if self.is_reusable else {"set_up": True}
+            self.channel.send(**request, group=group, databases=databases)
+            if (joined := self._wait_for_message("joined", should_give_up)) is None:
+                return False
+            report |= joined
+        if report["databases"] != databases:
             logger.error(
                 "a new process sees different DATABASES from this one, so it cannot run a job: "
                 "set them in the module that DJANGO_SETTINGS_MODULE names"
             )
             return False
-        self.pid = ready["ready"]
-        if pool_settings is None or not ready.get("can_be_reused"):
-            return True
-        self.channel.send(join_pool=pool_settings)
-        if (joined := self._wait_for_message("joined", should_give_up)) is None:
-            return False
-        for library in set(telemetry.list_active_libraries()) - set(joined.get("telemetry", ())):
-            warn_once(
-                "%s is set up in the worker, but not in the processes of its pool, so it misses "
-                "what jobs do there: set it up in your settings rather than in wsgi.py or asgi.py",
-                library,
-            )
-        self.is_reusable = True
+        if self.is_reusable:
+            _warn_of_missing_telemetry(report.get("telemetry", ()))
         return True
 
     def _wait_for_message(
@@ -94,13 +97,30 @@ class JobProcess:
             if should_give_up():
                 return None
             if self.channel.closed:
-                logger.warning("the process for a job exited while loading the project")
+                self.wait_for_news(seconds=POLL_INTERVAL_SECONDS)  # The exit code comes later.
+                message = "the process for a job exited while loading the project: %s"
+                logger.warning(message, self.describe_end_with_pid())
                 return None
-            for message in messages:
-                if key in message:
-                    return message
+            for received in messages:
+                if key in received:
+                    return received
         logger.warning("the process for a job did not start in %d s", START_TIMEOUT_SECONDS)
         return None
+
+    def describe_end(self) -> str:
+        """Describe how the process has ended, in the same words for each process."""
+        if self.exit_code is None:
+            return "the process was lost"
+        if self.exit_code >= 0:
+            return f"the process ended with exit code {self.exit_code}"
+        try:  # A negative exit code stands for a signal.
+            return f"the process was ended by {signal.Signals(-self.exit_code).name}"
+        except ValueError:
+            return f"the process was ended by signal {-self.exit_code}"
+
+    def describe_end_with_pid(self) -> str:
+        """Describe the end for the log. The kernel's message about a kill names only the pid."""
+        return f"{self.describe_end()} (pid {self.pid})" if self.pid else self.describe_end()
 
     def wait_for_news(self, *, seconds: float) -> bool:
         """Wait until the process sends a message or ends. Return whether it is still alive."""
@@ -117,8 +137,9 @@ class JobProcess:
             return False
         for message in self._control.receive():
             self.exit_code = int(message["ended"])
+            self.pid = message.get("pid", self.pid)
         self._has_ended = self.exit_code is not None or self._control.closed
-        if self._has_ended and self.exit_code is None:
+        if self._has_ended and self.exit_code is None and self.pid:
             kill_group(self.pid)
         return not self._has_ended
 
@@ -169,6 +190,15 @@ class JobProcess:
         self.kill()
         for file in (self._control_socket, self._job_socket, self.trace):
             file.close()
+
+
+def _warn_of_missing_telemetry(libraries_of_process: Iterable[str]) -> None:
+    for library in set(telemetry.list_active_libraries()) - set(libraries_of_process):
+        warn_once(
+            "%s is set up in the worker, but not in the processes of its pool, so it misses "
+            "what jobs do there: set it up in your settings rather than in wsgi.py or asgi.py",
+            library,
+        )
 
 
 def database_addresses() -> dict[str, str]:

@@ -3,7 +3,8 @@
 =======================  ===========================================================================
 The process sends        The pump answers
 =======================  ===========================================================================
-``ready``                ``job``. Or ``join_pool``, if the process says that it ``can_be_reused``.
+``ready``                ``join_pool`` if the process ``can_be_reused``, or ``set_up`` for a single
+                         job if it ``can_set_up``. An older process gets its ``job`` at once.
 ``joined``               ``job``, whenever it has one.
 ``began``                Nothing. A pool's process sends this before any of the job's code.
 Progress and other news  ``lease``, ``stop``, ``cancel``, ``halt`` or ``permit``, as they arise.

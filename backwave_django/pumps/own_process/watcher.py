@@ -86,7 +86,7 @@ class AttemptWatcher:
                 job = self._assignment.job
                 return e.AttemptReleased(lease_id=job.lease_id, started_at=self._clock.now())
             if not self._send_job():
-                logger.warning("could not send a job to its process")
+                logger.warning("could not send a job to its process (pid %d)", self._process.pid)
                 return None
             if not self._will_send_began:
                 self._note_start()
@@ -97,6 +97,8 @@ class AttemptWatcher:
             # If only the fork server is known to be dead, "began" could still be on its way.
             is_dead = self._process.exit_code is not None or self._job_channel.closed
             if is_dead and not self._has_begun:
+                ending = self._process.describe_end_with_pid()
+                logger.warning("lost a process before its job had begun: %s", ending)
                 return None
             if self._stopper.has_reached_hard_limit:
                 self._wait_until_pump_knows_of_timeout()
@@ -166,9 +168,15 @@ class AttemptWatcher:
 
     def _build_event_for_ended_process(self) -> e.AttemptEnded:
         """Return the event for an attempt whose process has ended without sending one."""
-        death = ProcessDeath(self._assignment, self._evidence, now=self._clock.now())
+        death = ProcessDeath(
+            self._assignment,
+            self._process,
+            self._evidence,
+            was_forced=self._stopper.has_used_force,
+            now=self._clock.now(),
+        )
         if self._assignment.committing:
-            return death.after_commit(self._process.exit_code)
+            return death.after_commit()
         if self._stopper.has_reached_hard_limit:
             return death.at_hard_limit()
         if self._stopper.has_used_force:
@@ -178,7 +186,7 @@ class AttemptWatcher:
         is_cancelled = self._assignment.signals.cancel_reason is CancelReason.OPERATOR
         if is_cancelled and self._process.exit_code == -signal.SIGKILL:
             return death.by_signal_of_operator()
-        return death.by_crash(self._process.exit_code)
+        return death.by_crash()
 
     def _should_report_before_exit(self) -> bool:
         """Return whether the job has ended, and its outcome must not wait for the process.

@@ -34,6 +34,7 @@ from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import ProcessLog
 from backwave_django.pumps.own_process.imports import ImportTracker
 from backwave_django.pumps.own_process.memory_limit import lift_memory_limit_on_error, limit_memory
+from backwave_django.pumps.own_process.process import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.own_process.relay import AttemptLink, Relay
 from backwave_django.pumps.plans import pump_info
@@ -53,13 +54,25 @@ logger = SafeLogger("backwave.job")
 
 #: How often an idle process looks for connections to close.
 _IDLE_CHECK_SECONDS: Final = 1.0
+#: A pool's process restores these after each job. Otherwise a deploy's signal or a broken pipe
+#: could kill the next job, or its programs could lose their exit codes. Restoring all signals would
+#: also remove the handlers of ``faulthandler``, and of libraries that a job has imported.
+_RESTORED_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGPIPE, signal.SIGCHLD)
 
 
 class ProcessWorker:
     """Runs attempts on the main thread. Call one of the two ``run`` methods, once."""
 
-    def __init__(self, channel: Channel, environment: InheritedEnvironment, *, trace: int) -> None:
+    def __init__(
+        self,
+        channel: Channel,
+        group: GroupSettings,
+        environment: InheritedEnvironment,
+        *,
+        trace: int,
+    ) -> None:
         self._channel = channel
+        self._group = group
         self._environment = environment
         self._trace = trace
         self._clock = SystemClock()
@@ -69,44 +82,49 @@ class ProcessWorker:
         #: A fork sends no hints, as it may have inherited the channel's lock while it was held.
         self._pid = os.getpid()
 
-    def run_one_job(self, request: dict[str, Any], *later_messages: dict[str, Any]) -> None:
-        """Run the only job of a new process."""
+    def run_one_job(self, messages: list[dict[str, Any]]) -> None:
+        """Run the only job of a new process. An older pump has sent it among ``messages``."""
         hub.subscribe(self._forward_settle_hint)
         attempts = self._set_up(
-            get_config().group(request["group"]),
-            SessionPools("new_session"),
-            outer_middleware=[lift_memory_limit_on_error],
+            SessionPools("new_session"), outer_middleware=[lift_memory_limit_on_error]
         )
-        limit_memory(request["job"]["wire_name"])
-        self._run_job(attempts, request, *later_messages)
+        self._announce_readiness()
+        while not (messages := _drop_until_job(messages)):
+            if self._channel.closed:
+                return
+            messages = self._channel.wait_for_messages()
+        limit_memory(messages[0]["job"]["wire_name"])
+        self._run_job(attempts, *messages)
 
     def run_jobs_of_pool(self, settings: dict[str, Any]) -> None:
         """Run one job after another until the pump closes the channel, and then clean up."""
         hub.subscribe(self._forward_hint)
-        group = get_config().group(settings["group"])
-        sessions = SessionPools(group.connections)
-        pump = pump_info(group, get_process_identity(), now=self._clock.now())
+        sessions = SessionPools(self._group.connections)
+        pump = pump_info(self._group, get_process_identity(), now=self._clock.now())
         attempt_logger = _PooledAttemptLogger(replace(pump, id=UUID(settings["pump_id"])))
-        attempts = self._set_up(group, sessions, attempt_logger=attempt_logger)
+        attempts = self._set_up(sessions, attempt_logger=attempt_logger)
         run_job = partial(self._run_job, attempts, max_memory=settings["max_memory"])
         self._imports = ImportTracker()
-        stop_handlers = {each: signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGINT)}
+        handlers = {number: signal.getsignal(number) for number in _RESTORED_SIGNALS}
         gc.freeze()  # Otherwise, collections would scan the imported project again and again.
-        self._channel.send(joined=True, telemetry=telemetry.list_active_libraries())
+        self._announce_readiness()
         while not self._channel.closed:
-            messages = self._channel.wait_for_messages(seconds=_IDLE_CHECK_SECONDS)
             # Whatever precedes a job was meant for the previous one.
-            messages = list(dropwhile(lambda message: "job" not in message, messages))
+            messages = _drop_until_job(self._channel.wait_for_messages(seconds=_IDLE_CHECK_SECONDS))
             if messages and self._channel.send(began=True):
                 ProcessLog.exclude_running_threads()
                 copy_context().run(run_job, *messages)
-                # If the job has changed these, a deploy's signal might kill the next job.
-                for number, handler in stop_handlers.items():
+                for number, handler in handlers.items():
                     signal.signal(number, handler or signal.SIG_DFL)
             sessions.close_idle()
             attempt_logger.log_suppressed_count()
         services.close_registry()
         sessions.close()
+
+    def _announce_readiness(self) -> None:
+        self._channel.send(
+            joined=True, databases=database_addresses(), telemetry=telemetry.list_active_libraries()
+        )
 
     def _forward_hint(self, hint: Hint) -> None:
         """Wake the pumps of the worker's process, as a job on one of its threads would."""
@@ -120,7 +138,6 @@ class ProcessWorker:
 
     def _set_up(
         self,
-        group: GroupSettings,
         sessions: SessionPools,
         *,
         outer_middleware: Sequence[Middleware] = (),
@@ -128,9 +145,7 @@ class ProcessWorker:
     ) -> AttemptRunner:
         """Prepare this thread for attempts, and return their runner."""
         config = get_config()
-        # In a group of threads, the project may not expect its setup to run in further processes.
-        if group.uses_processes and config.services is not None:
-            services.registry()
+        group = self._group
         attempts = build_attempt_runner(
             group,
             config=config,
@@ -184,6 +199,10 @@ class _PooledAttemptLogger(AttemptLogger):
 
     def on_attempt_ended(self, end: AttemptEnd) -> None:
         """Leave the line to the pump."""
+
+
+def _drop_until_job(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    return list(dropwhile(lambda message: "job" not in message, messages))
 
 
 def _has_outgrown(max_memory: int | None) -> bool:

@@ -34,7 +34,7 @@ _MAINTENANCE_STEP_DESCRIPTIONS: Final[Mapping[type[c.StoreCommand], str]] = {
 class HealthTracker:
     """The health of one pump. The pump's thread writes it, and other threads read it.
 
-    The exception is ``draining``, which the node sets too when its process retires.
+    The node writes ``largest_job_process_bytes``, and sets ``draining`` too when it retires.
 
     A pump is *degraded* after a database call fails. It recovers once each kind of call that failed
     has succeeded, or after two heartbeats with no failure between them.
@@ -59,6 +59,7 @@ class HealthTracker:
         self._call_seconds = 0.0
         self._rate_window_started_at = clock.monotonic()
         self.draining = False
+        self.largest_job_process_bytes = 0
         #: Whether the pump's thread has ended.
         self.over = False
 
@@ -177,7 +178,7 @@ class HealthTracker:
             abandoned=abandoned,
             succeeded=self._succeeded_count,
             failed=self._failed_count,
-            memory_bytes=memory_bytes(),
+            memory_bytes=max(memory_bytes(), self.largest_job_process_bytes),
             call_rate=self._call_count / seconds,
             call_share=self._call_seconds / seconds,
             hint_rate=self._hint_count / seconds,

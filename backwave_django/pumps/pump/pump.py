@@ -94,6 +94,10 @@ class Pump:
         """
         self._thread.start()
 
+    def allow_claims(self) -> None:
+        """Tell a pump that awaits its first process that this start has succeeded or failed."""
+        self.inbox.put(e.FirstStartEnded())
+
     def drain(self) -> None:
         """Ask the pump to finish its running jobs and stop. Safe in a signal handler."""
         self.inbox.put(e.DrainRequested())

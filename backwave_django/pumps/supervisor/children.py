@@ -16,6 +16,7 @@ from uuid import UUID
 
 from django.utils.autoreload import get_child_arguments
 
+from backwave_django.pumps.command_line import repeat_command_line
 from backwave_django.pumps.node.terminal import is_in_background
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.supervisor.forking import ForkedProcess, ForkTemplate
@@ -76,6 +77,8 @@ class ChildProcess:
         self.is_done = False
         #: Whether its pumps have started.
         self.is_ready = False
+        #: Whether each of its groups of processes can run a job.
+        self.are_pools_ready = False
         #: A file of its code that has changed, under ``--reload``.
         self.changed = ""
         #: The processes that it has left running, under ``--reload``.
@@ -166,6 +169,7 @@ class ChildProcess:
                     silent_polls = 0
                     self.is_done = message.get("done", self.is_done)
                     self.is_ready = message.get("ready", self.is_ready)
+                    self.are_pools_ready = message.get("pools_ready", self.are_pools_ready)
                     self.changed = message.get("changed", self.changed)
                     self.descendants = message.get("descendants", self.descendants)
                     self.pump_ids.update(map(UUID, message.get("pumps", ())))
@@ -182,7 +186,7 @@ def _start_child_process(
         with suppress(OSError):  # The template was killed, so load the project again.
             return template.fork(descriptor)
     return subprocess.Popen(  # noqa: S603 - our own command line
-        [*get_child_arguments(), CHILD_OPTION, str(descriptor)],
+        [*repeat_command_line(), CHILD_OPTION, str(descriptor)],
         pass_fds=(descriptor,),
         # A terminal suspends a background group if a job's program, such as ffmpeg, uses it.
         stdin=None if shares_terminal and not is_in_background() else subprocess.DEVNULL,
@@ -220,6 +224,10 @@ class ParentProcess:
     def stopping(self) -> None:
         """Report that this process is shutting down."""
         self._channel.try_send(ready=False)
+
+    def report_pools(self, *, are_ready: bool) -> None:
+        """Report whether each group of processes can run a job."""
+        self._channel.try_send(pools_ready=are_ready)
 
     def report_alive(self) -> None:
         """Report that this process still supervises its pumps."""

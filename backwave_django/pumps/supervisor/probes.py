@@ -48,7 +48,7 @@ class HealthProbes:
     """Answers health and metrics requests for the processes that ``pids`` returns.
 
     ``pumps`` is how many pumps must be running. Fewer are enough while ``is_replacing_child``
-    returns true.
+    returns true. ``are_pools_ready`` must return true as well.
     """
 
     def __init__(
@@ -57,10 +57,12 @@ class HealthProbes:
         pids: Callable[[], Collection[int]],
         pumps: int,
         is_replacing_child: Callable[[], bool] = lambda: False,
+        are_pools_ready: Callable[[], bool] = lambda: True,
     ) -> None:
         self._get_pids = pids
         self._expected_pump_count = pumps
         self._is_replacing = is_replacing_child
+        self._are_pools_ready = are_pools_ready
         self._host = get_process_identity()
         self._query_semaphore = threading.BoundedSemaphore(MAX_QUERIES)
 
@@ -102,6 +104,8 @@ class HealthProbes:
         is_ready = healthy_count >= self._expected_pump_count or (
             self._is_replacing() and healthy_count == len(views)
         )
+        if is_ready and not self._are_pools_ready():
+            return ProbeResponse("a pool has no process for jobs\n", HTTPStatus.SERVICE_UNAVAILABLE)
         status = HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE
         return ProbeResponse(
             f"{healthy_count} of {self._expected_pump_count} pumps are running\n", status

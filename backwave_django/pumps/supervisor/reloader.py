@@ -66,7 +66,7 @@ def _iter_job_module_paths() -> Iterator[Path]:
             yield Path(app.path, name, "__init__.py")
 
 
-def watch_files(on_change: Callable[[str], None]) -> None:
+def watch_files(on_change: Callable[[str], None], *, has_fork_server: Callable[[], bool]) -> None:
     """Watch this process's files as ``runserver`` does.
 
     ``on_change`` is called with each changed file that needs a restart. The parent cannot watch
@@ -79,8 +79,8 @@ def watch_files(on_change: Callable[[str], None]) -> None:
             return super().snapshot_files()
 
         def notify_file_changed(self, path: object) -> None:
-            # Django reloads templates and translations without a restart.
-            if not any(
+            # Django reloads templates and translations without a restart, but only in this process.
+            if has_fork_server() or not any(
                 is_handled for _, is_handled in file_changed.send(sender=self, file_path=path)
             ):
                 on_change(str(path))
@@ -140,6 +140,11 @@ class Reloader:
         """Return the id of the running process, if there is one. Safe from any thread."""
         child = self._child
         return () if child is None else (child.pid,)
+
+    def are_pools_ready(self) -> bool:
+        """Return whether each group of processes can run a job. Safe from any thread."""
+        child = self._child
+        return child is not None and child.are_pools_ready
 
     def _start_child(self) -> None:
         self._is_restart_pending = False

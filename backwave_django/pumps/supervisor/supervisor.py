@@ -181,6 +181,10 @@ class Supervisor:
         """Return the ids of the running processes. Safe from any thread."""
         return tuple(child.pid for child in self._running_children())
 
+    def are_pools_ready(self) -> bool:
+        """Return whether each group of processes can run a job. Safe from any thread."""
+        return all(child.are_pools_ready for child in self._running_children())
+
     def wake(self, hint: Hint) -> None:
         """Forward a wake-up notification to the children, if it concerns their queues.
 

@@ -23,3 +23,18 @@ def finish(runner):
         return handle
 
     return wait
+
+
+@pytest.fixture
+def with_headroom(namespace, tmp_path):
+    """A function that returns the prefix of a command with so many bytes of memory left."""
+
+    def build_prefix(size):
+        folder = tmp_path / "cgroup"
+        folder.mkdir()
+        for name, text in {"max": f"{1000 + size}", "current": "1000", "stat": ""}.items():
+            (folder / f"memory.{name}").write_text(text)
+        script = 'mount --bind "$0" /sys/fs/cgroup && exec "$@"'
+        return ("unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, str(folder))
+
+    return build_prefix

@@ -39,6 +39,31 @@ def test_reload_replaces_the_pool_and_its_fork_server(runpumps, save, finish):
     assert not any(map(is_alive, old_pids))
 
 
+RENDERING = """
+import backwave_django as backwave
+from django.template.loader import render_to_string
+
+@backwave.job("orders.render")
+def render():
+    return render_to_string("receipt.txt")
+"""
+
+
+def test_reload_shows_an_edited_template_to_the_pool(runner, runpumps, save, finish, tmp_path):
+    def render():
+        job = JobFactory.create(wire_name="orders.render", payload='{"args": [], "kwargs": {}}')
+        return finish(backwave.JobHandle(job.pk)).output
+
+    template = tmp_path / "orders/templates/receipt.txt"
+    template.parent.mkdir()
+    template.write_text("old")
+    save(RENDERING)
+    runpumps("--reload", POOL_TYPE="processes")
+    assert render() == "old"
+    template.write_text("new")
+    runner.until(lambda: render() == "new")
+
+
 def test_pdb_runs_jobs_in_the_workers_process(runpumps):
     jobs.django_task.enqueue("tea")
     terminal = runpumps("--pdb", "--drain", POOL_TYPE="processes")

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.models import Job, Lease, Outcome, Pump
+from backwave_django.models import Job, Lease, Outcome
 from tests.support.waiting import until
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.faults.pausing import sleep_for
@@ -22,15 +22,32 @@ def with_services(tmp_path):
     return {"top": top, "environ": {"POOL_FOLDER": str(tmp_path)}}
 
 
-def test_waiting_jobs_take_the_first_process_that_has_started(runner, start_pool, finish, tmp_path):
-    handles = [jobs.pid.options(timeout=2).enqueue() for _ in range(20)]
-    worker = start_pool(POOL_SIZE=20, environ={"POOL_SLOW_IMPORT": str(tmp_path)})
-    first = runner.until(lambda: next(tmp_path.glob("*.importing"), None))
+@pytest.fixture
+def start_busy_pool(runner, ledger, start_pool, tmp_path):
+    """A function that starts a pool whose first process is busy, and whose others never start."""
+
+    def start(**settings):
+        jobs.pid.enqueue(str(runner.gate))
+        worker = start_pool(environ={"POOL_SLOW_IMPORT": str(tmp_path)}, **settings)
+        first = runner.until(lambda: next(tmp_path.glob("*.importing"), None))
+        first.with_suffix(".go").touch()
+        runner.until(ledger.entries)
+        return worker, int(first.stem)
+
+    return start
+
+
+def test_waiting_jobs_take_the_first_process_that_becomes_free(
+    runner, start_busy_pool, finish, tmp_path
+):
+    worker, first = start_busy_pool(POOL_SIZE=20)
+    handles = [jobs.pid.options(timeout=2).enqueue() for _ in range(19)]
+    runner.until(lambda: Lease.objects.count() == 20)
     sleep_for(3)
     assert Lease.objects.count() == 20
-    assert len(list(tmp_path.glob("*.importing"))) <= 4
-    first.with_suffix(".go").touch()
-    assert {finish(handle).output for handle in handles} == {int(first.stem)}
+    assert len(list(tmp_path.glob("*.importing"))) <= 1 + 4
+    runner.open_gate()
+    assert {finish(handle).output for handle in handles} == {first}
     descendants = descendants_of(worker.pid)
     assert runner.stop(worker) == [0]
     until(lambda: not any(map(is_alive, descendants)), seconds=20)
@@ -48,23 +65,12 @@ def test_job_is_put_back_while_no_process_starts(
     assert finish(handle).state == "succeeded"
 
 
-@pytest.fixture
-def without_memory(namespace, tmp_path):
-    """The prefix of a command that sees a control group with no memory left."""
-    folder = tmp_path / "cgroup"
-    folder.mkdir()
-    for name, text in {"max": "1000", "current": "1000", "stat": ""}.items():
-        (folder / f"memory.{name}").write_text(text)
-    script = 'mount --bind "$0" /sys/fs/cgroup && exec "$@"'
-    return ("unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, str(folder))
-
-
 def test_jobs_wait_for_a_busy_process_while_memory_is_short(
-    *, runner, start_pool, finish, without_memory
+    *, runner, start_pool, finish, with_headroom
 ):
     handles = [jobs.pid.enqueue(str(runner.gate)) for _ in range(4)]
     Job.objects.filter(pk=handles[-1].id).update(lost=1)
-    worker = start_pool(POOL_SIZE=4, prefix=without_memory)
+    worker = start_pool(POOL_SIZE=4, prefix=with_headroom(0))
     runner.until(lambda: "wait for a busy process" in worker.log)
     runner.open_gate()
     (pid,) = {finish(handle).output for handle in handles}
@@ -73,10 +79,10 @@ def test_jobs_wait_for_a_busy_process_while_memory_is_short(
 
 
 def test_group_of_threads_falls_back_to_them_while_memory_is_short(
-    start_pool, finish, without_memory
+    start_pool, finish, with_headroom
 ):
     field_jobs.overdue.options(timeout=1).enqueue(600)
-    worker = start_pool(POOL_TYPE="threads", prefix=without_memory)
+    worker = start_pool(POOL_TYPE="threads", prefix=with_headroom(0))
     assert finish(field_jobs.overdue.enqueue(0)).output == worker.pid
     assert "there is no memory for another" in worker.log
 
@@ -137,16 +143,14 @@ def test_fork_server_runs_exit_handlers_despite_an_idle_executor(
 
 
 def test_job_expires_if_its_deadline_passes_while_it_waits_for_a_process(
-    runner, ledger, start_pool, finish, tmp_path
+    runner, ledger, start_busy_pool, finish
 ):
-    start_pool(environ={"POOL_SLOW_IMPORT": str(tmp_path)})
-    runner.until(Pump.objects.exists)
+    start_busy_pool(POOL_SIZE=2)
     handle = jobs.pid.options(deadline=timedelta(seconds=3)).enqueue()
-    first = runner.until(lambda: next(tmp_path.glob("*.importing"), None))
+    runner.until(Lease.objects.filter(job=handle.id).exists)
     sleep_for(3)
-    assert Lease.objects.exists()
-    first.with_suffix(".go").touch()
-    assert (finish(handle).cause, ledger.entries()) == ("expired", [])
+    runner.open_gate()
+    assert (finish(handle).cause, len(ledger.entries())) == ("expired", 1)
 
 
 def test_pool_keeps_the_code_that_its_worker_started_with(runner, start_pool, finish, tmp_path):

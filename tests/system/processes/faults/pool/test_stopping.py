@@ -64,6 +64,29 @@ def test_killed_job_leaves_its_stack_but_no_core_dump(start_pool, finish, tmp_pa
     assert list(tmp_path.glob("core*")) == []
 
 
+@LONG
+def test_log_of_a_killed_job_does_not_say_that_python_has_crashed(runner, start_pool, finish):
+    worker = start_pool()
+    finish(jobs.hang.options(timeout=1).enqueue())
+    runner.until(lambda: "in hang" in worker.log.partition("was killed")[2])
+    assert "Fatal Python error" not in worker.log
+
+
+@LONG
+@pytest.mark.parametrize("is_new", [False, True], ids=["pooled", "new"])
+def test_log_ties_the_pid_of_a_killed_process_to_its_job(runner, start_pool, is_new):
+    handle = jobs.hang.enqueue()
+    Job.objects.update(crashed=int(is_new))
+    worker = start_pool()
+    pid, _program = await_hang(runner)
+    os.kill(pid, signal.SIGKILL)
+    crash = runner.until(Outcome.objects.first)
+    (line, *_) = [each for each in worker.log.splitlines() if "killed its process" in each]
+    assert str(handle.id) in line
+    assert f"SIGKILL (pid {pid})" in line
+    assert str(pid) not in crash.message  # Equal crashes must stay in one group.
+
+
 def test_crash_blames_only_its_job_and_leaves_its_type_in_the_pool(
     start_pool, finish, admin_client, settings
 ):

@@ -1,0 +1,1 @@
+"""A sample that resembles a real project: it starts slowly, loads a model, and has ``SERVICES``."""

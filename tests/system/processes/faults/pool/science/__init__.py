@@ -1,0 +1,1 @@
+"""A project that uses a real library with native threads when it is imported."""
