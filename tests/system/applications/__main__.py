@@ -13,6 +13,7 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from importlib import import_module
+from itertools import product
 from pathlib import Path
 
 from aiosmtpd.controller import Controller
@@ -24,6 +25,14 @@ from tests.system.message_brokers.brokers import Redis
 
 GUIDE = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()
 NAMES = ("nautobot", "pretalx", "pretix")
+POOLS = ("prefork", "processes")
+#: These settings replace the guide's prefork pool with Backwave's own pool of processes.
+PROCESSES = """
+CELERY_BROKER_TRANSPORT_OPTIONS["pool"] = "threads"
+del CELERY_WORKER_CONCURRENCY
+BACKWAVE.setdefault("GROUPS", {}).setdefault("default", {})
+BACKWAVE["GROUPS"]["default"] |= {"POOL_TYPE": "processes", "POOL_SIZE": 4}
+"""
 
 
 def run(*command, **options):
@@ -50,7 +59,7 @@ def copy_database(server: PrivatePostgres, source: Path, target: Path) -> None:
     server.start()
 
 
-def move_application(name: str, directory: Path, python: str) -> None:
+def move_application(name: str, directory: Path, python: str, *, pool: str) -> None:
     """Move one application. Raises ``CalledProcessError`` if a step fails."""
     application = import_module(f"{__package__}.{name}")
     home, migrated = directory / "run", directory / "migrated"
@@ -59,7 +68,8 @@ def move_application(name: str, directory: Path, python: str) -> None:
     install(application.PACKAGE, directory / "venv", python)
     (home / "tests").symlink_to(ROOT / "tests")
     guide = re.search(r"```python\n(.*?)```", GUIDE, flags=re.DOTALL)[1]
-    (home / "moved.py").write_text(application.SETTINGS.replace("# The guide\n", guide))
+    settings = application.SETTINGS.replace("# The guide\n", guide)
+    (home / "moved.py").write_text(settings + (PROCESSES if pool == "processes" else ""))
     with ExitStack() as stack:
         server = stack.enter_context(PrivatePostgres(settings={"fsync": "off"}))
         cache = Redis(home)
@@ -69,7 +79,7 @@ def move_application(name: str, directory: Path, python: str) -> None:
         sink.start()
         stack.callback(sink.stop)
         environ = {"PATH": os.environ["PATH"], "HOME": str(home), "PYTHONPATH": str(home)}
-        environ |= {"LANG": "C.UTF-8", "DJANGO_SETTINGS_MODULE": "moved"}
+        environ |= {"LANG": "C.UTF-8", "DJANGO_SETTINGS_MODULE": "moved", "TESTED_POOL": pool}
         placeholders = {
             "home": home,
             "postgres": server.port,
@@ -92,20 +102,21 @@ def move_application(name: str, directory: Path, python: str) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
     parser.add_argument("name", nargs="?", choices=NAMES, help="without it, all of them")
+    parser.add_argument("--pool", choices=POOLS, help="without it, both of them")
     parser.add_argument("--keep", type=Path, help="reuse the packages and tables in this folder")
     parser.add_argument("--python", default=">=3.13", help="the applications' interpreter")
     options = parser.parse_args()
     if not Redis.program:
         parser.error("the applications need the program redis-server for their caches")
     with tempfile.TemporaryDirectory() as temporary:
-        for name in [options.name] if options.name else NAMES:
+        folder = (options.keep or Path(temporary)).resolve()
+        names = [options.name] if options.name else NAMES
+        for name, pool in product(names, [options.pool] if options.pool else POOLS):
             try:
-                move_application(
-                    name, (options.keep or Path(temporary)).resolve() / name, options.python
-                )
+                move_application(name, folder / name, options.python, pool=pool)
             except subprocess.CalledProcessError as error:
-                sys.exit(f"FAILED {name}: {error}")
-            sys.stdout.write(f"PASSED {name}\n")
+                sys.exit(f"FAILED {name} with {pool}: {error}")
+            sys.stdout.write(f"PASSED {name} with {pool}\n")
     return 0
 
 

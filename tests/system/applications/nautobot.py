@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.system.applications.scripting import (
+    IS_PREFORK,
     print_step,
     run_command_in_background,
     run_system_check,
@@ -100,8 +101,11 @@ def run_jobs(user):
     assert (wait_for_end(greeting).status, greeting.result) == ("SUCCESS", "hello"), (
         greeting.traceback
     )
-    assert {"logged", "printed"} <= read_log_messages(greeting), read_log_messages(greeting)
-    print_step("a job returns its result, and its log has what it has logged and printed")
+    expected = {"logged", "printed"} if IS_PREFORK else {"logged"}  # Only prefork redirects stdout.
+    assert expected <= read_log_messages(greeting), read_log_messages(greeting)
+    print_step(
+        f"a job returns its result, and its log has what it has {' and '.join(sorted(expected))}"
+    )
     assert (wait_for_end(failure).status, failure.result["exc_type"]) == ("FAILURE", "ValueError")
     assert wait_for_end(late).result["exc_type"] == "SoftTimeLimitExceeded", late.result
     print_step("a failure and a soft limit are shown")
@@ -180,7 +184,8 @@ def main():
         log = stack.enter_context(run_command_in_background(MANAGE, "runpumps"))
         stack.enter_context(run_command_in_background(MANAGE, "celery", "beat"))
         names, text = run_system_check(MANAGE)
-        assert names == {"W041", "I040"}, text
+        # Without prefork, it also names the short shutdown and the prints that are not logged.
+        assert names == {"W041", "I040", *(() if IS_PREFORK else ("I041", "I042"))}, text
         print_step("check names events, the boot step LivenessProbe, and that celery beat stays")
         for step in (run_jobs, sync_git, run_scheduled_job, watch_and_cancel):
             step(user)

@@ -5,6 +5,7 @@
 from datetime import timedelta
 
 from tests.system.applications.scripting import (
+    IS_PREFORK,
     print_step,
     read_received_mails,
     run_command_in_background,
@@ -94,7 +95,8 @@ def exercise_application():
     event, item = create_event()
     with run_command_in_background(MANAGE, "runpumps"):
         names, text = run_system_check(MANAGE)
-        assert not names, text
+        # Only prefork sends after_setup_task_logger, for which pretix has a receiver.
+        assert names == (set() if IS_PREFORK else {"W041"}), text
         sell_tickets(event, item)
         table = export_orders(event)
         until_all_jobs_have_ended()

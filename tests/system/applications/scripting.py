@@ -14,6 +14,7 @@ from pathlib import Path
 from tests.support import waiting
 
 until = partial(waiting.until, seconds=240)
+IS_PREFORK = os.environ.get("TESTED_POOL") == "prefork"
 
 
 def print_step(text):
