@@ -207,7 +207,8 @@ def ci(session: nox.Session, database: str) -> None:
 def long(session: nox.Session, database: str) -> None:
     """Run the long tier on one database."""
     machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"} | CLUSTERS.get(database, {}))
-    install_with_programs(session, has_mysql=True)
+    machine.install_from_debian(PROGRAMS | MARIADB)
+    install(session, extras="dev,mysql,science")
     run_process_tests(session, "--tier=long", f"--database={database}")
 
 
