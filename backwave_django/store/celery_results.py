@@ -111,7 +111,8 @@ def set_chord_size(name: str, size: int) -> None:
     """Set how many tasks a Celery chord waits for. Some of them may have ended already."""
     with transaction():
         chord = _lock_chord(name)
-        chord.size = size
+        # Before 5.7, a nested group that starts later sets the size again, to its own.
+        chord.size = max(size, chord.size or 0)
         chord.save(using=get_config().database)
 
 

@@ -279,7 +279,28 @@ def test_a_failure_has_an_expiry_of_its_own(make_app, harness):
     assert states_after(harness, results, minutes=10) == ["SUCCESS", "PENDING"]
 
 
-@pytest.mark.skipif(celery.VERSION < (5, 7), reason="Such a chord ends before all its members")
+def test_a_chord_waits_for_the_members_beside_a_chain_that_ends_in_a_group(make_app, pumps):
+    def wait():
+        gate.wait(PATIENCE_SECONDS)
+        return "slow"
+
+    gate = threading.Event()
+    app = make_app()
+    task = declare(app, note)
+    header = [
+        task.si("a"),
+        task.si("b") | group(task.si("c"), task.si("d")),
+        declare(app, wait).s(),
+    ]
+    result = chord(header, task.s()).delay()
+    with pumps():
+        try:
+            until(lambda: Job.objects.filter(state="succeeded").count() == 4, seconds=10)
+        finally:
+            gate.set()
+        assert end_of(result) == ["a", ["c", "d"], "slow"]
+
+
 def test_a_chord_waits_for_a_missing_result_until_the_join_timeout(make_app, pumps):
     def wait():
         gate.wait(PATIENCE_SECONDS)
