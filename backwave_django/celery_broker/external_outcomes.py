@@ -189,6 +189,8 @@ def _report_failure(request: Any, event: OutcomeEvent) -> None:
     backend = request.task.backend
     has_results = not isinstance(backend, DisabledBackend)
     state = backend.get_state(request.id) if has_results else states.PENDING
+    if event.error_class == "celery.exceptions.Reject" and state == states.FAILURE:
+        return  # Celery 5.7 has failed the task itself, on an older worker that set no tag.
     if state == states.SUCCESS and not has_follow_up_tasks(request):
         return  # Only the job's outcome was lost.
     text = f"{event.error_class}: {event.message}" if event.error_class else f"job {event.cause}"
