@@ -5,6 +5,10 @@ callbacks still run, and nothing would repeat them. So the pump stays for up to 
 timeout. In a drain, that time counts from the request. If the pump stops by itself, it counts from
 when only callbacks remain.
 
+Only a claim can show that no job is left, and callbacks may hold every slot. So once they have done
+that for the whole timeout, a pump that stops when idle claims one job without a slot. If it gets
+one, it releases that job, and waits for a slot for any length of time, as it does behind a job.
+
 A worker announces a commit only afterwards, so a heartbeat may miss the lease first. An atomic job
 that seems to have lost its lease is therefore *in doubt* for a moment, and keeps the pump too.
 """
@@ -24,6 +28,8 @@ class CallbackWait:
     def __init__(self) -> None:
         #: The leases of the attempts that have committed, and have not ended.
         self.committed: set[UUID] = set()
+        #: Whether a claim has found a job that must wait for a callback's slot.
+        self.is_blocking_jobs = False
         self._in_doubt_until: dict[UUID, datetime] = {}
         self._gives_up_at: datetime | None = None
 
@@ -37,6 +43,7 @@ class CallbackWait:
 
     def record_end(self, lease_id: UUID) -> None:
         """Stop waiting for an attempt that has ended."""
+        self.is_blocking_jobs = False
         self.committed.discard(lease_id)
         self._in_doubt_until.pop(lease_id, None)
 
@@ -58,10 +65,10 @@ class CallbackWait:
         """Return whether the countdown is over."""
         return self._gives_up_at is not None and self._gives_up_at <= now
 
-    def iter_deadlines(self) -> Iterator[datetime]:
+    def iter_deadlines(self, *, now: datetime) -> Iterator[datetime]:
         """Iterate over the times at which the pump may have to stop waiting."""
         yield from self._in_doubt_until.values()
-        if self._gives_up_at is not None:
+        if self._gives_up_at is not None and now < self._gives_up_at:
             yield self._gives_up_at
 
     def shift_deadlines(self, delta: timedelta) -> None:

@@ -122,6 +122,11 @@ class ClaimBuilder:
         #: and would count as lost if the worker were killed.
         self.awaits_first_process = config.awaits_first_process
 
+    @property
+    def awaits_idleness(self) -> bool:
+        """Whether the pump still claims, but will stop once a claim shows that no job is left."""
+        return self.open and self._stops_when_idle
+
     def record_hints(self, hints: Sequence[JobsDueHinted]) -> None:
         """Remember the queues and priorities of wake-up notifications, to search them first."""
         for hint in hints[: MAX_HINTED_QUEUES - len(self._hinted)]:

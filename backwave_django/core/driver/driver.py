@@ -167,7 +167,8 @@ class Driver:
             *self._handle_deadlines(),
             *self._issue_store_commands(event),
         )
-        assert len(self._held.running) + self._in_flight.reserved <= self._config.pool_size, (
+        reserved = 0 if self._is_blocked_by_callbacks() else self._in_flight.reserved
+        assert len(self._held.running) + reserved <= self._config.pool_size, (
             "more bodies than slots"
         )
         return commands
@@ -281,9 +282,11 @@ class Driver:
         self._pacing.record_claim_result(result, limit=request.limit, now=self._now)
         self._permits.record_charges(result.charges)
         self._pacing.poll_by(self._claiming.record_housekeeping(result, now=self._now))
-        if self.draining:
-            # The drain began while the claim was in flight, so its jobs are released without
-            # starting.
+        has_no_slot = bool(result.jobs) and self._is_blocked_by_callbacks()
+        if self.draining or has_no_slot:
+            # The drain began while the claim was in flight, or the claim was only to show whether
+            # any job is left. So its jobs are released without starting.
+            self._held.callbacks.is_blocking_jobs = has_no_slot
             for job in result.jobs:
                 self._permits.refund(job.lease_id, now=self._now)
                 self._held.buffered[job.lease_id] = verdicts.outcome_for_release(
@@ -464,6 +467,8 @@ class Driver:
         if self.draining:
             return ()
         self._drain_ends_at = self._now + self._config.shutdown_timeout
+        if not self._expects_no_jobs():  # The pump had not begun to stop.
+            self._held.callbacks.cancel_countdown()
         self._claiming.stop_claiming(when_idle=False)
         self._contact.record_shutdown()
         self._slots.request_progress_heartbeat(now=self._now)
@@ -540,8 +545,24 @@ class Driver:
             callbacks.drop_expired_doubts(now=self._now)
         if not (callbacks and self._held.is_empty()):
             callbacks.cancel_countdown()
-        elif not self.draining and (self.finishing or self._claiming.is_out_of_work):
+        elif not self.draining and (self._expects_no_jobs() or self._may_be_out_of_work()):
             callbacks.start_countdown(until=self._now + self._config.shutdown_timeout)
+
+    def _expects_no_jobs(self) -> bool:
+        return not self._claiming.open or self._claiming.is_out_of_work
+
+    def _is_blocked_by_callbacks(self) -> bool:
+        """Return whether callbacks are running, and no slot is free."""
+        is_full = len(self._held.running) == self._config.pool_size
+        return is_full and bool(self._held.callbacks.committed)
+
+    def _may_be_out_of_work(self) -> bool:
+        """Return whether callbacks keep a pump that stops when idle from finding out if it is."""
+        return (
+            self._claiming.awaits_idleness
+            and self._is_blocked_by_callbacks()
+            and not self._held.callbacks.is_blocking_jobs
+        )
 
     def _cut_drain_short_if_asked(self, ends_at: datetime) -> tuple[c.Command, ...]:
         if not self._is_drain_cut_short:
@@ -636,7 +657,7 @@ class Driver:
             if self._slots.next_progress_at is not None:
                 yield self._slots.next_progress_at
         yield self._contact.next_heartbeat_at
-        yield from self._held.callbacks.iter_deadlines()
+        yield from self._held.callbacks.iter_deadlines(now=self._now)
         if self._held.waiting:
             yield self._trials.check_at
         if self._busy_retry.at is not None:
@@ -676,6 +697,8 @@ class Driver:
     # The next store commands
 
     def _count_free_slots(self, *, leaving: int = 0) -> int:
+        if self._held.callbacks.has_run_out(now=self._now) and self._may_be_out_of_work():
+            return 1 - self._in_flight.reserved  # See ``callbacks`` for this claim without a slot.
         return self._held.count_free_slots(leaving=leaving, reserved=self._in_flight.reserved)
 
     def _can_claim(self) -> bool:
@@ -692,7 +715,7 @@ class Driver:
     def _is_finished(self) -> bool:
         """Return whether a pump that stops by itself has nothing left to wait for."""
         if self._held.callbacks:
-            return self._held.callbacks.has_run_out(now=self._now)
+            return self._held.callbacks.has_run_out(now=self._now) and self._expects_no_jobs()
         has_work = not self._held.is_empty() or self._permits.refunds
         return self.finishing and not (has_work or self._maintenance.is_starting)
 

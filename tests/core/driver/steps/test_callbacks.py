@@ -17,6 +17,7 @@ from tests.support.core.drivers import (
     attempt_succeeded,
     cancel,
     claimed,
+    empty_result_for,
     heartbeat_returned,
     job,
     jobs,
@@ -98,8 +99,41 @@ def test_pump_that_stops_when_idle_waits_from_its_first_empty_claim():
     assert at(30) <= find_exit_time(in_callbacks(stop=WHEN_IDLE), since=T0) <= at(32)
 
 
-def test_pump_that_does_not_stop_waits_for_any_length_of_time():
-    driver = in_callbacks()
+def test_pump_that_stops_when_idle_gives_up_although_callbacks_hold_every_slot():
+    driver = in_callbacks(pool_size=1, stop=WHEN_IDLE)
+    assert at(30) <= find_exit_time(driver, since=T0) <= at(32)
+
+
+def test_callbacks_that_hold_every_slot_are_not_cut_off_while_jobs_wait():
+    driver = in_callbacks(pool_size=1, stop=WHEN_IDLE)
+    advance_with_idle_store(driver, 29)
+    claim, *others = driver.step(TICK, now=at(30))
+    assert claim.request.limit == 1
+    commands = driver.step(claimed(job(2)), now=at(30))
+    assert not any(isinstance(command, c.Execute) for command in commands)
+    assert driver.unrecorded_job_ids == (job(2).job_id,)
+    answer_with_empty_results(driver, (*others, *commands), now=at(30))
+    advance_with_idle_store(driver, 31, 100, 200, 201, 202)
+    assert not driver.has_stopped
+    assert not driver.unrecorded_job_ids
+    assert isinstance(driver.step(attempt_committed(1), now=at(202))[0], c.Claim)
+
+
+def test_pump_without_a_free_slot_sleeps_while_a_limit_withholds_jobs():
+    driver = in_callbacks(pool_size=1, stop=WHEN_IDLE)
+    advance_with_idle_store(driver, 29)
+    for event in (TICK, IDLE, TICK, IDLE, TICK):
+        commands = list(driver.step(event, now=at(30)))
+        for command in commands:
+            is_claim = isinstance(command, c.Claim)
+            answer = claimed(next_due=at(30)) if is_claim else empty_result_for(command)
+            commands += driver.step(answer, now=at(30))
+    assert driver.wake_at > at(30)
+
+
+@pytest.mark.parametrize("pool_size", [1, 3])
+def test_pump_that_does_not_stop_waits_for_any_length_of_time(pool_size):
+    driver = in_callbacks(pool_size=pool_size)
     advance_with_idle_store(driver, 1, 100, 200)
     assert not driver.has_stopped
 
@@ -126,6 +160,12 @@ def test_drain_does_not_prolong_a_wait_that_has_begun():
     driver = in_callbacks(stop=PumpStopConditions(once=True))
     answer_with_empty_results(driver, driver.step(DRAIN, now=at(10)), now=at(10))
     assert find_exit_time(driver, since=at(10)) == at(30)
+
+
+def test_drain_gives_its_whole_time_to_callbacks_that_hold_every_slot():
+    driver = in_callbacks(pool_size=1, stop=WHEN_IDLE)
+    answer_with_empty_results(driver, driver.step(DRAIN, now=at(10)), now=at(10))
+    assert find_exit_time(driver, since=at(10)) == at(40)
 
 
 def test_wait_keeps_its_length_if_the_clock_is_set_back():
