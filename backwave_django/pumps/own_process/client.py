@@ -100,8 +100,8 @@ class OwnProcessRunner:
 
     @property
     def has_put_job_back(self) -> bool:
-        """Whether any pump has found no process for the last job that needed one."""
-        return any(each.has_put_job_back or not each.is_ready for each in self.by_pump.values())
+        """Whether a pump has put a job back for lack of a process, and none has run since."""
+        return any(each.failing_purposes for each in self.by_pump.values())
 
     def add_pump(
         self,
@@ -162,8 +162,8 @@ class PumpProcesses:
         #: The running processes that are not in the pool, and the failures to start such processes.
         self._new_processes: set[JobProcess] = set()
         self._backoff = StartBackoff(clock)
-        #: Whether the last job that had to have a process went back to its queue for lack of one.
-        self.has_put_job_back = False
+        #: The purposes whose last job went back to its queue, because no process had started.
+        self.failing_purposes: Final[set[Purpose]] = set()
 
     @property
     def is_ready(self) -> bool:
@@ -197,13 +197,13 @@ class PumpProcesses:
             assignment.is_pooled = True
             event = self._run_in_pool(assignment)
         if event is not None:
-            self.has_put_job_back = False
+            self.failing_purposes.discard(purpose)
             return event
         if _must_stop(assignment.signals):
             return None  # The job has not begun, and the caller releases it.
         if purpose is Purpose.PRECAUTION:
             return None  # No process has started, but the job can do without one.
-        self.has_put_job_back = True
+        self.failing_purposes.add(purpose)
         return e.AttemptUnroutable(
             lease_id=job.lease_id,
             started_at=self._clock.now(),
