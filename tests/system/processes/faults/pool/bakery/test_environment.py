@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 import sys
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 from django.conf import settings
 
-from backwave_django.models import Job
+from backwave_django.models import Job, Pump
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 from tests.system.processes.faults.pool import jobs as pool_jobs
@@ -121,7 +122,8 @@ def deploy(tmp_path):
 
 
 @LONG
-def test_worker_keeps_its_release_when_a_deploy_moves_the_link(runner, finish, deploy):
+@pytest.mark.parametrize("options", [(), ("--max-memory", "9GB")], ids=["alone", "supervised"])
+def test_worker_keeps_its_release_when_a_deploy_moves_the_link(runner, finish, deploy, options):
     current = deploy("old")
     environ = MODEL_AT_IMPORT | {
         "PYTHONPATH": os.pathsep.join([str(ROOT), str(current / "src")]),
@@ -130,10 +132,14 @@ def test_worker_keeps_its_release_when_a_deploy_moves_the_link(runner, finish, d
     }
     python = current / "venv" / Path(sys.executable).relative_to(sys.prefix)
     command = [str(python), str(current / "manage.py"), "runpumps", "--group", "field"]
-    runner.start(*command, environ=environ)
+    worker = runner.start(*command, *options, environ=environ)
     assert finish(pool_jobs.look_around.enqueue()).output[0] == ["old", "old"]
     deploy("new")
-    finish(jobs.print_and_hang.enqueue())  # This ends the pool's only process.
+    if options:
+        os.kill(child := Pump.objects.get().pid, signal.SIGKILL)
+        runner.until(lambda: f"(pid {child}) died" in worker.log)
+    else:
+        finish(jobs.print_and_hang.enqueue())  # This ends the pool's only process.
     assert finish(pool_jobs.look_around.enqueue()).output[0] == ["old", "old"]
 
 
