@@ -182,6 +182,7 @@ class Node:
     def _start_pump(self, pump: Pump) -> None:
         if self._own_processes is not None and pump.config.awaits_first_process:
             pool = self._own_processes.by_pump[pump.name].pool
+            logger.info("%s: starting its first process, and claiming no job until then", pump.name)
             pool.keep_a_process(on_first_start_ended=pump.allow_claims)
         pump.start()
 

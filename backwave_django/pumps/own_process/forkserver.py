@@ -51,12 +51,12 @@ _IMPORT_NOTICE: Final = (
     "each new process for jobs imports the project again, because a fork could not safely share "
     "what the project has opened or started when it was imported: %s. Such a process starts "
     "slowly, needs more memory, and runs whatever code is on the disk by then. To avoid that, open "
-    "connections and load models when they are first used"
+    "connections, and import the libraries that start threads, when they are first used"
 )
 _HANG_WARNING: Final = (
     "jobs that ask for their own process may hang, because that process is a fork, and lacks the "
-    "threads that a library has started when the project was imported: %s. To avoid that, load "
-    'models and data when they are first used, or in BACKWAVE["SERVICES"]'
+    "threads that a library has started when the project was imported: %s. To avoid that, "
+    'import the library and load its models when they are first used, or in BACKWAVE["SERVICES"]'
 )
 
 

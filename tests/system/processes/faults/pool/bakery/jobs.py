@@ -82,6 +82,11 @@ def order():
     ledger.write(backwave.current(), "start")
 
 
+@backwave.job("bakery.order_strictly", limit=backwave.Limit("dairy", rate="2/second", strict=True))
+def order_strictly():
+    order()
+
+
 @backwave.job("bakery.print_and_hang", retry=ONCE, timeout=1, timeout_mode="kill")
 def print_and_hang():
     sys.stdout.write("<last words>")

@@ -63,6 +63,22 @@ def test_rate_holds_although_the_project_is_slow_to_import(runner, ledger, start
     assert starts[4] - starts[0] >= 1
 
 
+@pytest.mark.cost("long", sensitive=True)
+def test_strict_rate_holds_while_a_process_is_replaced(
+    runner, ledger, start_bakery, finish, tmp_path
+):
+    start_bakery("fork", POOL_SIZE=20, LEASE_DURATION=60)
+    finish(jobs.look.enqueue())
+    (tmp_path / "hold-services").touch()
+    finish(jobs.print_and_hang.enqueue())
+    jobs.order_strictly.enqueue_many([()] * 10)
+    sleep_for(4)
+    (tmp_path / "hold-services").unlink()
+    runner.until(lambda: len(ledger.entries()) >= 5)
+    starts = sorted(entry.at for entry in ledger.entries())
+    assert starts[4] - starts[0] >= 1
+
+
 @LONG
 def test_kill_during_the_start_costs_no_job(runner, start_held, start_bakery, finish, tmp_path):
     handles = [jobs.order.enqueue() for _ in range(2)]
@@ -151,6 +167,26 @@ def test_drain_fails_if_no_process_starts(*, start_bakery, tmp_path, kind, job, 
     job.enqueue_many([()] * count)
     assert start_bakery(kind, "--drain", *options, POOL_SIZE=4).wait() == 3
     assert set(Job.objects.values_list("state", "spent")) == {("scheduled", 0)}
+
+
+def test_drain_succeeds_although_a_further_process_is_still_starting(
+    runner, ledger, start_bakery, tmp_path
+):
+    handles = [pool_jobs.pid.enqueue(str(runner.gate))]
+    worker = start_bakery("fork", "--drain", POOL_SIZE=2)
+    runner.until(ledger.entries)
+    (tmp_path / "hold-services").touch()
+    handles.append(pool_jobs.pid.enqueue())
+    runner.until(lambda: len(list(tmp_path.glob("*.services"))) == 2)
+    runner.open_gate()
+    assert worker.wait() == 0
+    assert [handle.refresh().state for handle in handles] == ["succeeded"] * 2
+
+
+@LONG
+def test_drain_that_is_stopped_during_its_first_start_succeeds(runner, start_held):
+    jobs.look.enqueue()
+    assert runner.stop(start_held("import", "--drain")) == [0]
 
 
 @LONG
