@@ -1,6 +1,7 @@
 """Pages that list related jobs show no data of those that ``JobAdmin.get_queryset`` hides."""
 
 import pytest
+from django.core.exceptions import PermissionDenied
 from django.urls import reverse
 from django.utils import timezone
 
@@ -80,3 +81,15 @@ def test_page_of_a_row_shows_no_data_of_hidden_jobs_about_it(admin_client):
     page = page_of(admin_client, "shop_order", order.pk)
     assert "no account for Shown Sam" in page
     assert "Hanna" not in page
+
+
+def test_page_of_a_workflow_asks_no_job_admin_for_a_user_who_may_not_view_jobs(
+    login_with, monkeypatch
+):
+    def refuse(_self, _request):
+        raise PermissionDenied
+
+    monkeypatch.setattr(JobAdmin, "get_queryset", refuse)
+    workflow = run(backwave.parallel(*calls()).enqueue)
+    page = page_of(login_with("view_workflow"), "backwave_workflow", workflow.id)
+    assert "tests.hidden.pay" in page

@@ -9,13 +9,15 @@ from collections.abc import Sequence
 from django.contrib.admin import AdminSite
 from django.http import HttpRequest
 
+from backwave_django.admin.base.permissions import has_perm
 from backwave_django.conf import get_config
 from backwave_django.models import Job
 
 
 def filter_visible_jobs(site: AdminSite, request: HttpRequest, jobs: Sequence[Job]) -> list[Job]:
     """Return those of ``jobs`` that are in the ``get_queryset`` of the site's admin for jobs."""
-    if not site.is_registered(Job):
+    # Django never calls ``get_queryset`` for a user who may not view jobs, so it may raise for one.
+    if not (site.is_registered(Job) and has_perm(request, "view_job")):
         return list(jobs)
     rows = site.get_model_admin(Job).get_queryset(request).using(get_config().database)
     visible = set(rows.filter(pk__in=[job.pk for job in jobs]).values_list("pk", flat=True))
