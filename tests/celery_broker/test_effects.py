@@ -90,6 +90,15 @@ def test_the_hard_time_limit_ends_a_task(make_app, pumps):
         assert repr(end_of(result)) == "TimeLimitExceeded(0.2)"
 
 
+@pytest.mark.skipif(celery.VERSION >= (5, 7), reason="It copies the setting to each task")
+@pytest.mark.parametrize("seconds", [0, "0", 999_999_999], ids=repr)
+def test_a_time_limit_that_means_none_lets_a_task_run(make_app, pumps, seconds):
+    app = make_app(task_time_limit=seconds, task_soft_time_limit=seconds)
+    result = declare(app, note).delay("done")
+    with pumps():
+        assert end_of(result) == "done"
+
+
 @pytest.mark.parametrize("seconds", [0.2, "0.2"], ids=repr)
 def test_the_soft_time_limit_interrupts_a_task(make_app, pumps, seconds):
     task = declare(make_app(task_soft_time_limit=seconds), hang)
