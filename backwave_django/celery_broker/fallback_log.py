@@ -17,7 +17,7 @@ class _FallbackHandler(logging.StreamHandler[TextIO]):
     """Writes an error to standard error, unless the project's handlers or our own lines have it."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        if not (_is_about_end_of_task(record) or _reaches_handler(logging.getLogger(record.name))):
+        if not (_is_about_end_of_task(record) or _is_taken_care_of(logging.getLogger(record.name))):
             super().emit(record)
 
 
@@ -37,9 +37,11 @@ def has_handler(logger: logging.Logger) -> bool:
     return not all(isinstance(handler, placeholders) for handler in logger.handlers)
 
 
-def _reaches_handler(logger: logging.Logger) -> bool:
-    parent = logger.parent if logger.propagate else None
-    return has_handler(logger) or (parent is not None and _reaches_handler(parent))
+def _is_taken_care_of(logger: logging.Logger) -> bool:
+    """Return whether a logger's records reach a handler or a task's stored log, or are silenced."""
+    if has_handler(logger) or logger.name == "celery.task" or not logger.propagate:
+        return True
+    return logger.parent is not None and _is_taken_care_of(logger.parent)
 
 
 def _is_about_end_of_task(record: logging.LogRecord) -> bool:
