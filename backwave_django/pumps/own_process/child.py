@@ -4,8 +4,8 @@ Each process starts in the same steps, so that a job finds the same in all of th
 
 1. ``load_project`` imports what the worker has imported. A fork inherits this from the fork server.
 2. ``run_and_exit`` ties the process to its parent, and asks the pump what the process is for.
-3. ``_serve_pump`` sets it up in the worker's order: the database settings, ``SERVICES``, Celery's
-   signals, and last the snapshot of what jobs inherit.
+3. ``_serve_pump`` adjusts the database settings, sends Celery's ``worker_process_init``, calls
+   ``SERVICES``, and only then takes the snapshot of what jobs inherit.
 4. ``ProcessWorker`` prepares the thread in a new context, and tells the pump that a job can begin.
 
 The messages to and from the pump are dicts; see ``protocol``. The pump's side is in ``client``.
@@ -120,20 +120,19 @@ def _serve_pump(channel: Channel, messages: list[dict[str, Any]], *, trace: int)
     if pool_settings:
         shrink_django_pools()
         close_connections_on_thread_exit()
-    with default_sigterm_in_forks():
+    with default_sigterm_in_forks(), registry.worker_lifecycle(is_main=False):
         if _needs_services_at_start(group, databases_of_worker=request.get("databases")):
             services.build_registry()
             if pool_settings:
                 shrink_django_pools()  # It may have added a database.
-        with registry.worker_lifecycle(is_main=False):
-            environment = InheritedEnvironment()
-            environment.capture(SentryTracker())
-            worker = ProcessWorker(channel, group, environment, trace=trace)
-            # As on a worker thread, jobs start without this thread's context variables.
-            if pool_settings:
-                Context().run(worker.run_jobs_of_pool, pool_settings)
-            else:
-                Context().run(worker.run_one_job, messages)
+        environment = InheritedEnvironment()
+        environment.capture(SentryTracker())
+        worker = ProcessWorker(channel, group, environment, trace=trace)
+        # As on a worker thread, jobs start without this thread's context variables.
+        if pool_settings:
+            Context().run(worker.run_jobs_of_pool, pool_settings)
+        else:
+            Context().run(worker.run_one_job, messages)
 
 
 def _needs_services_at_start(

@@ -9,6 +9,7 @@ from tests.support.celery.mill import work
 from tests.support.pool_types import POOL_TYPE_VARIABLE
 from tests.system.processes.features.test_celery import PATIENCE, Mill
 from tests.system.processes.processes import await_death
+from tests.system.processes.studio.project import Studio
 
 pytestmark = [pytest.mark.cost("long"), pytest.mark.usefixtures("app")]
 
@@ -85,3 +86,22 @@ def test_prefork_is_refused(runner, command):
     assert '"pool": "prefork"' in process.log
     assert "Traceback" not in process.log
     assert not Pump.objects.exists()
+
+
+SERVICES_AFTER_SIGNAL = """
+from celery import signals
+
+CLIENTS = []
+signals.worker_process_init.connect(lambda **_: CLIENTS.append("ready"), weak=False)
+BACKWAVE["SERVICES"] = "studio_settings.register"
+
+def register(registry):
+    print(f"<clients {CLIENTS}>")
+"""
+
+
+def test_services_can_use_what_worker_process_init_has_set_up(runner, tmp_path):
+    studio = Studio(runner, tmp_path)
+    studio.configure(SERVICES_AFTER_SIGNAL)
+    studio.shell("tasks.look.delay()")
+    assert "<clients ['ready']>" in studio.run_jobs("--drain")
