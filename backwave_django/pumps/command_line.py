@@ -5,59 +5,83 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple, Self
 
 from django.utils.autoreload import get_child_arguments
 
 
-class PinnedCommand(NamedTuple):
-    """How to start ``runpumps`` so that it loads the same release as this process has.
-
-    Many deploys move a link, such as ``current``, to the new release. So these paths have no links.
-    """
+class Command(NamedTuple):
+    """A command line, and the whole environment to run it in."""
 
     words: list[str]
     environ: dict[str, str]
-    folder: Path
 
 
-def repeat_command_line() -> list[str]:
-    """Return the command line of this process. Raises ``RuntimeError`` if its script is gone."""
-    python, *arguments = map(str, get_child_arguments())
-    return [python, *_list_interpreter_options(), *arguments]
+class ReleaseCommand:
+    """Builds the command for processes that must load the same release as this one has.
 
+    Many deploys move a link, such as ``current``, to the new release. So create this at the start.
+    """
 
-def pin_command_line() -> PinnedCommand:
-    """Return the command of this process, which must be ``runpumps``."""
-    python, *arguments = repeat_command_line()
-    script = sys.argv[0]
-    arguments = [os.path.realpath(word) if word == script else word for word in arguments]
-    environ = {}
-    if search_path := os.environ.get("PYTHONPATH"):
-        environ = _pin_search_path(search_path.split(os.pathsep))
-    return PinnedCommand([_pin_python(Path(python)), *arguments], environ, Path.cwd())
+    def __init__(self, words: list[str], *, search_path: list[str]) -> None:
+        self._words = words
+        self._search_path = search_path
+        # Python and the script may be links too, but both can depend on their own names.
+        self._folders_of_programs = {
+            words[0]: str(Path(words[0]).parent.parent),  # the virtual environment
+            sys.argv[0]: str(Path(sys.argv[0]).parent),
+        }
+        # ``sys.path`` has the folder of ``--pythonpath``.
+        folders = (*self._folders_of_programs.values(), *search_path, *map(str, sys.path))
+        #: Where each folder is now, without links.
+        self._targets = {each: Path(each).resolve() for each in filter(os.path.isdir, folders)}
+        #: The directory that relative paths refer to. A job may change this process's own.
+        self.working_directory: Final = Path.cwd()
 
+    @classmethod
+    def of_runpumps(cls) -> Self:
+        """Repeat this process's command line. Raises ``RuntimeError`` if its script is gone."""
+        python, *arguments = map(str, get_child_arguments())
+        search_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+        return cls([python, *_list_interpreter_options(), *arguments], search_path=search_path)
 
-def pin_runpumps_of_web_process() -> PinnedCommand:
-    """Return a ``runpumps`` command for this process, which has another command line."""
-    python = Path(sys.executable)
-    if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
-        python = Path(sys.exec_prefix, "bin", "python3")
-    words = [_pin_python(python), *_list_interpreter_options(), "-m", "django", "runpumps"]
-    return PinnedCommand(words, _pin_search_path(sys.path), Path.cwd())
+    @classmethod
+    def of_web_process(cls) -> Self:
+        """Start ``runpumps`` for this process, which has another command line."""
+        python = Path(sys.executable)
+        if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
+            python = Path(sys.exec_prefix, "bin", "python3")
+        words = [str(python), *_list_interpreter_options(), "-m", "django", "runpumps"]
+        return cls(words, search_path=list(map(os.path.abspath, sys.path)))
+
+    def build(self) -> Command:
+        """Return the command, with the old target of each link that has moved.
+
+        Until then, paths keep their spelling, because settings may derive further paths from it
+        without resolving links. If the old release has been deleted, this starts the new one.
+        """
+        moved = {
+            folder: target
+            for folder, target in self._targets.items()
+            if (self.working_directory / folder).resolve() != target
+        }
+        if not all(target.is_dir() for target in moved.values()):
+            moved = {}
+        environ = dict(os.environ)
+        if any(self._search_path):
+            folders = (str(moved.get(folder, folder)) for folder in self._search_path)
+            environ["PYTHONPATH"] = os.pathsep.join(folders)
+        return Command([self._replace_moved_path(word, moved) for word in self._words], environ)
+
+    def _replace_moved_path(self, word: str, moved: dict[str, Path]) -> str:
+        folder = self._folders_of_programs.get(word)
+        if folder is not None and folder in moved:
+            return str(moved[folder] / Path(word).relative_to(folder))
+        option, equals, value = word.rpartition("=")  # as in --pythonpath=current
+        return f"{option}{equals}{moved[value]}" if value in moved else word
 
 
 def _list_interpreter_options() -> list[str]:
     """Return the options that jobs would notice, and that Django does not pass on."""
     is_unbuffered = getattr(sys.__stdout__, "write_through", False)
     return ["-u"] * is_unbuffered + ["-O"] * sys.flags.optimize
-
-
-def _pin_python(python: Path) -> str:
-    # The program itself is usually a link that leads out of its virtual environment.
-    environment = python.parent.parent
-    return str(environment.resolve() / python.relative_to(environment))
-
-
-def _pin_search_path(folders: list[str]) -> dict[str, str]:
-    return {"PYTHONPATH": os.pathsep.join(map(os.path.realpath, folders))}

@@ -33,7 +33,7 @@ from django.db.models import QuerySet
 
 from backwave_django.conf import get_config
 from backwave_django.logs import SafeLogger, warn_once
-from backwave_django.pumps.command_line import repeat_command_line
+from backwave_django.pumps.command_line import ReleaseCommand
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process import fork_safety
 from backwave_django.pumps.own_process.child import load_project, preload_store, run_and_exit
@@ -136,7 +136,7 @@ class _ForkServer:
     def __init__(self, requests: socket.socket, policy: _ForkPolicy) -> None:
         self._requests = requests
         self._policy = policy
-        self._command = repeat_command_line()
+        self._release = ReleaseCommand.of_runpumps()
         self._projects_sigchld_handler = signal.getsignal(signal.SIGCHLD)
         self._children: dict[int, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
@@ -190,8 +190,10 @@ class _ForkServer:
 
     def _start_interpreter(self, job_socket: socket.socket, *, trace: int) -> int:
         files = (job_socket.fileno(), trace)
+        command = self._release.build()
         child = subprocess.Popen(  # noqa: S603 - our own command line
-            [*self._command, ATTEMPT_OPTION, *map(str, files)],
+            [*command.words, ATTEMPT_OPTION, *map(str, files)],
+            env=command.environ,
             pass_fds=files,
             start_new_session=True,
         )

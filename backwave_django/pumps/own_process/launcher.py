@@ -6,7 +6,6 @@ needs a process, and asks that server for each process; see ``forkserver``.
 
 from __future__ import annotations
 
-import os
 import socket
 import subprocess
 import threading
@@ -17,7 +16,7 @@ from tempfile import TemporaryFile
 from typing import IO, Final
 
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps import command_line
+from backwave_django.pumps.command_line import ReleaseCommand
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.own_process.headroom import read_memory_headroom
 from backwave_django.pumps.own_process.process import JobProcess
@@ -48,10 +47,8 @@ class ProcessLauncher:
     """The connection to a node's fork server. Safe from any thread."""
 
     def __init__(self, *, started_by_runpumps: bool) -> None:
-        self._pin_command = (
-            command_line.pin_command_line
-            if started_by_runpumps
-            else command_line.pin_runpumps_of_web_process
+        self._read_command = (
+            ReleaseCommand.of_runpumps if started_by_runpumps else ReleaseCommand.of_web_process
         )
         self._lock = threading.Lock()
         self._is_closed = self._has_launched = False
@@ -61,14 +58,9 @@ class ProcessLauncher:
         self._fork_server: subprocess.Popen[bytes] | None = None
         self._request_socket: socket.socket | None = None
         # Read now, because a job may change the working directory, and a deploy may move a link.
-        self._command: command_line.PinnedCommand | None = None
+        self._command: ReleaseCommand | None = None
         with suppress(OSError, RuntimeError):  # The first job that needs a process logs it.
-            self._command = self._pin_command()
-
-    @property
-    def has_fork_server(self) -> bool:
-        """Whether another process has been started to load the project."""
-        return self._fork_server is not None
+            self._command = self._read_command()
 
     def launch(
         self,
@@ -160,13 +152,14 @@ class ProcessLauncher:
         return False
 
     def _start_fork_server(self) -> None:
-        command = self._command or self._pin_command()
+        release = self._command or self._read_command()
+        command = release.build()
         request_socket, server_socket = socket.socketpair()
         with server_socket:
             self._fork_server = subprocess.Popen(  # noqa: S603 - our own command line
                 [*command.words, "--skip-checks", FORKSERVER_OPTION, str(server_socket.fileno())],
-                env={**os.environ, **command.environ},
-                cwd=command.folder,
+                env=command.environ,
+                cwd=release.working_directory,
                 pass_fds=(server_socket.fileno(),),
                 process_group=0,
             )

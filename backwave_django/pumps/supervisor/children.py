@@ -16,7 +16,7 @@ from uuid import UUID
 
 from django.utils.autoreload import get_child_arguments
 
-from backwave_django.pumps.command_line import PinnedCommand, repeat_command_line
+from backwave_django.pumps.command_line import ReleaseCommand
 from backwave_django.pumps.node.terminal import is_in_background
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.supervisor.forking import ForkedProcess, ForkTemplate
@@ -45,7 +45,7 @@ class ChildProcess:
     every process, and a second signal would end the child immediately. The socket closes when the
     parent dies, and the child drains then too.
 
-    With a ``command``, the child loads the release that it names, and otherwise the newest one.
+    The child loads the given ``release`` of the project, or else the newest one.
 
     With ``shares_terminal``, the child keeps this process's group and standard input instead. It
     needs both to read from the terminal. If this process is in the background, it gets no input.
@@ -61,7 +61,7 @@ class ChildProcess:
         ended: Callable[[ChildProcess], object],
         is_busy: Callable[[ChildProcess], bool] = lambda _child: False,
         template: ForkTemplate | None = None,
-        command: PinnedCommand | None = None,
+        release: ReleaseCommand | None = None,
         shares_terminal: bool = False,
     ) -> None:
         self._socket, child_socket = socket.socketpair()
@@ -71,7 +71,7 @@ class ChildProcess:
                 self._process = WindowsProcess([*get_child_arguments(), CHILD_OPTION], child_socket)
             else:
                 self._process = _start_child_process(
-                    child_socket.fileno(), template, command, shares_terminal=shares_terminal
+                    child_socket.fileno(), template, release, shares_terminal=shares_terminal
                 )
         #: The exit code that the child announced. A job function can exit with any code, even one
         #: that means something to the parent, but it announces none.
@@ -185,16 +185,17 @@ class ChildProcess:
 def _start_child_process(
     descriptor: int,
     template: ForkTemplate | None,
-    command: PinnedCommand | None,
+    release: ReleaseCommand | None,
     *,
     shares_terminal: bool,
 ) -> ForkedProcess | subprocess.Popen[bytes]:
     if template is not None:
         with suppress(OSError):  # The template was killed, so load the project again.
             return template.fork(descriptor)
+    command = (release or ReleaseCommand.of_runpumps()).build()
     return subprocess.Popen(  # noqa: S603 - our own command line
-        [*(command.words if command else repeat_command_line()), CHILD_OPTION, str(descriptor)],
-        env=command and {**os.environ, **command.environ},
+        [*command.words, CHILD_OPTION, str(descriptor)],
+        env=command.environ,
         pass_fds=(descriptor,),
         # A terminal suspends a background group if a job's program, such as ffmpeg, uses it.
         stdin=None if shares_terminal and not is_in_background() else subprocess.DEVNULL,

@@ -21,7 +21,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import DATABASE_UNAVAILABLE_ERRORS, read_with_timeout
 from backwave_django.pumps.clock import Clock
-from backwave_django.pumps.command_line import PinnedCommand, pin_command_line
+from backwave_django.pumps.command_line import ReleaseCommand
 from backwave_django.pumps.node.restarts import RestartBackoff
 from backwave_django.pumps.node.shutdown import (
     EXIT_CHILDREN_KEEP_DYING,
@@ -113,9 +113,9 @@ class Supervisor:
     ) -> None:
         self._plan = plan
         self._template = template
-        self._command: PinnedCommand | None = None
+        self._release: ReleaseCommand | None = None
         with suppress(OSError, RuntimeError):  # With a template, the command may never be needed.
-            self._command = pin_command_line()
+            self._release = ReleaseCommand.of_runpumps()
         # After so long without a heartbeat, a child has lost all its leases anyway.
         lease_seconds = (group.lease_duration.total_seconds() for group in plan.groups)
         self._frozen_after_seconds = max(_MIN_SILENCE_BEFORE_KILL_SECONDS, *lease_seconds)
@@ -245,7 +245,7 @@ class Supervisor:
                 ended=self._report_exit_and_recover_jobs,
                 is_busy=self._try_renew_busy_child_leases,
                 template=self._template,
-                command=self._command,
+                release=self._release,
             )
         except OSError:
             logger.exception("could not start process %d", slot.number)
