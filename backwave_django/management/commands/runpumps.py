@@ -310,7 +310,7 @@ class Command(BaseCommand):
         plan = replace(plan, checks_alerts=not is_parent_supervisor)
         node = self._create_node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
-            watch_files(parent.report_file_changed, has_fork_server=node.has_fork_server)
+            watch_files(parent.report_file_changed)
             parent.report_pumps([pump.info.id for pump in node.pumps])
         parent.handle_parent_requests(
             drain=node.drain,

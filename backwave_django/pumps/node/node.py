@@ -248,10 +248,6 @@ class Node:
         """Return whether each group of processes can run a job. Safe from any thread."""
         return self._own_processes is None or self._own_processes.are_pools_ready
 
-    def has_fork_server(self) -> bool:
-        """Return whether the project is loaded in another process too. Safe from any thread."""
-        return self._own_processes is not None and self._own_processes.has_fork_server
-
     def end_when_idle(self) -> None:
         """Let each pump stop once it is idle, or has run its ``max_jobs``.
 

@@ -89,11 +89,6 @@ class OwnProcessRunner:
         self._pools_of_halted_pumps: list[ProcessPool] = []
 
     @property
-    def has_fork_server(self) -> bool:
-        """Whether the project has been loaded into another process."""
-        return self._launcher.has_fork_server
-
-    @property
     def are_pools_ready(self) -> bool:
         """Whether each pump in a group of processes can get a process for a job."""
         return all(each.is_ready for each in self.by_pump.values())

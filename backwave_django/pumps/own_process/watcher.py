@@ -19,9 +19,9 @@ from backwave_django.pumps.attempts.assignment import STILL_WAITING, Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.own_process.deaths import ProcessDeath
 from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET, RelayedEvidence
-from backwave_django.pumps.own_process.imports import files_imported_by_pools
 from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
 from backwave_django.pumps.own_process.protocol import decode_end_event
+from backwave_django.pumps.own_process.reloading import files_imported_by_pools, reloaded_files
 from backwave_django.pumps.own_process.stopping import ProcessStopper
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers
@@ -119,6 +119,7 @@ class AttemptWatcher:
             pump_id=assignment.pump_id,
             needs_permit=assignment.permit is not None,
             session_poolers=list(verified_session_poolers),
+            reloaded_files=dict(reloaded_files),
             journal_offset=JOURNAL_OFFSET,
             now=self._clock.now(),
             mark=self._clock.monotonic(),

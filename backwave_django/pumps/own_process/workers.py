@@ -32,11 +32,11 @@ from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import get_process_identity, memory_bytes
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import ProcessLog
-from backwave_django.pumps.own_process.imports import ImportTracker
 from backwave_django.pumps.own_process.memory_limit import lift_memory_limit_on_error, limit_memory
 from backwave_django.pumps.own_process.process import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.own_process.relay import AttemptLink, Relay
+from backwave_django.pumps.own_process.reloading import ImportTracker, reload_changed_files
 from backwave_django.pumps.plans import pump_info
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.progress import ProgressBuffer
@@ -179,6 +179,7 @@ class ProcessWorker:
             received_at=request["mark"],
         )
         verified_session_poolers.update(request.get("session_poolers", ()))
+        reload_changed_files(request.get("reloaded_files", {}))
         opentelemetry.attach_parent_span(request.get("span"))
         link = AttemptLink(
             self._channel, request, trace=self._trace, progress=self._progress, clock=self._clock

@@ -29,7 +29,7 @@ from backwave_django.pumps.node.shutdown import (
     exit_code_for_signal,
 )
 from backwave_django.pumps.node.terminal import restore_terminal_modes
-from backwave_django.pumps.own_process.imports import files_imported_by_pools
+from backwave_django.pumps.own_process.reloading import files_imported_by_pools, reloaded_files
 from backwave_django.pumps.pump.dead_pumps import recover_jobs_of_dead_process
 from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
 
@@ -66,7 +66,7 @@ def _iter_job_module_paths() -> Iterator[Path]:
             yield Path(app.path, name, "__init__.py")
 
 
-def watch_files(on_change: Callable[[str], None], *, has_fork_server: Callable[[], bool]) -> None:
+def watch_files(on_change: Callable[[str], None]) -> None:
     """Watch this process's files as ``runserver`` does.
 
     ``on_change`` is called with each changed file that needs a restart. The parent cannot watch
@@ -79,10 +79,10 @@ def watch_files(on_change: Callable[[str], None], *, has_fork_server: Callable[[
             return super().snapshot_files()
 
         def notify_file_changed(self, path: object) -> None:
-            # Django reloads templates and translations without a restart, but only in this process.
-            if has_fork_server() or not any(
-                is_handled for _, is_handled in file_changed.send(sender=self, file_path=path)
-            ):
+            # Django reloads templates and translations without a restart.
+            if any(is_handled for _, is_handled in file_changed.send(sender=self, file_path=path)):
+                reloaded_files[str(path)] += 1
+            else:
                 on_change(str(path))
 
     watcher = Watcher()

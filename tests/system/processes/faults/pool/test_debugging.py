@@ -60,8 +60,10 @@ def test_reload_shows_an_edited_template_to_the_pool(runner, runpumps, save, fin
     save(RENDERING)
     runpumps("--reload", POOL_TYPE="processes")
     assert render() == "old"
-    template.write_text("new")
-    runner.until(lambda: render() == "new")
+    for text in ("new", "newer"):
+        template.write_text(text)
+        runner.until(lambda text=text: render() == text)
+    assert Pump.objects.count() == 1  # As on threads, the worker has not restarted.
 
 
 def test_pdb_runs_jobs_in_the_workers_process(runpumps):
