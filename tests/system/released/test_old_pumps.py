@@ -124,7 +124,7 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, releas
     where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
     assert start(old, "-m", "django", "migrate").wait() == 0
     assert (where.wait(), where.log.startswith(str(old))) == (0, True)
-    is_needed_anyway = release in {PREVIOUS_RELEASE, "1.6.0"}  # A test below runs the latter.
+    is_needed_anyway = release in {PREVIOUS_RELEASE, "1.6.0", "1.7.0"}  # Tests below run those two.
     assert has_migrations_ahead() or is_needed_anyway, "this release can leave COMMITS"
 
     pump = start(old, "-m", "django", "runpumps")
@@ -253,12 +253,13 @@ class Installation:
 
     def __init__(self, runner, folder, *, versions):
         self._runner = runner
-        self._link = folder / "installed"
-        first, self._second = versions
+        # A worker would keep its version if the link were itself on the path, as a release's is.
+        self._link = folder / "backwave_django"
+        first, self._second = (version / "backwave_django" for version in versions)
         self._link.symlink_to(first)
         (folder / "sleeper.py").write_text(SLEEPER)
         self._environ = {
-            "PYTHONPATH": os.pathsep.join(map(str, (self._link, folder, HERE / "project"))),
+            "PYTHONPATH": os.pathsep.join(map(str, (folder, HERE / "project"))),
             "DJANGO_SETTINGS_MODULE": "sleeper",
             "PYTHONSAFEPATH": "1",
         }

@@ -26,7 +26,7 @@ def pids() -> set[int]:
     return set(Pump.objects.filter(stopped_at=None).values_list("pid", flat=True))
 
 
-def test_a_dead_child_is_replaced_and_its_jobs_are_recovered_at_once(runner, ledger):
+def test_a_dead_child_is_replaced_and_its_jobs_are_recovered_at_once(runner, ledger, is_on_pool):
     handle = jobs.kill_process.enqueue()
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -35,6 +35,8 @@ def test_a_dead_child_is_replaced_and_its_jobs_are_recovered_at_once(runner, led
     runner.until(lambda: ledger.of("finish"))
     runner.until(lambda: handle.refresh().state == "succeeded")
     runner.until(lambda: len(found := pids()) == 2 and found == set(children_of(parent.pid)))
+    if is_on_pool:  # The new child's first process starts after its pump.
+        runner.until(lambda: answer(port, "/readyz")[0] == 200)
     assert answer(port, "/readyz") == (200, "2 of 2 pumps are running\n")
     parent.terminate()
     assert parent.wait() == 0

@@ -26,7 +26,7 @@ WAYS_TO_STOP = pytest.mark.parametrize(
         pytest.param("--drain", False, marks=LONG),
         pytest.param("--once", False, marks=LONG),
         pytest.param("--max-jobs=1", False, marks=LONG),
-        pytest.param("--max-time=5", False, marks=LONG),
+        pytest.param("--max-time=15", False, marks=LONG),
     ],
 )
 
@@ -59,7 +59,7 @@ def wait_for_heartbeats_or_exit(*, seconds):
 def test_worker_exits_only_after_the_callback(runner, way, own_process):
     handle = jobs.gated_callback.enqueue(str(runner.gate))
     worker = start_and_stop_in_callback(runner, way, own_process=own_process)
-    wait_for_heartbeats_or_exit(seconds=6 if "--max-time" in way else 3)
+    wait_for_heartbeats_or_exit(seconds=16 if "--max-time" in way else 3)
     assert Pump.objects.get().stopped_at is None
     runner.open_gate()
     assert worker.wait() == 0
