@@ -211,7 +211,8 @@ class Transaction:
         if self._generation != self._node.generation:
             return
         if self._node.frozen:
-            self._deferred_callback = partial(callback, response)
+            # The end of another job that thaws first may end the process.
+            self._deferred_callback = partial(self._deliver_response, callback, response)
         else:
             callback(response)
 
