@@ -26,10 +26,12 @@ def test_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile(
     runner, ledger, assert_healthy
 ):
     process = runner.start_pump_and_wait()
+    field_jobs.noop.enqueue()  # The cuts must not last for as long as a pool takes to start.
+    until(partial(_started, ledger, 1))
     with RepeatingThread(lambda: kill_sessions(LISTENER_SESSIONS), every_seconds=0.05):
         # Nobody listens for longer than a moment: polls find everything.
         until(lambda: "lost the connection for wake-up notifications" in process.log)
-        for number in range(1, 4):
+        for number in range(2, 5):
             field_jobs.noop.enqueue()
             until(partial(_started, ledger, number))
     until(lambda: "listening for wake-up notifications again" in process.log, seconds=20)
