@@ -152,4 +152,4 @@ def test_new_processes_of_the_pool_do_not_repeat_the_warnings(site):
             site.wait_for("total 3", "greeted")
         finally:
             pumps.terminate()
-        assert pumps.communicate(timeout=60)[1].count("backwave.W041") == 1
+        assert pumps.communicate(timeout=60)[1].count("(backwave.W041)") == 1
