@@ -29,7 +29,7 @@ from backwave_django.store.report.history import INSERT_OUTCOME, MARK_JOB_ENDED,
 from backwave_django.store.report.observers import enqueue_observers_for_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import lock_by_ids_sql
+from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
 from backwave_django.store.sql.write_lock import yield_to_other_writers
 
 #: The scan for deleted parents starts here, because no ID is lower.
@@ -95,13 +95,23 @@ class _JobPastDeadlineRow(NamedTuple):
     fingerprint: str | None
 
 
-TRY_LOCK_JOBS_PAST_DEADLINE: Final = Statement(
-    """
+_JOBS_PAST_DEADLINE_SQL: Final = """
 SELECT j.id, j.run, j.spent, j.fingerprint FROM {job} j{index:backwave_job_deadline}
 WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL AND j.deadline <= %(now)s
-ORDER BY j.deadline, j.id LIMIT %(limit)s {skip_locked:j}
-""",
+ORDER BY j.deadline, j.id LIMIT %(limit)s
+"""
+TRY_LOCK_JOBS_PAST_DEADLINE: Final = Statement(
+    _JOBS_PAST_DEADLINE_SQL + "{skip_locked:j}",
     _JobPastDeadlineRow,
+    stepwise=chain_statements(
+        _JOBS_PAST_DEADLINE_SQL,
+        lock_by_ids_sql(
+            "job",
+            columns=", t.run, t.spent, t.fingerprint",
+            extra_condition="AND t.state = 'scheduled' AND t.deadline <= %(now)s",
+        ),
+        rows=_JobPastDeadlineRow,
+    ),
 )
 _MARK_JOBS_FAILED: Final = Statement(
     """

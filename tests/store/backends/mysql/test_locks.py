@@ -116,6 +116,19 @@ def test_two_claims_of_one_lane_each_get_a_batch(open_store):
     assert [job.job_id for job in (*mine, *theirs)] == [uid(number) for number in range(1, 41)]
 
 
+def test_sweep_does_not_block_the_claim_of_a_late_job_that_it_has_skipped(open_store):
+    """The sweep may be waiting for that claim, so the two would deadlock."""
+    claimer, sweeper = open_store(), open_store()
+    claimer.enqueue([new_job(number, deadline=T0 + HOUR) for number in (1, 2)])
+    lock = Statement("SELECT id FROM {job} WHERE id = %(job)s FOR UPDATE")
+    with claimer.executor.transaction():
+        claimer.executor.fetch(lock, {"job": uid(2)})  # The claim has begun.
+        with sweeper.executor.transaction():
+            assert sweeper.settle(limit=10, now=T0 + DAY).count == 1
+            claimer.claim(claim_request(), now=T0)
+    assert dict(Job.objects.values_list("pk", "state")) == {uid(1): "expired", uid(2): "leased"}
+
+
 def test_claim_at_the_end_of_its_lane_blocks_no_enqueue(open_store, monkeypatch):
     other = open_store()
     other.enqueue([new_job(1)])
