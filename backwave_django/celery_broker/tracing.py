@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from functools import partial, wraps
 from typing import Any, Final
 
-from celery import signals, states
+from celery import VERSION, chord, signals, states
 from celery.app import pop_current_task, push_current_task, trace
 from celery.exceptions import TaskPredicate
 from celery.worker.request import Request
@@ -246,6 +246,9 @@ def _defer_task_replacement(task: Any, on_replace: Callable[[Any], Any], signatu
         return on_replace(signature)
 
     def publish() -> None:
+        if VERSION < (5, 6) and isinstance(signature, chord):
+            # Celery would give this index to each member too, which would shuffle their results.
+            signature.body.set(group_index=signature.options.pop("group_index", None))
         push_current_task(task)  # The new messages name it as their parent.
         task.request_stack.push(request)
         try:
