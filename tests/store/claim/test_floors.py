@@ -36,6 +36,7 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
+from tests.support.store import production
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
 
@@ -90,6 +91,8 @@ def ids(jobs):
 
 @pytest.fixture
 def snapshot(transactional_db):
+    """Keep the dead rows of this test. Those of earlier tests go, or its reads would count them."""
+    production.truncate()
     other = connection.copy()
     other.cursor().execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_current_xact_id()")
     yield
