@@ -15,8 +15,8 @@ from datetime import datetime, timedelta
 from functools import partial, wraps
 from typing import Any, Final
 
-from celery import VERSION, chord, signals, states
-from celery.app import pop_current_task, push_current_task, trace
+from celery import signals, states
+from celery.app import trace
 from celery.exceptions import TaskPredicate
 from celery.worker.request import Request
 from django.db import Error as DatabaseError
@@ -36,11 +36,11 @@ from backwave_django.celery_broker.messages import (
     retry_headers_key,
     revocation_key,
 )
+from backwave_django.celery_broker.replacements import defer_replacement
 from backwave_django.celery_broker.results import patch_result_backend
 from backwave_django.celery_broker.task_attempts import (
     TaskAttempt,
     current_task_attempt,
-    get_running_attempt,
     task_ended_marker_key,
 )
 from backwave_django.celery_broker.time_limits import get_time_limits
@@ -165,7 +165,7 @@ class CeleryTaskRunner:
                 trace.setup_worker_optimizations(primary_celery_app(), HOSTNAME)
                 task.run = _wrap_task_function(task, task.run)
                 if self._trace is None:
-                    task.on_replace = partial(_defer_task_replacement, task, task.on_replace)
+                    task.on_replace = partial(defer_replacement, task, task.on_replace)
                     task.signature_from_request = partial(
                         _detect_changed_retry_headers, task.signature_from_request
                     )
@@ -236,33 +236,6 @@ def _call_and_exit_if_forked(call: Callable[[], Any]) -> Any:
         return call()
     finally:
         exit_if_forked(process)
-
-
-def _defer_task_replacement(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:
-    """Call ``on_replace``, but publish the task's replacement only at the end of the attempt."""
-    request = task.request
-    step = get_running_attempt(request.id)
-    if step is None or request.is_eager:
-        return on_replace(signature)
-
-    def publish() -> None:
-        if VERSION < (5, 6) and isinstance(signature, chord):
-            # Celery would give this index to each member too, which would shuffle their results.
-            signature.body.set(group_index=signature.options.pop("group_index", None))
-        push_current_task(task)  # The new messages name it as their parent.
-        task.request_stack.push(request)
-        try:
-            signature.apply_async()
-        finally:
-            task.request_stack.pop()
-            pop_current_task()
-
-    # ``on_replace`` publishes by calling ``delay``, which now only remembers ``publish``.
-    signature.delay = partial(step.replacements.append, publish)
-    try:
-        return on_replace(signature)
-    finally:
-        del signature.delay
 
 
 def _detect_changed_retry_headers(

@@ -7,6 +7,7 @@ from backwave_django.celery_broker import job_type, source
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import observers
 from backwave_django.jobs.schedules import schedules
+from backwave_django.testing import Harness
 from tests.support.celery.mill import work
 
 
@@ -70,3 +71,10 @@ def make_app(app):
     for each in made:
         each.close()
     _state._register_app(app)
+
+
+@pytest.fixture
+def harness(make_app, db):
+    """A harness for the tasks of an app from ``make_app``."""
+    with Harness(raises=False) as harness:
+        yield harness

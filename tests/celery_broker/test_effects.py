@@ -38,12 +38,6 @@ SHOWN_ELSEWHERE = {
 
 
 @pytest.fixture
-def harness(make_app, db):
-    with Harness(raises=False) as harness:
-        yield harness
-
-
-@pytest.fixture
 def pumps(make_app, transactional_db):
     """Return the block in which real pumps run, because the harness enforces no time limit."""
     return lambda: RunningNode(QUEUES=["default"])

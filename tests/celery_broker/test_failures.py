@@ -10,7 +10,6 @@ from kombu.exceptions import OperationalError
 
 from backwave_django.celery_broker import tracing
 from backwave_django.models import Job
-from backwave_django.testing import Harness
 from tests.celery_broker.test_effects import declare, fail, hang, note
 from tests.support.celery.mill.work import NOTES, Jam
 from tests.support.pumps.running import RunningNode
@@ -25,12 +24,6 @@ class Refusal(exceptions.Reject):
 
 class DeepJam(Jam):
     pass
-
-
-@pytest.fixture
-def harness(make_app, db):
-    with Harness(raises=False) as harness:
-        yield harness
 
 
 def errback(request, error, traceback):
