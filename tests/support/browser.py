@@ -85,6 +85,7 @@ class Browser:
     def open(self, url: str) -> None:
         """Open a URL, and wait until the page has loaded."""
         self.driver.get(url)
+        self.wait_for("true")  # On a busy machine, the driver may return while the page is loading.
 
     @stable_network()
     def click_and_wait(self, selector: str) -> None:
