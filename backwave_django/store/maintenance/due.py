@@ -11,6 +11,7 @@ from msgspec import Struct, field
 
 from backwave_django.store.claim.floors import are_reads_slow
 from backwave_django.store.claim.lease_census import LeaseQuery
+from backwave_django.store.maintenance.orphaned_jobs import IS_ORPHANED_SQL
 from backwave_django.store.sql.blocking import may_any_job_start_sql
 from backwave_django.store.sql.own_environment import environment_sql_parameters
 from backwave_django.store.sql.session import Session
@@ -69,8 +70,7 @@ _SELECT_PENDING_SWEEPS: Final = LeaseQuery(
     f"""
 SELECT EXISTS (SELECT 1 FROM {{leases}} l WHERE l.expires_at <= COALESCE({{instant:now}}, {{now}}))
     AS lapsed,
-  %(finds_orphans)s AND EXISTS (SELECT 1 FROM {{job}} j WHERE j.state = 'leased'
-    AND NOT EXISTS (SELECT 1 FROM {{lease}} l WHERE l.job_id = j.id)) AS orphaned,
+  %(finds_orphans)s AND EXISTS (SELECT 1 FROM {{job}} j WHERE {IS_ORPHANED_SQL}) AS orphaned,
   EXISTS (SELECT 1 FROM {{leases}} l
     WHERE (SELECT j.id FROM {{job}} j WHERE j.id = l.job_id) IS NULL) AS jobless,
   (SELECT max(p.shutdown_lock_server) FROM {{pump}} p) IS NOT NULL AS has_shutdown_locks,

@@ -69,7 +69,8 @@ def _build_update_skipping_locked(
     It skips the rows that the SELECT ``lock`` finds locked.
     """
     return Statement(
-        f"{update} {condition} AND id IN ({lock}){suffix}",
+        # IS TRUE keeps PostgreSQL from making this a join, which may repeat ``lock`` for each row.
+        f"{update} {condition} AND (id IN ({lock})) IS TRUE{suffix}",
         IdRow,
         stepwise=chain_statements(lock, update + " id {any:found}", rows=IdRow),
     )
@@ -168,12 +169,13 @@ def heartbeat(session: Session, beat: HeartbeatRequest, *, now: datetime) -> Hea
     for statement, rows in _iter_lease_updates(beat, lease_ids=renewed_ids, now=now):
         _store_texts(session.executor.execute_many, statement, rows)
     cancel_requests = {lease.id: lease.cancel_requested for lease in owned}
+    listed = set(beat.leases)
     return HeartbeatResult(
         renewals=tuple(
             _build_lease_renewal(lease, cancel_requests, renewed=renewed_ids)
             for lease in beat.leases
         ),
-        unlisted=tuple(lease for lease in cancel_requests if lease not in beat.leases),
+        unlisted=tuple(lease for lease in cancel_requests if lease not in listed),
         drain_requested=bool(signals.drain_requested),
         registered=signals.drain_requested is not None,
         clock=session.record_database_time(signals.clock),

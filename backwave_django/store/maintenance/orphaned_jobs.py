@@ -32,11 +32,15 @@ class _OrphanedJobRow(NamedTuple):
     spent: int
 
 
-_ORPHANED_JOBS_SQL: Final = """
-SELECT j.id, j.spent FROM {job} j{hint} WHERE j.state = 'leased'
-  AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
+#: Whether the job ``j`` is an orphan. With ``NOT EXISTS``, PostgreSQL would read all leases for
+#: each job if its statistics are from a time without any.
+IS_ORPHANED_SQL: Final = (
+    "j.state = 'leased' AND (SELECT l.job_id FROM {lease} l WHERE l.job_id = j.id) IS NULL"
+)
+_ORPHANED_JOBS_SQL: Final = f"""
+SELECT j.id, j.spent FROM {{job}} j{{hint}} WHERE {IS_ORPHANED_SQL}
 ORDER BY j.id LIMIT %(limit)s
-"""
+"""  # noqa: S608 - constants
 TRY_LOCK_ORPHANED_JOBS: Final = Statement(
     fill_sql(_ORPHANED_JOBS_SQL, hint="") + "{skip_locked:j}",
     _OrphanedJobRow,
@@ -60,13 +64,11 @@ class _InterruptedJobRow(NamedTuple):
 
 # Checked again under the lock: a claim may have committed meanwhile.
 _SELECT_STILL_ORPHANED_JOBS: Final = Statement(
-    """
+    f"""
 SELECT j.id, j.wire_name, j.at_most_once, COALESCE(j.interrupted, 0) AS interrupted,
   COALESCE(j.blamed, 0) AS blamed, j.deadline
-FROM {job} j{index:PRIMARY}
-WHERE j.id {any:jobs} AND j.state = 'leased'
-  AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
-""",
+FROM {{job}} j{{index:PRIMARY}} WHERE j.id {{any:jobs}} AND {IS_ORPHANED_SQL}
+""",  # noqa: S608 - constants
     _InterruptedJobRow,
 )
 _RELEASE_ORPHANED_JOB: Final = Statement(

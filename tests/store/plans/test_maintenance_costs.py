@@ -13,10 +13,10 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.models import Dependency, Job, Lease, SettleQueue
 from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.sql.statements import Statement
-from tests.support.builders import PUMP, T0
+from tests.support.builders import PUMP, T0, heartbeat_request
 from tests.support.databases import database_server
 from tests.support.factories import DependencyFactory, JobFactory, LeaseFactory
-from tests.support.store import maintenance_costs
+from tests.support.store import maintenance_costs, production
 
 pytestmark = pytest.mark.django_db(transaction=True)
 postgres = pytest.mark.database("postgresql")
@@ -106,6 +106,35 @@ def test_a_batch_of_expired_leases_does_not_read_the_whole_backlog(open_store):
     while store.expire_leases(limit=250, now=LATER).full:
         pass
     assert not Lease.objects.exists()
+
+
+@pytest.fixture
+def leases_after_idle_time():
+    """Many leases in tables that had pages but no rows when they were analysed."""
+    production.truncate()
+    LeaseFactory.create()
+    production.delete_all()
+    production.analyze()
+    jobs = Job.objects.bulk_create(JobFactory.build_batch(600, state="leased", run=1))
+    leases = [LeaseFactory.build(job=job, pump_id=PUMP, expires_at=LATER) for job in jobs]
+    return [lease.pk for lease in Lease.objects.bulk_create(leases)]
+
+
+@postgres
+@pytest.mark.cost("slow")
+@pytest.mark.parametrize("orphans", [0, 100])
+def test_sweep_does_not_read_all_leases_for_each_job(store, leases_after_idle_time, orphans):
+    Lease.objects.filter(pk__in=leases_after_idle_time[:orphans]).delete()
+    assert rows_read(store, lambda: store.expire_leases(limit=250, now=T0)) < 10 * 600
+    assert Job.objects.filter(state="leased").count() == 600 - orphans
+
+
+@postgres
+@pytest.mark.cost("slow")
+def test_heartbeat_does_not_read_all_leases_for_each_lease(store, leases_after_idle_time):
+    request = heartbeat_request(*leases_after_idle_time)
+    assert rows_read(store, lambda: store.heartbeat(request, now=T0)) < 10 * 600
+    assert not Lease.objects.filter(expires_at=LATER).exists()
 
 
 @pytest.mark.database("mysql")
