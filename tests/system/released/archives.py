@@ -24,6 +24,7 @@ COMMITS = {
     "1.6.0": "7d732f90f474d89dd37b8ba365caa9d04ae3961b",
     "1.7.0": "d24b6cd0f6bdab398b6167e4eca9add61ec6783f",
     "1.8.0": "478c8d802b5648a39868b3bc0d93c55623c58c2e",
+    "1.8.1": "18ba0956251cc034d2bb0a4482b99c1433559091",
 }
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
 CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
