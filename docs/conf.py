@@ -21,7 +21,6 @@ extensions = [
     "sphinx_copybutton",
     "sphinx_llms_txt",
     "objects",
-    "redirects",
     "sections",
 ]
 source_suffix = {".md": "markdown"}

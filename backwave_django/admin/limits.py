@@ -7,9 +7,7 @@ from datetime import datetime
 from typing import Any, Final, TypeAlias
 
 from django import forms
-from django.http import HttpRequest, HttpResponse
-from django.shortcuts import redirect
-from django.urls import URLPattern, path
+from django.http import HttpRequest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 from msgspec.structs import replace
@@ -27,7 +25,6 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.base.pages import ListOnlyAdmin, SinglePageListAdmin
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
-from backwave_django.compat.deprecation import warn
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
@@ -207,16 +204,6 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     row_actions = (SET_LIMIT_ACTION, LIFT_HOLD_ACTION)
     add_action = ADD_LIMIT_ACTION
     audit_target_kind = "limit_key"
-
-    def get_urls(self) -> list[URLPattern]:
-        """Return the URL patterns, with a redirect from the form's old URL."""
-        view = self.admin_site.admin_view(self._redirect_old_url)
-        return [path("set/", view, name="backwave_limit_set"), *super().get_urls()]
-
-    def _redirect_old_url(self, request: HttpRequest) -> HttpResponse:
-        warn("The admin's address limit/set/?key=KEY", "use limit/KEY/set/")
-        key = request.GET.get("key")
-        return redirect(self.url(SET_LIMIT_ACTION.name, key) if key else self.url("add"))
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context: all limits, or those that start with the search term."""

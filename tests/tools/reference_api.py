@@ -52,8 +52,6 @@ PAGES = {
 }
 #: Attributes of instances that only Backwave reads.
 HIDDEN = {"encoded_tags", "module"}
-#: Methods that were released by accident. They keep working, but nobody should begin to use them.
-UNLISTED = {"names_group", "new_step", "takes", "wait_from"}
 INTRODUCTION = "These names are in `backwave_django`. [Python API](../api.md) sets up the examples."
 WIDTH = 88
 
@@ -140,9 +138,7 @@ def _render_members(name: str, kind: type, backwave_bases: list[type]) -> Iterat
             *vars(base),
             *_final_instance_attributes(base),
         )
-        if not member.startswith("_")
-        and not INTERNAL.search(f".{member}")
-        and member not in UNLISTED
+        if not member.startswith("_") and not INTERNAL.search(f".{member}")
     }
     attributes, methods, declared = [], [], _attribute_annotations(kind)
     for member, value in members.items():

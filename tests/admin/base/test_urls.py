@@ -42,7 +42,6 @@ def statuses(client, address):
     }
 
 
-@pytest.mark.filterwarnings("ignore:The admin's address limit/set/")
 @pytest.mark.parametrize("model_admin", ADMINS, ids=lambda each: each.opts.model_name)
 @pytest.mark.cost("long")
 def test_any_key_in_any_address_is_answered(admin_client, rows, model_admin):

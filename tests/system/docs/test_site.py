@@ -9,15 +9,10 @@ import pytest
 
 from tests.support.browser import launch_browser
 from tests.support.paths import ROOT
-from tests.support.surface import CONTRADICTIONS
-from tests.tools.reference_api import UNLISTED
+from tests.system.released.record import run_keeper_module
 
 pytestmark = pytest.mark.cost("slow")
 
-SURFACE = (
-    set((ROOT / "tests/system/released/surface.txt").read_text().splitlines()) - CONTRADICTIONS
-)
-REDIRECTS = dict(re.findall(r"(?m)^(\w\S+) (\S+)$", (ROOT / "docs/redirects.txt").read_text()))
 FIRST_RESULTS = {
     "retry": "how-to/write/retries-and-timeouts.html",
     "worker": "how-to/operate/deploy.html",
@@ -40,33 +35,24 @@ def objects_of(site):
     return {name: (kind, address.replace("$", name)) for name, kind, address in found}
 
 
-def assert_lists_the_public_surface(site):
+def assert_lists_the_public_surface(site, folder):
+    run_keeper_module("surface", folder=folder)
     objects = objects_of(site)
     names = {
         line.replace("backwave", "backwave_django", 1)
-        for line in SURFACE
+        for line in (folder / "surface.txt").read_text().splitlines()
         if re.fullmatch(r"backwave\.[\w.]+", line)
     }
     # The members of enums and the fields of models are listed under their class.
     wanted = {name for name in names if not re.search(r"\.[A-Z_]+$|\.models\.\w+\.", name)}
     same = {f"backwave_django.tasks.{name}" for name in ("job_of", "job_options")}
     assert len(wanted) > 300
-    missing = wanted - same - set(objects)
-    assert {name for name in missing if name.rpartition(".")[2] not in UNLISTED} == set()
+    assert wanted - same - set(objects) == set()
     rows = re.findall(r"(?m)^\| `[A-Z_]+` \|", (ROOT / "docs/reference/settings.md").read_text())
     assert sum(kind == "std:setting" for kind, _ in objects.values()) == len(rows)
     for _, address in objects.values():
         page, _, anchor = address.partition("#")
         assert f'id="{anchor}"' in (site / page).read_text(), address
-
-
-def assert_keeps_released_links(site):
-    links = (ROOT / "tests/system/released/links.txt").read_text().split()
-    for link in {*links, *REDIRECTS}:
-        assert (site / f"{link.partition('#')[0]}.html").exists(), link
-        page, _, anchor = REDIRECTS.get(link, link).partition("#")
-        assert (ROOT / f"docs/{page}.md").exists(), link
-        assert not anchor or f'id="{anchor}"' in (site / f"{page}.html").read_text(), link
 
 
 def assert_llms_txt_leads_to_the_pages(site):
@@ -76,31 +62,14 @@ def assert_llms_txt_leads_to_the_pages(site):
     assert (site / links["Cheat sheet"]).read_text() == cheat_sheet
 
 
-def assert_follows_redirects(site, page):
-    def url_of(link):
-        name, mark, anchor = link.partition("#")
-        return f"{site.as_uri()}/{name}.html{mark}{anchor}"
-
-    for link in (
-        "explanation/shortcuts",
-        "explanation/throughput#large-tables",
-        "explanation/architecture#packages",
-        "reference/known-limitations#two-pgbouncers-that-are-not-peers-lose-cancellations",
-    ):
-        page.open(url_of(link))
-        page.wait_for(f"location.href == {url_of(REDIRECTS[link])!r}")
-
-
 def test_site_lists_each_public_name_and_its_search_finds_guides_first(tmp_path):
     site = tmp_path / "site"
     build = [sys.executable, "-m", "sphinx", "-qW", "--keep-going", ROOT / "docs", site]
     subprocess.run(build, check=True)
-    assert_lists_the_public_surface(site)
-    assert_keeps_released_links(site)
+    assert_lists_the_public_surface(site, tmp_path)
     assert_llms_txt_leads_to_the_pages(site)
     assert "until you run backwave_resume --all" in (site / "reference/commands.html").read_text()
     with launch_browser(tmp_path) as page:
-        assert_follows_redirects(site, page)
         page.open(f"{site.as_uri()}/index.html")
         captions = "[...document.querySelectorAll('.sidebar-tree .caption')]"
         assert page.run(f"{captions}.map(each => each.textContent)") == [

@@ -1,8 +1,8 @@
 """Record a release: ``python -m tests.system.released.record [NAME [FOLDER]]``.
 
 The code in FOLDER, or that of this checkout, stores jobs in every state. Its rows go to
-``data/NAME.json``, and its public surface is added to ``surface.txt``.
-Without a name, only the surface is added.
+``data/NAME.json``, and its public surface replaces ``surface.txt``.
+Without a name, the surface is only added to that file.
 The tables of MariaDB and MySQL are recorded if their servers are installed.
 """
 
@@ -19,9 +19,9 @@ from tempfile import TemporaryDirectory
 from testproject.devmysql import PROGRAMS, MySQLUnavailable, PrivateMySQL
 from testproject.devpostgres import PrivatePostgres
 from tests.support.paths import ROOT
+from tests.support.surface import SURFACE
 
 HERE = Path(__file__).resolve().parent
-SURFACE = HERE / "surface.txt"
 
 
 def run_keeper_module(module, *, folder, code=ROOT, url=None, **environ):
@@ -37,11 +37,12 @@ def run_keeper_module(module, *, folder, code=ROOT, url=None, **environ):
     subprocess.run([sys.executable, "-c", script], cwd=folder, env=environ, check=True)
 
 
-def record_surface(code):
+def record_surface(code, *, is_release):
     with TemporaryDirectory() as folder:
         run_keeper_module("surface", folder=folder, code=code)
         lines = {*Path(folder, "surface.txt").read_text().splitlines()}
-    lines |= {*SURFACE.read_text().splitlines()}
+    if not is_release:
+        lines |= {*SURFACE.read_text().splitlines()}
     SURFACE.write_text("".join(f"{line}\n" for line in sorted(lines)))
 
 
@@ -75,6 +76,6 @@ def _one_row_in_each_line(data):
 
 if __name__ == "__main__":
     code = Path(sys.argv[2]).resolve() if sys.argv[2:] else ROOT
-    record_surface(code)
+    record_surface(code, is_release=bool(sys.argv[1:]))
     if sys.argv[1:]:
         record_data(sys.argv[1], code)

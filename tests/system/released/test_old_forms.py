@@ -221,15 +221,6 @@ def test_wait_takes_its_old_keyword():
         job()
 
 
-def test_old_address_of_the_limit_form_leads_to_the_form(admin_client):
-    with pytest.deprecated_call(match="limit/KEY/set/"):
-        page = admin_client.get(reverse("admin:backwave_limit_set"), {"key": "a/b:7"}, follow=True)
-    assert (page.status_code, page.request["PATH_INFO"]) == (
-        200,
-        "/admin/backwave/limit/a_2Fb_3A7/set/",
-    )
-
-
 def test_old_attributes_and_operations():
     limit = backwave.Limit("released", 1)
     by = {"actor": backwave.Actor(name="maria", reason="quota"), "now": timezone.now()}

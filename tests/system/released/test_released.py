@@ -1,4 +1,4 @@
-"""What each release has offered is still there, and what it has stored opens whole."""
+"""What a release has offered goes only with a note, and what it has stored opens whole."""
 
 import re
 
@@ -7,32 +7,44 @@ from django.db import connection
 
 from testproject.devmysql import GivenMySQL
 from tests.support.paths import ROOT
-from tests.support.surface import CONTRADICTIONS
+from tests.support.surface import CHANGELOG, SURFACE, find_lost_names, is_named
 from tests.system.released.archives import last_release
-from tests.system.released.record import HERE, SURFACE, run_keeper_module
+from tests.system.released.record import HERE, run_keeper_module
 
 RELEASES = sorted(path.stem for path in (HERE / "data").glob("*.json"))
 BEFORE_MYSQL = ("956c0f3", "ffc2410")
 FIRST_RELEASE, FIRST_ON_MYSQL = "956c0f3", "341cac7"
 
 
-def is_kept(line, now):
-    """A call may come to require fewer arguments, and each other line has to stay."""
-    name, _, count = line.partition(" requires ")
-    if not count:
-        return line in now
-    return any(f"{name} requires {fewer}" in now for fewer in range(int(count) + 1))
-
-
 @pytest.mark.database("sqlite")
-def test_public_surface_has_lost_nothing_and_is_recorded(tmp_path):
+def test_public_surface_is_recorded_and_the_changelog_names_what_it_has_lost(tmp_path):
     run_keeper_module("surface", folder=tmp_path)
     now = set((tmp_path / "surface.txt").read_text().splitlines())
     released = set(SURFACE.read_text().splitlines())
-    assert {line for line in released if not is_kept(line, now)} == CONTRADICTIONS
+    changelog = CHANGELOG.read_text()
+    unnamed = {name for name in find_lost_names(released, now) if not is_named(name, changelog)}
+    assert unnamed == set(), 'keep these, or name them in backticks under "To upgrade"'
     assert now - released == set(), (
         "main counts as released: run python -m tests.system.released.record"
     )
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("backwave.Job.cls", "cls"),
+        ("backwave.old.Task.delay takes args=", "old"),
+        ("backwave.Job.wait takes timeout=", "timeout="),
+        ("backwave.Job.wait takes argument 2", "wait"),
+        ("backwave.Job.wait requires 0", "wait"),
+        ("command runpumps --check", "--check"),
+    ],
+)
+def test_lost_line_needs_its_whole_name_in_the_newest_section(line, name):
+    now = {"backwave.Job.wait", "backwave.Job.wait requires 1", "command runpumps"}
+    assert find_lost_names({line, *now}, now) == {name}
+    assert is_named(name, f"\n## Unreleased\nRemove `{name}`.")
+    assert not is_named(name, f"\n## Unreleased\n{name} `x{name}`\n## 1.0\n`{name}`")
 
 
 def marks_on_servers(release, *, oldest):

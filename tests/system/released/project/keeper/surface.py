@@ -47,7 +47,8 @@ INTERNAL = re.compile(
     r"\.(invoke|ainvoke|decode|encode|encode_output|new_job|parameters|signals|leased|close_services|key_of|covers"
     r"|collected_tags|position_from|listener|set_enqueued|standing_for|by_key|from_shorthand|formatted_values|values|numbers|task_class"
     r"|configure|apply_settings|in_code|set_by|option"
-    r"|caller|check_schedulable|schedule_spec|one_off_option|place|calls|set_record|is_by_job_type)$"
+    r"|caller|check_schedulable|schedule_spec|one_off_option|place|calls|set_record|is_by_job_type"
+    r"|names_group|new_step|takes|wait_from)$"
 )
 
 
@@ -118,16 +119,6 @@ def python_names():
     yield from (f"job option {name}" for name in job_options())
 
 
-def operations():
-    module = import_module("backwave_django.operations")
-    old_forms = [name for name in vars(module) if name.startswith(("limit_", "rate_"))]
-    # In earlier releases, this is one module without a list of its names.
-    listed = [name for name in vars(module).get("__all__", ()) if name.islower()]
-    for name in listed or (*defined_in(module), *old_forms):
-        if not name.endswith("_input"):  # Only mail used these.
-            yield from describe(f"operations.{name}", getattr(module, name))
-
-
 def job_options():
     if find_spec(DECLARE) and find_spec(f"{DECLARE}.options"):
         return list(import_module(f"{DECLARE}.options").OPTIONS)
@@ -177,6 +168,6 @@ def settings():
 def main():
     models = apps.get_app_config("backwave").get_models()
     permissions = [code for model in models for code, _ in _get_all_permissions(model._meta)]
-    lines = [*python_names(), *operations(), *commands(), *routes(), *settings()]
+    lines = [*python_names(), *commands(), *routes(), *settings()]
     lines += [f"permission {code}" for code in permissions]
     Path("surface.txt").write_text("".join(f"{line}\n" for line in sorted(set(lines))))
