@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import BooleanField, Case, OuterRef, Q, Subquery, When
+from django.db.models import BooleanField, Case, OuterRef, Q, Subquery, Value, When
 from django.db.models.expressions import RawSQL
 
 from backwave_django.conf import get_config
@@ -202,7 +202,9 @@ def read_failure_groups(
     return sorted(rows, key=lambda row: (-row.total.number, row.wire_name, row.key))
 
 
-def _at_most_once_expression(counts_by_group: Mapping[int, Sequence[_HourlyFailureCounts]]) -> Case:
+def _at_most_once_expression(
+    counts_by_group: Mapping[int, Sequence[_HourlyFailureCounts]],
+) -> Case | Value:
     """Return an expression for whether a failure's first or last dead letter has ``at_most_once``.
 
     The option belongs to the job type, so these two also show if a deploy has added or removed it.
@@ -213,6 +215,9 @@ def _at_most_once_expression(counts_by_group: Mapping[int, Sequence[_HourlyFailu
         for group, hours in counts_by_group.items()
         if any(counts.dead > counts.quarantined for counts in hours)
     ]
+    if not groups_with_dead_letters:
+        # Django 6 would reduce the ``Case`` to a cast to ``bool``, which MySQL and MariaDB lack.
+        return Value(value=False)
     dead_letters = Job.objects.filter(
         # SQLite needs the partial index's condition word for word.
         RawSQL(f"state IN {tuple(FAILING_STATES)}", (), BooleanField()),  # noqa: S611 - constants
