@@ -322,14 +322,19 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
             with suppress(connection.Database.Error):
                 connection.connection.query(_RESTORE_TIMEOUTS_SQL)
 
+    # Inside a test's transaction, the end of the block commits nothing, and runs no callback.
+    commits = not connection.in_atomic_block
     try:
         with atomic_preserving_exception(connection.alias, durable=durable):
-            connection.on_commit(restore_timeouts)
+            if commits:
+                connection.on_commit(restore_timeouts)  # It must precede the job's own callbacks.
             with _raise_if_transaction_ends(connection):
                 yield
     except BaseException:
         restore_timeouts()
         raise
+    if not commits:
+        restore_timeouts()
 
 
 @contextmanager
