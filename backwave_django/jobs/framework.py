@@ -76,6 +76,7 @@ class TaskFrameworkModules:
     """The modules of one task framework: either ``django.tasks`` or its backport."""
 
     def __init__(self, package: str) -> None:
+        self.task_backends = import_module(package).task_backends
         self.base = import_module(f"{package}.base")
         self.backends = import_module(f"{package}.backends.base")
         self.exceptions = import_module(f"{package}.exceptions")

@@ -130,6 +130,7 @@ class BackwaveBackend(BaseTaskBackend):
     supports_async_task = True
     supports_get_result = True
     supports_priority = True
+    _stores_jobs = True
     _queues: set[str] | None
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:

@@ -25,6 +25,7 @@ from backwave_django.jobs.payload.codec import decode_call_as_passed, encode_out
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tasks.results import (
     build_attempt_result,
+    copy_unvalidated,
     failure_to_task_error,
     json_round_trip,
     mark_result_finished,
@@ -69,7 +70,7 @@ class DjangoTaskJobType(JobType[P, R]):
         # ``on_start`` sets ``ctx.task_result``, but it does not run for a function that is called
         # directly.
         result = ctx.task_result or build_attempt_result(
-            self.task, ctx, args, kwargs, at=ctx.due_at
+            _with_our_backend(self.task), ctx, args, kwargs, at=ctx.due_at
         )
         context: TaskContext[..., Any] = framework_of_task(self.task).base.TaskContext(
             task_result=result
@@ -113,13 +114,23 @@ class TaskSignalSender:
     def _build_running_result(self, ctx: JobContext, *, at: datetime) -> TaskResult[..., Any]:
         # The lease knows all about a first attempt. Only a task that looks at its context can see
         # what came of earlier ones, so others need no connection to the database.
-        if self._task.takes_context and ctx.leased.run > 1:
+        task = _with_our_backend(self._task)
+        if task.takes_context and ctx.leased.run > 1:
             history = ports.get_ports().monitor.read_history(ctx.job_id)
             if history is not None:
-                return result_from_history(self._task, history, backend=self._task.backend)
-        return build_attempt_result(
-            self._task, ctx, *decode_call_as_passed(ctx.leased.payload), at=at
-        )
+                return result_from_history(task, history, backend=task.backend)
+        return build_attempt_result(task, ctx, *decode_call_as_passed(ctx.leased.payload), at=at)
 
     def _send_signal(self, signal: Signal, result: TaskResult[..., Any]) -> None:
-        signal.send_robust(type(self._task.get_backend()), task_result=result)
+        signal.send_robust(type(result.task.get_backend()), task_result=result)
+
+
+def _with_our_backend(task: Task[P, R]) -> Task[P, R]:
+    """Return ``task`` with an alias of our backend, although it may be declared for another one.
+
+    A job doesn't store the alias that ``using()`` chose, but all of our aliases share their jobs.
+    """
+    backends = framework_of_task(task).task_backends
+    declared_first = sorted(backends, key=lambda alias: alias != task.backend)
+    ours = (alias for alias in declared_first if hasattr(backends[alias], "_stores_jobs"))
+    return copy_unvalidated(task, backend=next(ours, task.backend))

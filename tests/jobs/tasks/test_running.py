@@ -6,12 +6,13 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.auth import get_user_model
 
+import backwave_django as backwave
 from backwave_django.core.errors import UnserializableValue
 from backwave_django.jobs.framework import TaskResultStatus
 from backwave_django.models import Outcome
 from tests.jobs.tasks.conftest import run_with_a_pump
 from tests.support.tasks import declared
-from tests.support.tasks.framework import LOGGER
+from tests.support.tasks.framework import LOGGER, task, task_finished
 
 READY, FAILED, SUCCESSFUL = (
     TaskResultStatus.READY,
@@ -139,3 +140,35 @@ def test_a_keyboard_interrupt_in_a_pump_is_a_failure_like_any_other():
     result = finished(run_with_a_pump, declared.fails.enqueue("interrupt"))
     assert result.status == FAILED
     assert [error.exception_class for error in result.errors] == [KeyboardInterrupt]
+
+
+@task(takes_context=True)
+@backwave.job_options(retry=declared.TWICE)
+def names_its_backend(context):
+    result = context.task_result
+    result.refresh()
+    if context.attempt == 1:
+        raise declared.Refused(f"{result.backend} {result.task.backend}")
+    return [result.backend, result.task.backend]
+
+
+def test_a_task_that_is_declared_for_another_backend_has_results_of_ours(run, settings):
+    settings.TASKS = {
+        "default": {"BACKEND": f"{LOGGER}.backends.immediate.ImmediateBackend"},
+        "jobs": {"BACKEND": "backwave_django.tasks.BackwaveBackend"},
+    }
+    heard = []
+
+    def hear(sender, task_result, **_):
+        heard.append((sender.__name__, task_result.backend))
+
+    result = names_its_backend.using(backend="jobs").enqueue()
+    task_finished.connect(hear)
+    try:
+        run()
+    finally:
+        task_finished.disconnect(hear)
+    result.refresh()
+    assert "Refused: jobs jobs" in result.errors[0].traceback
+    assert result.return_value == ["jobs", "jobs"]
+    assert heard == [("BackwaveBackend", "jobs")]
