@@ -21,10 +21,7 @@ from steps import LOGS, folder_of  # noqa: E402
 
 LOCK = ROOT / ".ci" / "lock.txt"
 PROJECT = nox.project.load_toml(ROOT / "pyproject.toml")["project"]
-PYTHONS, DJANGOS = (
-    re.findall(rf"{name} :: (\d+\.\d+)", "\n".join(PROJECT["classifiers"]))
-    for name in ("Python", "Django")
-)
+PYTHONS = re.findall(r"Python :: (\d+\.\d+)", "\n".join(PROJECT["classifiers"]))
 #: The newest Python of CI's steps. Raise it once the matrix has passed on a later one.
 NEWEST = "3.14"
 OLDEST = PYTHONS[0]
@@ -52,18 +49,30 @@ CLUSTERS = {
     },
     "mariadb": {"haproxy": "haproxy", "galera": "galera-4"},
 }
-ON_EACH_DATABASE = [
-    nox.param(OLDEST if name == "mariadb" else NEWEST, name, id=name)
-    for name in ("sqlite", "postgresql", "mariadb")
+ON_EACH_DATABASE = [nox.param(name, id=name) for name in ("sqlite", "postgresql", "mariadb")]
+#: Each database meets the oldest and the newest Django, and each Python is used at least once.
+#: The last column is a server from conda-forge. CI has PostgreSQL 14 and 18, and 17 is used below.
+SETUPS = [
+    ("sqlite", "5.2", "3.14", None),
+    ("sqlite", "6.0", "3.12", None),
+    ("sqlite", "6.1", "3.15", None),
+    ("postgresql", "5.2", "3.12", "postgresql=16"),
+    ("postgresql", "6.1", "3.13", "postgresql=15"),
+    ("mariadb", "5.2", "3.11", None),
+    ("mariadb", "6.1", "3.14", None),
+    ("mysql", "5.2", "3.13", "mysql-server=8.4"),
+    ("mysql", "6.1", "3.12", "mysql-server=8.4"),
 ]
 CORES = os.cpu_count() or 2
 STORE = ("tests/system/conformance", "tests/store")
-#: What is tried before its release, each with the packages that leave the lock file for that.
+CELERY_POOLS = "tests/system/processes/features/test_celery_pools.py"
+#: What is tried before its release: the packages that leave the lock file, and the tests to run.
+#: Without paths, that is the everyday tier.
 PRERELEASES = {
-    "python": (),
-    "django": ("Django", "asgiref"),
-    "celery": ("celery", "kombu", "billiard", "amqp", "vine"),
-    "pydantic": ("pydantic",),
+    "python": ((), ()),
+    "django": (("Django", "asgiref"), ()),
+    "celery": (("celery", "kombu", "billiard", "amqp", "vine"), ("tests/celery_broker",)),
+    "pydantic": (("pydantic",), ("tests/jobs/typed_values",)),
 }
 
 nox.options.default_venv_backend = "uv"
@@ -78,15 +87,25 @@ def install(session: nox.Session, *requirements: str, extras: str = "dev") -> No
     session.install("-c", str(lock), "-e", f".[{extras}]", "pip", *requirements)
 
 
-def install_with_programs(session: nox.Session, *, has_mysql: bool) -> None:
-    """Install the project, and the programs that its tests need."""
+def install_with_programs(session: nox.Session, *requirements: str, database: str) -> None:
+    """Install the project, and the programs that its tests need on ``database``."""
+    has_mysql = database in {"mariadb", "mysql"}
     machine.install_from_debian(PROGRAMS | (MARIADB if has_mysql else {}))
-    install(session, extras="dev,mysql" if has_mysql else "dev")
+    install(session, *requirements, extras="dev,mysql" if has_mysql else "dev")
 
 
 def use_conda(session: nox.Session, *packages: str) -> Path:
     """Return the folder with the programs of these packages, or skip the step."""
     return machine.from_conda(*packages) or session.skip("micromamba is not installed")
+
+
+def use_server(session: nox.Session, package: str) -> None:
+    """Make the tests start their private server from this package of conda-forge."""
+    programs = str(use_conda(session, package))
+    if package.startswith("postgresql"):
+        session.env["POSTGRES_BIN"] = programs
+    else:
+        session.env["PATH"] = os.pathsep.join([session.bin, programs, machine.PATH])
 
 
 def report_options(session: nox.Session, part: str = "tests") -> list[str]:
@@ -193,17 +212,17 @@ def readme(session: nox.Session) -> None:
         session.error(f"{sorted(unlocked)} are not in .ci/lock.txt; run .ci/lock")
 
 
-@nox.session(tags=["ci"])
-@nox.parametrize("python,database", ON_EACH_DATABASE)
+@nox.session(python=NEWEST, tags=["ci"])
+@nox.parametrize("database", ON_EACH_DATABASE)
 def ci(session: nox.Session, database: str) -> None:
     """Run the ci tier on one database."""
-    install_with_programs(session, has_mysql=database == "mariadb")
+    install_with_programs(session, database=database)
     run = run_process_tests if database == "postgresql" else run_tests
     run(session, "--tier=ci", f"--database={database}")
 
 
-@nox.session(tags=["long"])
-@nox.parametrize("python,database", ON_EACH_DATABASE)
+@nox.session(python=NEWEST, tags=["long"])
+@nox.parametrize("database", ON_EACH_DATABASE)
 def long(session: nox.Session, database: str) -> None:
     """Run the long tier on one database."""
     machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"} | CLUSTERS.get(database, {}))
@@ -249,35 +268,31 @@ def celery(session: nox.Session, version: str) -> None:
     """Test the broker, and a few real workers, with an older Celery than the lock file's."""
     install(session, f"celery=={version}.*", f"kombu=={version}.*", extras="test")
     run_tests(session, "--database=sqlite", "--quick", "tests/celery_broker", part="quick")
-    run_tests(session, "--database=sqlite", "tests/system/processes/features/test_celery_pools.py")
-
-
-@nox.session(tags=["matrix"])
-@nox.parametrize("python,database", ON_EACH_DATABASE)
-def repeats(session: nox.Session, database: str) -> None:
-    """Run the tests that no other tier runs on this database."""
-    machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"})
-    install_with_programs(session, has_mysql=True)
-    run_tests(session, "--tier=matrix", f"--database={database}")
+    run_tests(session, "--database=sqlite", CELERY_POOLS)
 
 
 @nox.session(tags=["matrix"])
 @nox.parametrize(
-    "python,django",
-    # Django 6 needs Python 3.12, and Python 3.15 needs Django 6.1.
-    [
-        nox.param(python, each, id=f"{python}-{each}")
-        for python in PYTHONS
-        for each in DJANGOS
-        if (python, each[0]) != ("3.11", "6")
-        and (python, each) not in {("3.15", "5.2"), ("3.15", "6.0")}
-    ],
+    "database,django,python,server",
+    [nox.param(*setup, id=f"{setup[0]}-{setup[1]}") for setup in SETUPS],
 )
-def versions(session: nox.Session, django: str) -> None:
-    """Run the everyday and ci tiers with one Python and one Django."""
-    machine.install_from_debian(PROGRAMS)
-    install(session, f"Django=={django}.*")
-    run_on_bundled_databases(session, "--tier=everyday", "--tier=ci")
+def quick(session: nox.Session, database: str, django: str, server: str | None) -> None:
+    """Run all quick tests on one database with one Django."""
+    if server:
+        use_server(session, server)
+    install_with_programs(session, f"Django=={django}.*", database=database)
+    run_tests(session, f"--database={database}", "--quick", "tests")
+
+
+@nox.session(tags=["matrix"])
+@nox.parametrize(
+    "python,database",
+    [nox.param(OLDEST, "sqlite", id="sqlite"), nox.param(NEWEST, "mariadb", id="mariadb")],
+)
+def slow(session: nox.Session, database: str) -> None:
+    """Run all slow tests, most of which CI runs only on PostgreSQL with the newest Django."""
+    install_with_programs(session, database=database)
+    run_process_tests(session, f"--database={database}", "--slow", "tests")
 
 
 @nox.session(tags=["matrix"])
@@ -285,17 +300,18 @@ def versions(session: nox.Session, django: str) -> None:
     "python,of", [nox.param(NEXT if of == "python" else NEWEST, of, id=of) for of in PRERELEASES]
 )
 def prereleases(session: nox.Session, of: str) -> None:
-    """Run the everyday tier with the next Python, or the newest prerelease of a library."""
+    """Run quick tests with the next Python, or the newest prerelease of a library."""
+    packages, paths = PRERELEASES[of]
     # A bound that is itself a prerelease admits prereleases. As an override, it also lifts the
     # upper bounds that we and our other dependencies declare.
-    requirements = [f"{name}>=0a0" for name in PRERELEASES[of]]
+    requirements = [f"{name}>=0a0" for name in packages]
     overrides = Path(session.virtualenv.location) / "overrides.txt"
     overrides.write_text("\n".join(requirements))
     session.env["UV_OVERRIDE"] = str(overrides)
     install(session, *requirements, extras="test")
     session.run("python", "--version")
     session.run("python", "-m", "pip", "freeze")
-    run_on_bundled_databases(session)
+    run_tests(session, "--database=sqlite", "--quick", *paths)
 
 
 @nox.session(python=NEWEST, tags=["matrix"])
@@ -314,29 +330,29 @@ def lower_bounds(session: nox.Session) -> None:
 
 
 @nox.session(python=OLDEST, tags=["matrix"])
-@nox.parametrize("version", ["14", "15", "16", "17"])
-def postgresql(session: nox.Session, version: str) -> None:
-    """Test the store on an older PostgreSQL."""
-    session.env["POSTGRES_BIN"] = str(use_conda(session, f"postgresql={version}"))
+def oldest_postgresql(session: nox.Session) -> None:
+    """Run the tests of the store that CI leaves out on PostgreSQL 14, such as those of plans."""
+    use_server(session, "postgresql=14")
     install(session, extras="test")
-    run_tests(session, "--database=postgresql", *STORE)
+    run_tests(session, "--database=postgresql", "--slow", *STORE, part="slow")
+    run_tests(session, "--database=postgresql", "--quick", "tests/store/plans", part="plans")
 
 
-@nox.session(python=OLDEST, tags=["matrix"])
+@nox.session(python=NEWEST, tags=["matrix"])
 def mysql(session: nox.Session) -> None:
-    """Run the ci tier on MySQL 8.4."""
-    programs = use_conda(session, "mysql-server=8.4")
-    install_with_programs(session, has_mysql=True)
-    session.env["PATH"] = os.pathsep.join([session.bin, str(programs), machine.PATH])
-    run_tests(session, "--tier=ci", "--database=mysql")
+    """Run the slow tests of CI's MariaDB step, and real Celery workers, on MySQL 8.4."""
+    use_server(session, "mysql-server=8.4")
+    install_with_programs(session, database="mysql")
+    run_tests(session, "--database=mysql", "--slow", "--tier=ci", part="slow")
+    run_tests(session, "--database=mysql", CELERY_POOLS, part="celery")
 
 
-@nox.session(python=OLDEST, tags=["matrix"])
+@nox.session(python=NEWEST, tags=["matrix"])
 def current_mariadb(session: nox.Session) -> None:
     """Run the ci tier on MariaDB 11.8."""
     if os.geteuid() != 0:
         session.skip("this needs root")
-    install_with_programs(session, has_mysql=True)
+    install_with_programs(session, database="mariadb")
     with machine.mariadb_of_debian_13() as session.env["DATABASE_URL"]:
         run_tests(session, "--tier=ci", "--database=mariadb")
 

@@ -1,7 +1,8 @@
 """The rule that gives each test one tier on each database.
 
 A test has one *first run*, whose tier follows from its ``cost`` mark. Its runs on other databases
-are *repeats*, which belong to the matrix unless they are likely to find something new.
+are *repeats*, which are in the tier ``extra`` unless they are likely to find something new. No step
+runs that tier as such: the matrix chooses tests by their cost, with ``--quick`` and ``--slow``.
 
 ================  =============  ======================================
 Cost              First run on   Tier of that run
@@ -82,7 +83,7 @@ class Tier(StrEnum):
     EVERYDAY = "everyday"
     CI = "ci"
     LONG = "long"
-    MATRIX = "matrix"
+    EXTRA = "extra"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -92,7 +93,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=[*map(str, Tier), "all"],
         help="run this tier (default: everyday, or all named tests that are not long)",
     )
-    parser.addoption("--quick", action="store_true", help="of the named tests, skip slow ones too")
+    parser.addoption("--quick", action="store_true", help="of these tests, run only quick ones")
+    parser.addoption("--slow", action="store_true", help="of these tests, run only slow ones")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -111,10 +113,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tiers, chosen, others = _chosen_tiers(config), [], []
-    too_costly = {"slow", "long"} if config.option.quick else {"long"}
     for item in items:
-        tier = tier_of(item, connection.vendor)
-        is_wanted = (tier in tiers or "all" in tiers) if tiers else not too_costly & _costs_of(item)
+        tier, cost = tier_of(item, connection.vendor), _cost_of(item)
+        is_wanted = (tier in tiers or "all" in tiers) if tiers else cost != "long"
+        if config.option.quick or config.option.slow:
+            is_wanted &= cost == ("quick" if config.option.quick else "slow")
         (chosen if tier and is_wanted else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = chosen
@@ -127,30 +130,31 @@ def _chosen_tiers(config: pytest.Config) -> list[str]:
 
 def tier_of(item: pytest.Item, vendor: str) -> Tier | None:
     """Return the tier of a test on a database, or ``None`` if it does not run there."""
-    vendors, costs, is_in = _vendors_of(item), _costs_of(item), item.nodeid.startswith
+    vendors, cost, is_in = _vendors_of(item), _cost_of(item), item.nodeid.startswith
     if vendor not in vendors:
         return None
     if item.get_closest_marker("on_pool"):
         is_wanted = vendor == "postgresql" and not item.get_closest_marker("not_on_pool")
         return Tier.LONG if is_wanted else None
     is_on_each = any(mark.kwargs.get("each") for mark in item.iter_markers("database"))
-    first = "sqlite" if "sqlite" in vendors and not costs else min(vendors, key=VENDORS.index)
+    first = "sqlite" if "sqlite" in vendors and cost == "quick" else min(vendors, key=VENDORS.index)
     is_needed_for_sql = vendor == "postgresql" and (is_in(ABOUT_SQL) or vendors != VENDORS)
     if not (vendor == first or is_on_each or is_needed_for_sql):
-        return Tier.LONG if vendors != VENDORS or is_in(ABOUT_RECOVERY) else Tier.MATRIX
-    if costs:
-        return Tier.LONG if "long" in costs else Tier.CI
+        return Tier.LONG if vendors != VENDORS or is_in(ABOUT_RECOVERY) else Tier.EXTRA
+    if cost != "quick":
+        return Tier.LONG if cost == "long" else Tier.CI
     is_everyday = is_in(EVERYDAY[vendor]) and not is_in(NOT_EVERYDAY)
     if is_everyday and (vendor == "sqlite" or is_on_each):
         return Tier.EVERYDAY
     is_repeated_anyway = vendor == "postgresql" and vendor != first and is_in(IN_OLDEST)
-    return Tier.MATRIX if is_repeated_anyway else Tier.CI
+    return Tier.EXTRA if is_repeated_anyway else Tier.CI
 
 
-def _costs_of(item: pytest.Item) -> set[str]:
+def _cost_of(item: pytest.Item) -> str:
+    """Return the highest of a test's costs."""
     costs = {cost for mark in item.iter_markers("cost") for cost in mark.args}
     assert costs <= {"slow", "long"}, f"{item.nodeid} has an unknown cost"
-    return costs
+    return next((cost for cost in ("long", "slow") if cost in costs), "quick")
 
 
 def _vendors_of(item: pytest.Item) -> tuple[str, ...]:
