@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from graphlib import TopologicalSorter
 from statistics import fmean
 from typing import Final
 from uuid import UUID
@@ -101,14 +102,14 @@ def draw_workflow_diagram(
 
     ``url`` gives a box's link, and ``state`` a state's label.
     """
-    depths = _compute_node_depths(graph)
+    parents: dict[UUID, list[UUID]] = {node.id: [] for node in graph.nodes}
+    for parent, child in graph.edges:
+        parents[child].append(parent)
+    depths = _compute_node_depths(parents)
     columns: defaultdict[int, list[GraphNode]] = defaultdict(list)
     for node in graph.nodes:
         columns[depths[node.id]].append(node)
     visible_columns = _select_visible_columns([columns[depth] for depth in sorted(columns)])
-    parents: defaultdict[UUID, list[UUID]] = defaultdict(list)
-    for parent, child in graph.edges:
-        parents[child].append(parent)
     grouped = _sort_by_parents([_group_nodes(column) for column in visible_columns], parents)
     rows = max((len(column) for column in grouped), default=0)
     boxes = []
@@ -136,21 +137,11 @@ def draw_workflow_diagram(
     )
 
 
-def _compute_node_depths(graph: WorkflowGraph) -> Mapping[UUID, int]:
+def _compute_node_depths(parents: Mapping[UUID, Sequence[UUID]]) -> Mapping[UUID, int]:
     """Return the depth of each job: the length of the longest path from a root."""
-    children: defaultdict[UUID, list[UUID]] = defaultdict(list)
-    unvisited_parents = {node.id: 0 for node in graph.nodes}
-    for parent, child in graph.edges:
-        children[parent].append(child)
-        unvisited_parents[child] += 1
-    depths = dict.fromkeys(unvisited_parents, 0)
-    ready = [job_id for job_id, number in unvisited_parents.items() if not number]
-    for job_id in ready:  # grows while it is read
-        for child in children[job_id]:
-            depths[child] = max(depths[child], depths[job_id] + 1)
-            unvisited_parents[child] -= 1
-            if not unvisited_parents[child]:
-                ready.append(child)
+    depths: dict[UUID, int] = {}
+    for job_id in TopologicalSorter(parents).static_order():
+        depths[job_id] = max((depths[parent] + 1 for parent in parents[job_id]), default=0)
     return depths
 
 
@@ -205,7 +196,7 @@ def _sort_by_parents(
             parent_heights = [
                 heights[parent]
                 for node in node_group.nodes
-                for parent in parents.get(node.id, ())
+                for parent in parents[node.id]
                 if parent in heights
             ]
             return fmean(parent_heights) if parent_heights else 0.0
