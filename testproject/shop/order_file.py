@@ -1,8 +1,8 @@
 """Reads a CSV file of order lines, as spreadsheets save it."""
 
 import csv
+import json
 import re
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -43,10 +43,10 @@ class LineForm(forms.Form):
     unit_price = forms.DecimalField(min_value=0, max_digits=10, decimal_places=2)
 
 
-def read_orders(path: Path) -> list[list[Line]]:
+def read_orders(path: Path, *, encoding: str | None = None) -> list[list[Line]]:
     """Return the lines of each order. Raises ``ValueError`` that names the line and the cause."""
     orders: dict[str, dict[str, Line]] = {}
-    for number, row in _rows(_decoded(path.read_bytes())):
+    for number, row in _rows(_decoded(path.read_bytes(), encoding)):
         form = LineForm({**row, "unit_price": _price(row["unit_price"])})
         for name, errors in form.errors.items():
             cause = str(errors[0]).rstrip(".")
@@ -63,13 +63,18 @@ def _price(text: str) -> str:
     return text if found is None else re.sub(r"\D", "", found[1]) + "." + found[2]
 
 
-def _decoded(data: bytes) -> str:
-    if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-        return data.decode("utf-16")
+def _decoded(data: bytes, encoding: str | None) -> str:
+    """Decode a file. Nothing tells code pages apart: one's "Łukasz" is another's "£ukasz"."""
     try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return data.decode("cp1252")  # what Excel calls CSV in western countries
+        return data.decode(encoding or json.detect_encoding(data))
+    except UnicodeError as error:
+        raise ValueError(
+            f"the file is not valid {encoding or 'Unicode'} ({error}). If a spreadsheet has saved "
+            "it in a code page, name that with --encoding, such as cp1252 for western or cp1250 "
+            "for central Europe, or save it as CSV UTF-8"
+        ) from error
+    except LookupError as error:
+        raise ValueError(f"--encoding {encoding} is not a known text encoding") from error
 
 
 def _rows(text: str) -> Iterator[tuple[int, dict[str, str]]]:

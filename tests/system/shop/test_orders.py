@@ -68,7 +68,7 @@ W-1,2026-01-05T08:28:00+00:00,Zoë,z@example.com,B,Bell,1,4.20
 """
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_file_from_a_spreadsheet_has_the_same_orders(tmp_path, encoding):
     saved = (
         CLEAN.replace(",", ";").replace("1190.50", "1.190,5").replace("unit_price", "Unit Price")
@@ -78,6 +78,18 @@ def test_a_file_from_a_spreadsheet_has_the_same_orders(tmp_path, encoding):
     orders = read_orders(tmp_path / "saved")
     assert orders == read_orders(tmp_path / "clean")
     assert [line.unit_price for line in orders[0]] == [Decimal("1190.50"), Decimal("4.20")]
+
+
+def test_a_code_page_must_be_named(tmp_path):
+    path = tmp_path / "orders"
+    path.write_text(CLEAN.replace("Zoë", "Łukasz"), "cp1250")
+    with pytest.raises(CommandError, match="code page, name that with --encoding"):
+        call_command("import_orders", path)
+    with pytest.raises(CommandError, match="polish is not a known text encoding"):
+        call_command("import_orders", path, encoding="polish")
+    assert not Order.objects.exists()
+    call_command("import_orders", path, encoding="cp1250")
+    assert {order.customer.name for order in Order.objects.all()} == {"Łukasz"}
 
 
 @pytest.mark.parametrize(

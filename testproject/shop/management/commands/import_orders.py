@@ -25,13 +25,18 @@ class Command(BaseCommand):
         parser.add_argument(
             "--orders", type=int, metavar="N", help="import the first N orders (default: all)"
         )
+        parser.add_argument(
+            "--encoding",
+            metavar="NAME",
+            help="the file's encoding, such as cp1252 (default: UTF-8, or by its byte order mark)",
+        )
 
     def handle(self, *_args: Any, **options: Any) -> None:
         """Import and say how much."""
         path: Path = options["path"]
         began = perf_counter()
         try:
-            orders = read_orders(path)[: options["orders"]]
+            orders = read_orders(path, encoding=options["encoding"])[: options["orders"]]
         except OSError as error:
             raise CommandError(f"{path} cannot be read: {error.strerror}") from error
         except ValueError as error:
