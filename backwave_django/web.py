@@ -265,7 +265,6 @@ class _WebProcessPumps:
 
     def _find_startup_problem(self) -> str:
         from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
-        from backwave_django.pumps.node.old_pumps import warn_of_outdated_pumps  # noqa: PLC0415
         from backwave_django.pumps.node.server_checks import warn_of_server_settings  # noqa: PLC0415
         from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite  # noqa: PLC0415
         from backwave_django.store import default_store  # noqa: PLC0415
@@ -275,7 +274,6 @@ class _WebProcessPumps:
                 return "the database has unapplied backwave migrations; run manage.py migrate"
             default_store().check_environment(self._config.environment)
             raise_if_pumps_share_sqlite(self._plan, processes=1, using=self._config.database)
-            warn_of_outdated_pumps()
             warn_of_server_settings(using=self._config.database)
         except (ConfigurationError, DatabaseError, StoreError) as error:
             return " ".join(str(error).split())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final
 
@@ -78,12 +78,6 @@ def _resume_job_type(
     return ActionMessage(_("Resumed job type %(type)s.") % {"type": readable_job_name(view.name)})
 
 
-def _pause_warnings(view: monitor.JobTypeView) -> Iterator[str]:
-    pumps = monitor.read_pump_views(clock=monitor.database_clock(), gone=False)
-    yield from monitor.pause_ignored_by_old_pump_warnings(pumps)
-    yield from monitor.schedule_backlog_warnings(view.name)
-
-
 PAUSE_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     name="pause",
     permission="pause_jobtype",
@@ -94,7 +88,7 @@ PAUSE_ACTION: Final[Action[monitor.JobTypeView]] = Action(
         "your code can still enqueue jobs."
     ),
     applies_to=lambda view: view.pause is None,
-    warnings=_pause_warnings,
+    warnings=lambda view: monitor.schedule_backlog_warnings(view.name),
     form=PauseForm,
     reason_required=True,
     run=_pause_job_type,

@@ -60,8 +60,7 @@ def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
         if not is_elected:
             return
         with statement_timeout():
-            problems, unresolved, by_legacy_cause = monitor.find_problems(clock=now)
-        _adopt_legacy_reports(by_legacy_cause, now)
+            problems, unresolved = monitor.find_problems(clock=now)
         checked = update_state(
             lambda state: incidents.apply_check(state, problems, unresolved=unresolved, now=now)
         )
@@ -95,17 +94,6 @@ def _deliver_singly(reports: Sequence[Report[Alert]], now: datetime) -> None:
         except DeliveryFailed:
             notices.update_alert_state(partial(incidents.mark_refused, fact=report.fact), now=now)
             raise
-
-
-def _adopt_legacy_reports(problems: dict[str, Problem[Alert]], now: datetime) -> None:
-    """Open incidents for what version 1.2 or older has reported, so that it is not repeated."""
-    with notices.taking_over_legacy_reports(problems) as report_times:
-        for cause, reported_at in report_times.items():
-            problem = problems[cause]
-            if problem.happened_at is not None:
-                problem = replace(problem, happened_at=min(problem.happened_at, reported_at))
-            adopt = partial(incidents.mark_reported, problems=[problem], at=reported_at)
-            notices.update_alert_state(adopt, now=now)
 
 
 def _build_database_outage_alert(error: Exception) -> Alert:

@@ -277,8 +277,8 @@ def _retry_in_same_job(step: TaskAttempt, message: Message, info: Any) -> None:
     """Raise ``RetryAfter`` if the task retries, and another attempt of this job can do that.
 
     Instrumentation gives each message new headers, such as a trace context or a timestamp. These
-    are stored for the next attempt. Pumps of earlier releases would not read them, so headers that
-    the task itself passes to ``retry`` need a new job.
+    are stored for the next attempt. Headers that the task itself passes to ``retry`` need a new
+    job.
     """
     ctx = step.ctx
     # After a redelivery, the job's attempts no longer count the task's retries.

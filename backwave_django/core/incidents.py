@@ -189,16 +189,6 @@ def list_reports_to_try_singly(state: AlertState[AlertT]) -> list[Report[AlertT]
     return sorted(ready, key=lambda report: turns.get(report.fact, -1))
 
 
-def mark_reported(
-    state: AlertState[AlertT], problems: Iterable[Problem[AlertT]], *, at: datetime
-) -> AlertState[AlertT]:
-    """Return the state after people have heard of ``problems`` in some other way."""
-    incidents = {incident.key: incident for incident in state.incidents}
-    for key, members in _group_by_incident(problems).items():
-        incidents[key] = _record_report(incidents.get(key), members, at)
-    return replace(state, incidents=tuple(incidents.values()))
-
-
 def merge_states(state: AlertState[AlertT], other: AlertState[AlertT]) -> AlertState[AlertT]:
     """Return ``state`` with the incidents and the outbox of ``other``.
 

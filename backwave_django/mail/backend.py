@@ -31,7 +31,6 @@ from backwave_django.mail import providers, smtp
 from backwave_django.mail.messages import (
     MAX_MAIL_BYTES,
     deserialize_message,
-    is_readable_by_old_pumps,
     serialize_message,
 )
 from backwave_django.mail.replies import (
@@ -137,10 +136,7 @@ class EmailBackend(BaseEmailBackend):
         encoded = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
         enqueue = send_mail.options(queue=self.queue, about=about).enqueue
         if len(encoded) <= _PART_CHARS:
-            # Pumps of earlier releases do not know the argument "packed", and so leave the job
-            # alone.
-            extra_kwargs = {} if is_readable_by_old_pumps(fields, encoded) else {"packed": True}
-            enqueue(self.using, encrypt_if_configured(fields), **extra_kwargs)
+            enqueue(self.using, encrypt_if_configured(fields))
             return
         # A large mail is stored in pieces beside its job. The payload has only their number, and a
         # summary for searches.
@@ -203,10 +199,9 @@ def get_delivery_backend(using: str | None) -> BaseEmailBackend:
 def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: object = None) -> None:  # noqa: ARG001 - The docstring says why.
     """Send one mail.
 
-    ``message`` has its fields, or the number of the parts in which they are stored. ``packed``
-    marks a mail that an earlier release would misread. Its pumps do not know this argument, so
-    they leave the job to others. For a mail in parts, ``packed`` has the recipients and the
-    subject, so that a search finds the job.
+    ``message`` has its fields, or the number of the parts in which they are stored. For a mail in
+    parts, ``packed`` has the recipients and the subject, so that a search finds the job. Other
+    stored mails may have ``packed=True``, which means nothing.
     """
     ctx = current()
     assert ctx is not None, "a job function has a context"

@@ -113,15 +113,6 @@ def serialize_message(message: EmailMessage) -> dict[str, Any]:
     }
 
 
-def is_readable_by_old_pumps(fields: dict[str, Any], text: str) -> bool:
-    """Return whether pumps of earlier releases build the same mail from ``fields``.
-
-    ``text`` is the JSON of ``fields``.
-    """
-    has_none = any(fields[name] is None for name in ("from_email", "reply_to", "body"))
-    return not (TYPE_TAG_KEY in text or has_none or fields["is_plain"])
-
-
 def deserialize_message(fields: dict[str, Any]) -> DeserializedEmail:
     """Rebuild an email from the ``fields`` that a job stores, in this or an earlier release."""
     message = DeserializedEmail() if fields.get("is_plain") else DeserializedMultipartEmail()

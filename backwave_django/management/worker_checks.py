@@ -16,7 +16,6 @@ from backwave_django.core.errors import StoreError
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
-from backwave_django.pumps.node.old_pumps import warn_of_outdated_pumps
 from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite
 from backwave_django.pumps.plans import (
     NodePlan,
@@ -71,7 +70,6 @@ def check_environment_and_other_pumps(plan: NodePlan, config: Config, *, process
     """
     with outage_as_command_error(config):
         default_store().check_environment(config.environment)
-        warn_of_outdated_pumps()
         warn_of_connection_limit(plan, config, processes=processes)
         raise_if_pumps_share_sqlite(plan, processes=processes, using=config.database)
     connections[config.database].close()

@@ -7,12 +7,13 @@ class Notice(models.Model):
     """The state of the checks for alerts, in the row with an empty ``cause``.
 
     ``seen_at`` is the time of the last check, and ``next_check_at`` elects the process for the next
-    one. ``state`` has the open incidents and the undelivered reports. Any other rows are the
-    problems that version 1.2 or older has seen.
+    one. ``state`` has the open incidents and the undelivered reports. Any other rows were
+    written by version 1.2 or older, and are ignored.
     """
 
     cause = models.CharField(primary_key=True, max_length=64)
     seen_at = models.DateTimeField()
+    #: This is unused, but processes of 1.8.1 select it.
     reported_at = models.DateTimeField(null=True)
     next_check_at = models.DateTimeField(null=True)
     state = models.TextField(null=True)  # noqa: DJ001 - NULL from earlier releases

@@ -50,7 +50,7 @@ class Pump(models.Model):
     #: On MySQL, the server that has taken all heartbeats from ``server_since`` to ``seen_at``.
     server = models.TextField(null=True)  # noqa: DJ001 - unknown on other databases
     server_since = models.DateTimeField(null=True)
-    #: See ``core.protocol``. Pumps up to 1.2 leave it empty, and set the flags that they know.
+    #: Only processes of 1.8.1 read these three columns, to tell what a pump can do.
     protocol = models.SmallIntegerField(null=True)
     enforces_strict_rates = models.BooleanField(default=False, db_default=False)
     obeys_schedule_dates = models.BooleanField(default=False, db_default=False)

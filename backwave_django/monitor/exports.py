@@ -159,7 +159,7 @@ from backwave_django.monitor.trial_requeues import (
     TrialRequeueResult,
     read_trial_requeues,
 )
-from backwave_django.monitor.type_pauses import pause_ignored_by_old_pump_warnings, paused_types
+from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.monitor.workflows import (
     MAX_NODES,
     GraphNode,

@@ -15,7 +15,7 @@ from backwave_django.models import Job, Lease, Queue, Schedule
 from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.blockers import BlockerFinder
 from backwave_django.monitor.jobs.records import to_job_record
-from backwave_django.monitor.schedules import iter_one_schedule_per_call_kind
+from backwave_django.monitor.schedules import IS_ACTIVE_SCHEDULE, iter_one_schedule_per_call_kind
 
 
 def find_next_due_time(
@@ -29,7 +29,7 @@ def find_next_due_time(
     If ``schedules`` is given, only schedules with these names or job names count.
     """
     scheduled = Job.objects.using(using).filter(state=JobState.SCHEDULED)
-    active_schedules = Schedule.objects.using(using).filter(enabled=True, retired_at__isnull=True)
+    active_schedules = Schedule.objects.using(using).filter(IS_ACTIVE_SCHEDULE)
     if schedules is not None:
         active_schedules = active_schedules.filter(
             Q(name__in=schedules) | Q(wire_name__in=schedules)

@@ -26,7 +26,6 @@ from backwave_django.core.lifecycle.leases import (
     can_run,
     is_pump_running,
 )
-from backwave_django.core.protocol import PumpProtocol
 from backwave_django.logs import warn_once
 from backwave_django.models import Pump
 
@@ -134,27 +133,6 @@ def read_pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]
         text = "pages, alerts and metrics count only the %d pumps seen most recently"
         warn_once(text, MAX_PUMPS, logger="backwave.pump")
     return views if gone else [pump_view for pump_view in views if pump_view.is_claiming]
-
-
-def find_process_older_than_1_0(views: Iterable[PumpView]) -> str | None:
-    """Return the name of one running process with a version before 1.0, or ``None``."""
-    old_views = (
-        pump_view
-        for pump_view in views
-        if pump_view.is_claiming and pump_view.pump.version.startswith("0.")
-    )
-    return next((pump_view.pump.node for pump_view in old_views), None)
-
-
-def find_pumps_older_than(protocol: PumpProtocol, views: Iterable[PumpView]) -> list[Pump]:
-    """Return the running pumps that cannot do what ``protocol`` introduced."""
-    running = (view.pump for view in views if view.is_claiming)
-    return [pump for pump in running if _protocol_of(pump) < protocol]
-
-
-def _protocol_of(pump: Pump) -> int:
-    # A pump that stores no protocol number has two flags instead, each of which counts as one.
-    return pump.protocol or pump.enforces_strict_rates + pump.obeys_schedule_dates
 
 
 def find_concurrently_written_servers(views: Iterable[PumpView]) -> list[str]:

@@ -16,7 +16,7 @@ from itertools import islice, takewhile
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet, Value
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -46,6 +46,8 @@ from backwave_django.store.sql.steps import select_for_each_item
 MAX_RUNS: Final = 30
 #: A schedule is failing when this many runs in a row failed, or all its runs if it has fewer.
 CONSECUTIVE_RUNS_THRESHOLD: Final = 3
+# For a plain ``True``, Django 5.2 writes no comparison, without which SQLite uses no index.
+IS_ACTIVE_SCHEDULE: Final = Q(enabled=Value(value=True), retired_at=None)
 
 
 class ScheduledRun(NamedTuple):
@@ -222,12 +224,7 @@ class ScheduleView(NamedTuple):
     @property
     def missed_at(self) -> datetime | None:
         """The time of a missed run, until a later run or an acknowledgement clears it."""
-        missed_at = self.schedule.missed_at
-        # A pump of an older release does not clear the column when it enqueues a run.
-        has_later_run = missed_at is not None and any(
-            run.scheduled_for > missed_at for run in self.runs
-        )
-        return None if has_later_run or self.status is ScheduleStatus.RETIRED else missed_at
+        return None if self.status is ScheduleStatus.RETIRED else self.schedule.missed_at
 
     @property
     def next_at(self) -> datetime | None:
@@ -269,7 +266,7 @@ def read_schedule_views(
     rows = first_rows[: unsaved_count + MAX_EXTRA_SCHEDULES]
     # If any schedules were left out, add those that need attention or are due next.
     if len(rows) < len(first_rows) or len(first_rows) == MAX_SCHEDULES:
-        active = _schedule_queryset().filter(enabled=True, retired_at=None)
+        active = _schedule_queryset().filter(IS_ACTIVE_SCHEDULE)
         # A schedule with an error has no next time, or one that is overdue.
         not_ended = active.exclude(end_at__isnull=False, problem="")
         rows += not_ended.filter(next_at=None)[:MAX_EXTRA_SCHEDULES]
@@ -297,16 +294,6 @@ def iter_one_schedule_per_call_kind(*, using: str) -> Iterator[Schedule]:
     while (row := rows.filter(shape__gt=shape).first()) is not None:
         yield row
         shape = row.shape
-
-
-def find_schedule_with_dates() -> str | None:
-    """Return the name of one active schedule that has a start or an end, or ``None``."""
-    active = _schedule_queryset().filter(enabled=True, retired_at=None)
-    for column in ("start_at", "end_at"):
-        with_date = active.filter(**{f"{column}__isnull": False}).order_by(column)
-        for name in with_date.values_list("name", flat=True)[:1]:
-            return name
-    return None
 
 
 def read_schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:

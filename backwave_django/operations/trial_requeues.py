@@ -24,8 +24,7 @@ from backwave_django.operations.arguments import put_lines_in_order, run_in_writ
 from backwave_django.operations.bulk import on_jobs, redact_conditions, tally
 from backwave_django.operations.requeues import find_outdated, find_repeats
 
-#: Passes ``repeat_succeeded`` to the job that requeues the rest. It is a tag, because pumps of
-#: earlier releases would refuse another option.
+#: The job that requeues the rest stores ``repeat_succeeded`` in this tag, not among its options.
 _REPEAT_SUCCEEDED_TAG: Final = "backwave.repeat_succeeded"
 
 
@@ -80,7 +79,6 @@ def start_trial_requeue(
     options: dict[str, Any] = {
         "chosen": redact_conditions(chosen, action="requeue"),
         "from_beginning": from_beginning,
-        # Pumps of earlier releases refuse the options that they do not know.
         **{name: True for name, is_set in flags.items() if is_set},
     }
 

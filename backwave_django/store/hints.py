@@ -5,8 +5,8 @@ a NOTIFY. Each NOTIFY takes a lock that is shared by the whole server. So after 
 process sends no other for ``HINT_THROTTLE_WINDOW``. A pump that was notified polls once more after
 that moment, which covers the suppressed ones.
 
-A hint can also ask for an early settle sweep. That alone is never sent by NOTIFY, because pumps
-before 1.6 would take it for due jobs. It leaves the process only as a field in a new job's hint.
+A hint can also ask for an early settle sweep. That alone is never sent by NOTIFY. It leaves the
+process only as a field in a new job's hint.
 
 The *settle sweep* schedules or cancels the children of finished jobs.
 """

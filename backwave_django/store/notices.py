@@ -1,16 +1,12 @@
 """The stored state of alert checks: when the next is due, the open incidents and the outbox.
 
-All of it is in one row. Versions up to 1.2 use that row only for the election, and keep a row of
-their own for each problem.
-
 The *election* decides which process runs the next check. The *outbox* has the notifications that
 are still to be sent. The one row of the state is the ``Notice`` whose ``cause`` is empty.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
-from hashlib import sha256
 from typing import Final
 
 import msgspec
@@ -28,9 +24,9 @@ logger = SafeLogger("backwave.store")
 ALERT_CHECK_INTERVAL: Final = timedelta(seconds=50)
 #: How long others wait for a check that does not end, because its process has died.
 MAX_ALERT_CHECK_DURATION: Final = timedelta(minutes=5)
-#: A check is due this long before the stored time. Versions up to 1.2 wait for that time itself,
-#: so they send no alerts of their own as long as a newer process keeps checking.
-_HEAD_START: Final = timedelta(minutes=4)
+#: The stored time of the next check is this much later than the real one. That is its format,
+#: which the processes of all releases must agree on.
+_STORED_TIME_OFFSET: Final = timedelta(minutes=4)
 
 
 def _query_notices() -> QuerySet[Notice]:
@@ -42,7 +38,7 @@ def _query_state_row() -> QuerySet[Notice]:
 
 
 def _get_or_create_state_row(now: datetime) -> Notice:
-    defaults = {"seen_at": now, "next_check_at": now + _HEAD_START}
+    defaults = {"seen_at": now, "next_check_at": now + _STORED_TIME_OFFSET}
     return _query_notices().get_or_create(cause="", defaults=defaults)[0]
 
 
@@ -53,7 +49,7 @@ def try_acquire_alert_check(*, late: timedelta, now: datetime) -> Iterator[bool]
     Only one of several concurrent callers gets true, and only if the check is overdue by ``late``.
     """
     stored_time = _get_or_create_state_row(now).next_check_at
-    shifted_now = now + _HEAD_START
+    shifted_now = now + _STORED_TIME_OFFSET
     is_due = stored_time is None or stored_time + late <= shifted_now
     unchanged = _query_state_row().filter(next_check_at=stored_time)
     expires_at = shifted_now + MAX_ALERT_CHECK_DURATION
@@ -92,20 +88,3 @@ def _decode_state(stored: str | None) -> AlertState[Alert]:
     except msgspec.DecodeError as error:
         logger.warning("the stored incidents are unreadable, and will be reported again: %s", error)
         return AlertState()
-
-
-@contextmanager
-def taking_over_legacy_reports(causes: Collection[str]) -> Iterator[dict[str, datetime]]:
-    """Yield when a version up to 1.2 reported each of ``causes``, if it did.
-
-    That version's rows are deleted after the block.
-    """
-    rows = _query_notices().exclude(cause="")
-    times = dict(rows.values_list("cause", "reported_at"))
-    yield {
-        cause: reported_at
-        for cause in causes
-        if (reported_at := times.get(sha256(cause.encode(errors="replace")).hexdigest()))
-    }
-    if times:
-        rows.delete()

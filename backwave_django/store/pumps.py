@@ -20,17 +20,11 @@ from backwave_django.core.lifecycle.leases import (
     is_pump_running,
 )
 from backwave_django.core.limits.keys import is_pattern
-from backwave_django.core.protocol import CURRENT_PROTOCOL
 from backwave_django.core.strings import dict_or_empty, make_storable, strings_in_list
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-#: The protocol number of the pump ``p``; see ``core.protocol``.
-# Pumps of earlier releases store no number, but set a flag for each feature that they have.
-PUMP_PROTOCOL_SQL: Final = (
-    "COALESCE(p.protocol,"
-    " CASE WHEN p.obeys_schedule_dates THEN 2 WHEN p.enforces_strict_rates THEN 1 ELSE 0 END)"
-)
+# Without the last three values, processes of 1.8.1 would take the pump for an outdated one.
 _UPSERT_PUMP: Final = Statement(
     """
 INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, version, queues,
@@ -40,7 +34,7 @@ INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, ve
 VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_namespace)s,
   %(version)s, {json:queues}, {json:wire_names}, {json:settings}, %(pool_size)s,
   %(lease_seconds)s, %(health)s, '', 0, 0, 0, 0, 0, {false}, %(started_at)s, %(now)s, NULL,
-  {json:limit_keys}, %(protocol)s, {true}, {true})
+  {json:limit_keys}, 3, {true}, {true})
 {or_update:id} "group" = {new:"group"}, node = {new:node},
   hostname = {new:hostname}, pid = {new:pid}, boot_id = {new:boot_id},
   pid_namespace = {new:pid_namespace}, version = {new:version}, queues = {new:queues},
@@ -111,12 +105,10 @@ class RunningPump(NamedTuple):
     lease_duration: timedelta
     queues: tuple[str, ...]
     wire_names: Mapping[str, int]
-    limit_keys: Mapping[str, object] | None
+    limit_keys: Mapping[str, object]
 
     def may_need_key(self, wire_name: str, key: str) -> bool:
         """Return whether the pump's code may have this limit key for a job type."""
-        if self.limit_keys is None:
-            return True
         declared = strings_in_list(self.limit_keys.get(wire_name))
         return any(
             key.startswith(each[:-1]) if is_pattern(each) else key == each for each in declared
@@ -139,7 +131,6 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
         "limit_keys": json.dumps(dict(pump.limit_keys)),
         "lease_seconds": pump.lease_duration.total_seconds(),
         "health": PumpHealth.HEALTHY.value,
-        "protocol": CURRENT_PROTOCOL.value,
         "now": now,
     }
     session.executor.execute(_UPSERT_PUMP, row)
@@ -201,6 +192,6 @@ def list_running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:
         if is_pump_running(seen_at=row.seen_at, lease_duration=duration, stopped_at=None, now=now):
             queues = tuple(strings_in_list(json.loads(row.queues)))
             wire_names = dict_or_empty(json.loads(row.wire_names))
-            keys = dict_or_empty(json.loads(row.limit_keys)) if row.limit_keys else None
+            keys = dict_or_empty(json.loads(row.limit_keys or "{}"))
             pumps.append(RunningPump(row.id, duration, queues, wire_names, keys))
     return pumps

@@ -6,9 +6,8 @@ Sentry         ``sentry-TRACE-SPAN-SAMPLED KEY=VALUE,KEY=VALUE``
 both           ``01-TRACE-SPAN-FLAGS-sentry-TRACE-SPAN-SAMPLED KEY=...``
 =============  ========================================================
 
-Pumps of earlier releases know only the first form. They still find a trace ID in the second field
-of each form. They can also continue the third, because W3C parsers ignore what follows the flags in
-any version after ``00``.
+Each form has a trace ID in its second field. The third is also a valid ``traceparent``, because W3C
+parsers ignore what follows the flags in any version after ``00``.
 """
 
 from typing import Final

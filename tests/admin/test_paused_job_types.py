@@ -217,11 +217,3 @@ def test_jobs_that_a_pause_has_held_raise_no_alarm_during_it_or_just_after_it(se
     assert alerts() == ()
     JobTypePause.objects.update(paused_until=now - timedelta(minutes=2))
     assert "backlog" in [alert.code for alert in alerts()]
-
-
-def test_pump_that_ignores_the_pause_is_named(login_with):
-    pump = PumpFactory.create(seen_at=timezone.now(), release_1_0=True)
-    warning = f"such as {pump}, ignore the pause"
-    assert warning in checked_html(login_with(*OPERATOR).get(PAUSE))
-    assert warning in run("backwave_pause", "--type", NAME)
-    assert any(warning in alert.text for alert in alerts())

@@ -15,7 +15,6 @@ from backwave_django.core.incidents import (
     list_reports_to_try_singly,
     mark_delivered,
     mark_refused,
-    mark_reported,
     merge_states,
 )
 from tests.support.scale import SCALE
@@ -89,10 +88,6 @@ def test_unresolved_incident_does_not_end():
 def test_outbox_does_not_grow_while_mail_is_down():
     timeline = ([[MILD]] * 2 + [[]] * 18) * 10
     assert play(timeline, mail_down=range(199)) == {199: ["one died", "over: one died"]}
-
-
-def test_problem_that_was_reported_in_another_way_is_not_repeated():
-    assert play([[MILD]] * 90, state=mark_reported(AlertState(), [MILD], at=T0)) == {}
 
 
 def test_incident_that_several_processes_hand_over_is_reported_once():

@@ -13,7 +13,8 @@ from django.utils import timezone, translation
 from hypothesis import event, given
 
 import backwave_django as backwave
-from backwave_django.mail.backend import get_delivery_backend
+from backwave_django.mail.backend import get_delivery_backend, send_mail
+from backwave_django.mail.messages import serialize_message
 from backwave_django.models import Job, Outcome
 from tests.mail.conftest import (
     FakeSmtpServer,
@@ -180,9 +181,8 @@ def test_mail_that_an_earlier_release_stored_goes_out(smtp, harness):
     ]
 
 
-@pytest.mark.parametrize(("body", "is_marked"), [("Hello", False), ("nul\0", True)])
-def test_only_mail_that_an_old_pump_would_misread_has_an_argument_that_it_lacks(
-    smtp, db, body, is_marked
-):
-    mail.send_mail("Hello", body, None, ["a@example.org"], html_message="<p>Hi</p>")
-    assert ('"packed"' in Job.objects.get().payload) == is_marked
+def test_mail_that_was_stored_as_packed_goes_out(smtp, harness):
+    fields = serialize_message(mail.EmailMessage("Hello", "nul\0", to=["a@example.org"]))
+    job = send_mail.enqueue(None, fields, packed=True)
+    harness.run_until_idle()
+    assert job.refresh().state == "succeeded"

@@ -3,7 +3,6 @@
 import logging
 from contextlib import suppress
 from datetime import timedelta
-from hashlib import sha256
 from io import StringIO
 
 import django
@@ -287,19 +286,6 @@ def test_only_a_function_that_asks_hears_of_the_end(shop, settings, function, ex
     job.delete()
     shop.wait(17)
     assert calls == expected
-
-
-def test_upgrade_repeats_no_report_and_keeps_older_workers_from_checking(shop):
-    shop.pay.options(retry=ONCE).enqueue()
-    shop.harness.run_until_idle()
-    f.JobFactory(queue="typo")
-    now = shop.harness.now
-    for cause in ("unserved typo", f"failing {FailureGroup.objects.get().pk} None"):
-        Notice.objects.create(
-            cause=sha256(cause.encode()).hexdigest(), seen_at=now, reported_at=now
-        )
-    assert shop.wait(3) == []
-    assert Notice.objects.get().next_check_at > shop.harness.now + 2 * MINUTE
 
 
 @pytest.mark.database(each=True)

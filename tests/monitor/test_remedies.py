@@ -598,31 +598,6 @@ def test_pumps_on_two_servers_are_reported_until_restarted_but_a_failover_is_not
     assert_finished()
 
 
-@follows("alert outdated")
-def test_pump_that_cannot_enforce_a_strict_rate_is_reported_until_it_is_replaced():
-    step.enqueue()
-    Limit.objects.create(key="queue:default", rate="9/day strict", source="operator")
-    a_pump(silent=1, release_1_0=True)
-    remedy = alert("outdated").remedy
-    Pump.objects.update(stopped_at=timezone.now(), health="stopped")
-    follow(remedy)
-    assert_finished()
-    assert Pump.objects.latest("started_at").enforces_strict_rates
-
-
-@follows("alert dates_ignored")
-def test_pump_that_ignores_the_dates_of_a_schedule_is_reported_until_it_is_replaced():
-    step.enqueue()
-    backwave.save_schedule("later", every="1 day", start_at="2999-01-01", job=step)
-    a_pump(silent=1, release_1_1=True)
-    remedy = alert("dates_ignored").remedy
-    Pump.objects.update(stopped_at=timezone.now(), health="stopped")
-    follow(remedy)
-    assert_finished()
-    assert Pump.objects.latest("started_at").obeys_schedule_dates
-    assert Pump.objects.latest("started_at").protocol > 2
-
-
 @follows("alert read_only")
 @pytest.mark.database("postgresql", "sqlite")
 def test_pumps_work_once_the_database_accepts_writes():

@@ -7,11 +7,9 @@ import pytest
 from django.core.asgi import get_asgi_application
 from django.db import connection, connections
 from django.db.migrations.recorder import MigrationRecorder
-from django.utils import timezone
 
 from backwave_django.models import Pump
 from backwave_django.web import with_pumps
-from tests.support import factories as f
 from tests.support.waiting import until
 
 
@@ -70,23 +68,6 @@ def test_pumps_run_inside_the_lifespan_of_the_application():
     lifespan(application, events)
     assert events == [False, "lifespan.startup.complete", False, "lifespan.shutdown.complete"]
     assert Pump.objects.get().health == "stopped"
-
-
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.database("postgresql", "mysql")  # SQLite takes only one pump if a job type is atomic
-def test_pumps_from_before_1_0_are_warned_of(caplog):
-    f.PumpFactory(version="0.1.0", seen_at=timezone.now())
-    lifespan(get_asgi_application(), [])
-    assert "runs a version before 1.0" in caplog.text
-
-
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.database("postgresql", "mysql")
-def test_pumps_without_strict_rates_are_warned_of(settings, caplog):
-    settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "9/day", "STRICT": True}}}
-    f.PumpFactory(version="0.1.0", release_1_0=True, seen_at=timezone.now())
-    lifespan(get_asgi_application(), [])
-    assert "too old to enforce strict rates" in caplog.text
 
 
 @pytest.mark.django_db(transaction=True)

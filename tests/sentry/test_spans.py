@@ -3,10 +3,8 @@
 import pytest
 import sentry_sdk
 from opentelemetry import trace
-from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 from sentry_sdk.consts import DEFAULT_OPTIONS
 
-from backwave_django.models import Job
 from tests.support.pumps.tracing import spans  # noqa: F401 - a fixture
 from tests.support.sentry.inbox import request_span
 from tests.support.sentry.jobs import acharge, charge, run_jobs
@@ -75,9 +73,6 @@ def test_a_job_continues_the_traces_of_sentry_and_of_opentelemetry(trace_with, i
         charge.enqueue(1)
     run_jobs()
     sentry_sdk.flush()
-    (trace_id,) = {each.context.trace_id for each in spans()}
+    assert len({each.context.trace_id for each in spans()}) == 1
     assert (len(spans()), len({each.trace_id for each in inbox.spans()})) == (4, 1)
     assert len(inbox.spans("queue.process")) == 2
-    # Pumps of earlier releases pass the whole column to this parser.
-    context = TraceContextTextMapPropagator().extract({"traceparent": Job.objects.get().trace})
-    assert trace.get_current_span(context).get_span_context().trace_id == trace_id

@@ -14,7 +14,6 @@ from factory.declarations import (
     SelfAttribute,
     Sequence,
     SubFactory,
-    Trait,
 )
 from factory.django import DjangoModelFactory
 
@@ -97,10 +96,6 @@ class PumpFactory(DjangoModelFactory[models.Pump]):
     class Meta:
         model = models.Pump
 
-    class Params:
-        release_1_0 = Trait(obeys_schedule_dates=False, enforces_strict_rates=False)
-        release_1_1 = Trait(obeys_schedule_dates=False)
-
     id = Sequence(lambda n: uuid7(n, at=T0 - timedelta(hours=2)))
     group = "default"
     node = Sequence(lambda n: f"node-{n}")
@@ -109,8 +104,6 @@ class PumpFactory(DjangoModelFactory[models.Pump]):
     boot_id = "boot"
     pid_namespace = "4026531836"
     version = "0.1.0"
-    enforces_strict_rates = True
-    obeys_schedule_dates = True
     queues = LazyFunction(lambda: ["default"])
     wire_names = LazyFunction(lambda: {"shop.send_receipt": 1})
     pool_size = 20

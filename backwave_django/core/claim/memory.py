@@ -59,8 +59,6 @@ class QueueCache:
     #: When the pump last began to read all shelved jobs, and how many it has read since.
     refreshed_at: datetime = FIRST_POSITION.due_at
     shelved_jobs_read: int = 0
-    #: When it last asked whether a pump of an earlier release has ended.
-    older_pumps_checked_at: datetime = FIRST_POSITION.due_at
     #: The number of the last known change to a limit.
     last_limit_change: int = 0
     #: What was true at the last claim.

@@ -8,11 +8,10 @@ the index that polls read. Whatever is left there is new.
 Shelves are numbered in the order of their commits, so a pump reads each shelf once and misses none.
 A new pump scans the shelved jobs by due time instead, so that the oldest start first. A shelf says
 nothing about why or how long a job is blocked, so no change to a limit can make it wrong. Leases
-ignore it, and so do the pumps of earlier releases.
+ignore it.
 
-Those pumps, and manual edits, can change a job without taking it off its shelf, or a limit without
-announcing that. For their sake, each pump *refreshes* its knowledge of a queue now and then, and
-whenever such a pump has ended, and so has left its retries to the others.
+A manual edit can change a job without taking it off its shelf, or a limit without announcing that.
+So each pump *refreshes* its knowledge of a queue now and then.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -184,8 +183,8 @@ class QueueSearch:
         )
         pause = _REFRESH_PACE.pause_after_reading(memory.shelved_jobs_read)
         is_due = claim.now >= memory.refreshed_at + max(pause, claim.tuning.refresh_every)
-        # Outdated knowledge is refreshed at once. The other reasons wait for a running scan to end.
-        if not (is_outdated or (not is_scanning and (is_due or self._has_older_pump_ended()))):
+        # Outdated knowledge is refreshed at once. A regular refresh waits for a scan to end.
+        if not (is_outdated or (is_due and not is_scanning)):
             return
         memory.refreshed_at = claim.now
         memory.shelved_jobs_read = 0
@@ -198,15 +197,6 @@ class QueueSearch:
                 self._level_cache(priority).discovery.begin_scan(
                     has_shelves=True, with_shelved=True
                 )
-
-    def _has_older_pump_ended(self) -> bool:
-        claim = self._claim
-        memory = self._memory
-        last_look = max(memory.older_pumps_checked_at, memory.refreshed_at)
-        if self._last_shelf is None or claim.now < last_look + claim.tuning.survey_every:
-            return False
-        memory.older_pumps_checked_at = claim.now
-        return claim.tables.has_older_pump_ended(since=memory.refreshed_at)
 
     def _read_new_shelves(self) -> None:
         claim = self._claim

@@ -118,9 +118,6 @@ class ClaimTables(Protocol):
     def unshelve_early_jobs(self, queue: str, *, from_shelf: int) -> None:
         """Take the jobs that are not due yet off this shelf and all later ones."""
 
-    def has_older_pump_ended(self, *, since: datetime) -> bool:
-        """Return whether a pump that ignores shelves has stopped or died ``since`` then."""
-
     def list_keyed_priorities(self, queue: str) -> Sequence[int]:
         """Return the priorities in which a queue has due keyed jobs, shelved or not."""
 

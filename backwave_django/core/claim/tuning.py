@@ -36,7 +36,7 @@ class ClaimTuning(Struct, frozen=True, kw_only=True):
     #: The shortest time between two scans of shelved jobs, for changes that nothing announces.
     refresh_every: timedelta = timedelta(minutes=1)
     #: How long a pump that finds full batches of plain jobs may go without a survey. It also
-    #: paces complete surveys, checks for older pumps, and shelving of jobs that hold a floor down.
+    #: paces complete surveys, and the shelving of jobs that hold a floor down.
     survey_every: timedelta = timedelta(seconds=1)
     #: If a survey takes the server this long, or has more queues, partial surveys follow it.
     slow_survey: timedelta = timedelta(milliseconds=1)

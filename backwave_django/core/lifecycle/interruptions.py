@@ -91,7 +91,7 @@ def decide_after_interruption(
 
     The first few times, the job keeps its position in the queue, and does not count as failing.
     """
-    # Pumps of earlier releases reset only the count of all interruptions.
+    # In a row that an earlier release has written, only the count of all may have been reset.
     blamed = min(interruption.earlier_blamed, interruption.earlier)
     count = blamed + 1
     limit = MAX_INTERRUPTIONS

@@ -21,8 +21,8 @@ OBJECT_TAG: Final = '{"$object":{"class":'
 #: A payload with typed values has this key, because encryption may hide their tags.
 TYPED_PAYLOAD_KEY: Final = "$typed"
 TYPED_PAYLOAD_END: Final = f',"{TYPED_PAYLOAD_KEY}":true}}'
-#: This is added to the version of a payload or a checkpoint with typed values, which pumps of 1.2
-#: cannot read. They take it for a newer version of the job type, and leave the job to others.
+#: In the stored format, this is added to the version of a payload or a checkpoint with typed
+#: values.
 _TYPED_OFFSET: Final = 1_000_000_000
 #: A larger number is a version of its own, such as a Unix time.
 _MAX_TYPED_VERSION: Final = 100_000_000

@@ -10,8 +10,8 @@ does not depend on the rate. A counter expires one period after its last start, 
 An operator may shorten the period, and later change it back. So the bucket keeps the starts of the
 longest period that it has had, and names that rate in place of the current one.
 
-Earlier releases read only ``full_at``. Under a strict rate, that lies two periods after the last
-start, so that their pumps find the bucket empty for as long as any counter is live.
+Under a strict rate, ``full_at`` lies two periods after the last start. That is the stored format,
+by which a reader tells that the row's starts are up to date.
 """
 
 from bisect import bisect_left

@@ -1,8 +1,8 @@
 """Stores exceptions as text, so that a later attempt can raise the error of a ``ctx.remember``.
 
 The text has the class, the cause, and those arguments and attributes that the codec can store.
-Under ``packed``, which older releases ignore, it has other values that exceptions often hold, such
-as exceptions and HTTP headers. Only subclasses of ``Exception`` and ``Enum``, and what
+Under ``packed``, it has other values that exceptions often hold, such as exceptions and HTTP
+headers. Only subclasses of ``Exception`` and ``Enum``, and what
 ``_DESERIALIZERS_BY_KIND`` returns, are ever made from it.
 
 An exception that quotes a secret argument is stored under ``encrypted``. Masking it would not do,
@@ -154,7 +154,7 @@ def _serialize_exception(
         *enumerate(error.args[: 1 if members else _MAX_TOP_LEVEL_VALUES]),
         *attributes.items(),
     ]
-    # Older releases cannot read an exception with a read-only slot among its attributes.
+    # A slot may be read-only, so the format has slots under ``packed``, not among the attributes.
     slots = attributes.keys() - vars(error).keys() - {"filename"}
     attributes = {name: value for name, value in attributes.items() if name not in slots}
     packed = []

@@ -1,8 +1,8 @@
 """The codec of saved positions and step results. A later attempt must get the same values back.
 
 Beyond the payload codec, it keeps text from ``mark_safe``, and what Backwave's own calls return:
-handles, action results, and the result of a task's ``enqueue``. Other readers, such as the admin
-and older pumps, get an ID and plain text.
+handles, action results, and the result of a task's ``enqueue``. Other readers, such as the admin,
+get an ID and plain text.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 from argparse import ArgumentParser
 from datetime import datetime
-from importlib import metadata
 from typing import Any
 
 from django.core.management.base import CommandError
@@ -85,11 +84,7 @@ class Command(DatabaseCommand):
             raise CommandError(
                 f"{existing_pause} To shorten this pause, resume the job type first."
             )
-        pumps = monitor.read_pump_views(clock=now, gone=False)
-        for warning in (
-            *monitor.pause_ignored_by_old_pump_warnings(pumps),
-            *monitor.schedule_backlog_warnings(name),
-        ):
+        for warning in monitor.schedule_backlog_warnings(name):
             self.stderr.write(warning)
         return f"job type {name}"
 
@@ -99,7 +94,6 @@ class Command(DatabaseCommand):
         queue = ALL_QUEUES if options["all"] else resolve_queue_option(self, options)
         if options["all"]:
             operations.pause_all(until=until, actor=actor_from_options(options), now=now)
-            self._warn_about_other_pump_versions(now)
         else:
             operations.pause(queue, until=until, actor=actor_from_options(options), now=now)
         view = monitor.read_queue_view(queue, clock=now)
@@ -108,11 +102,3 @@ class Command(DatabaseCommand):
             existing_pause = monitor.describe_pause(view.queue_row, clock=now)
             raise CommandError(f"{existing_pause} To shorten this pause, resume the queue first.")
         return "all queues and schedules" if options["all"] else f"queue {queue}"
-
-    def _warn_about_other_pump_versions(self, now: datetime) -> None:
-        for view in monitor.read_pump_views(clock=now, gone=False):
-            if view.pump.version != metadata.version("backwave-django"):
-                self.stderr.write(
-                    f"Pump {view.pump} runs Backwave {view.pump.version}. If that version has no "
-                    "--all, the pump ignores this pause: stop it."
-                )

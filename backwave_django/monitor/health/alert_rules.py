@@ -69,8 +69,6 @@ ALERT_RULES: Final = {
     "halted": AlertRule(_CRITICAL, ("pump",), is_reported=True),
     "degraded": AlertRule(_CRITICAL, ("pump",)),
     "maintenance": AlertRule(_WARNING, ("pump",), is_reported=True, is_read_only_symptom=True),
-    "outdated": AlertRule(_WARNING, ("pump", "limit"), is_reported=True),
-    "dates_ignored": AlertRule(_WARNING, ("pump", "schedule"), is_reported=True),
     "late": AlertRule(_WARNING, ("pump",), is_read_only_symptom=True),
     "lapsed": AlertRule(_WARNING, (), is_read_only_symptom=True),
     "schedule": AlertRule(_CRITICAL, ("schedule",)),

@@ -40,7 +40,6 @@ from backwave_django.monitor.health.failure_streaks import (
     no_success_alerts,
     read_failure_streaks,
 )
-from backwave_django.monitor.health.old_pumps import ignored_dates_alerts, outdated_pump_alerts
 from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.health.stalls import (
     append_exiting_pump_note,
@@ -63,7 +62,7 @@ from backwave_django.monitor.pumps import (
 from backwave_django.monitor.queues import QueueView, read_queue_views
 from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, read_schedule_views
 from backwave_django.monitor.stats.counts import CappedCount
-from backwave_django.monitor.type_pauses import pause_ignored_by_old_pump_warnings, paused_types
+from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store.notices import read_alert_state
 from backwave_django.store.reads.server import is_read_only
 
@@ -147,8 +146,6 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         *stall_alerts(detector, running_schedules, inputs.pumps, clock),
         *unroutable_job_alerts(clock),
         *_invalid_limit_alerts(),
-        *outdated_pump_alerts(inputs.pumps),
-        *ignored_dates_alerts(inputs.pumps),
         *_paused_type_alerts(inputs, clock),
         *_pump_health_alerts(inputs.pumps, clock),
         *_expired_lease_alerts(clock),
@@ -359,10 +356,7 @@ def _paused_type_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Alert]
     for name, pause in inputs.paused_types.items():
         if name != registry.get_name_and_aliases(name)[0]:
             continue  # an alias
-        notes = (
-            *describe_jobs_held_by_type_pause(name),
-            *pause_ignored_by_old_pump_warnings(inputs.pumps),
-        )
+        notes = describe_jobs_held_by_type_pause(name)
         text = " ".join([describe_pause(pause, clock=clock), *notes])
         command = (
             remedies.format_manage_command("backwave_resume") + f" --type {quote_for_shell(name)}"

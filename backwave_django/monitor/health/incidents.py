@@ -28,8 +28,6 @@ class Findings(NamedTuple):
     problems: list[Problem[Alert]]
     #: The incidents that are not over, even if they have no problem to report.
     unresolved: set[str]
-    #: The problems by the names under which versions up to 1.2 record their reports.
-    by_legacy_cause: dict[str, Problem[Alert]]
 
 
 def find_problems(*, clock: datetime) -> Findings:
@@ -49,7 +47,6 @@ def find_problems(*, clock: datetime) -> Findings:
             *(problem.fact.incident for problem in stopped),
             *(f"no_success {name}" for name in inputs.failure_streaks),
         },
-        by_legacy_cause={classifier.get_legacy_cause(each.alert): each for each in problems},
     )
 
 
@@ -118,17 +115,6 @@ class _AlertClassifier:
                 return _Membership(alert.code, subject=key or alert.remedy)
             case _:
                 return _Membership(alert.code)  # All alerts with this code are one incident.
-
-    def get_legacy_cause(self, alert: Alert) -> str:
-        """Return the name under which versions up to 1.2 record a report of the alert, if any."""
-        # These names must be exactly those that the old versions have stored.
-        if failure := self._failures.get(get_alert_failure(alert)):
-            return f"{alert.code} {failure.key} {failure.back_at and failure.back_at.timestamp()}"
-        if alert.severe and ALERT_RULES[alert.code].is_reported:
-            # An old version may have reported this alert while it was not yet severe.
-            return ""
-        key = alert.about[1] if alert.about else alert.remedy
-        return f"{alert.code} {self._group_by_pump.get(key, key)}"
 
     def _is_down(self, group: str | None) -> bool:
         return group is not None and group not in self._running_groups

@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import F, Max, OuterRef, Q, Subquery
+from django.db.models import F, Max, OuterRef, Subquery
 
 from backwave_django.conf import get_config
 from backwave_django.core.durations import clamp_seconds_to_duration
@@ -39,7 +39,6 @@ class RunningJob(NamedTuple):
     limit_key: str | None
     acquired_at: datetime
     active_at: datetime | None
-    has_reported: bool
     wire_name: str
     schedule: str | None
     timeout_seconds: float | None
@@ -83,7 +82,6 @@ class RunningJobReader:
             pump_id__in=live_pump_ids, expires_at__gt=self._clock
         )
         rows = leases.annotate(
-            has_reported=Q(progress_done__isnull=False) | Q(log__isnull=False),
             wire_name=F("job__wire_name"),
             schedule=F("job__schedule"),
             timeout_seconds=F("job__own_timeout_seconds"),
@@ -121,9 +119,7 @@ class RunningJobReader:
 
     def _has_no_recent_progress(self, job: RunningJob) -> bool:
         silent_for = self._clock - job.last_progress_at
-        # Pumps of earlier releases store progress and logs without their time.
-        has_undated_progress = job.has_reported and job.active_at is None
-        if silent_for <= DEFAULT_STALL_THRESHOLD or has_undated_progress:
+        if silent_for <= DEFAULT_STALL_THRESHOLD:
             return False
         timeout = self._get_job_timeout(job)
         return timeout is None or self._clock - job.acquired_at > timeout + COUNT_PERIOD

@@ -6,20 +6,16 @@ A *shelf* is a number that takes a batch of blocked jobs out of the index that p
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Final
 from uuid import UUID
 
 from backwave_django.core.claim.tables import Level, ShelfPosition
-from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.durations import clamp_seconds_to_duration
-from backwave_django.core.protocol import PumpProtocol
 from backwave_django.store.claim.counters import try_take_next_number
 from backwave_django.store.claim.indexes import (
     JOBS_BY_SHELF,
     NEWEST_UNSHELVED_JOBS,
     position_parameters,
 )
-from backwave_django.store.pumps import PUMP_PROTOCOL_SQL
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql
@@ -51,20 +47,6 @@ _SET_SHELF: Final = chunked_statement(
 )
 
 
-class _PumpRow(NamedTuple):
-    seen_at: datetime
-    stopped_at: datetime | None
-    lease_seconds: float
-
-
-# The pumps of releases before 1.2, which ignore shelves.
-SELECT_OLDER_PUMPS: Final = Statement(
-    "SELECT p.seen_at, p.stopped_at, p.lease_seconds FROM {pump} p{index:backwave_pump_seen}"  # noqa: S608 - constants
-    f" WHERE p.seen_at > %(since)s AND {PUMP_PROTOCOL_SQL} < {PumpProtocol.V1_2}",
-    _PumpRow,
-)
-
-
 def shelve(session: Session, counts: Mapping[Level, int], *, now: datetime) -> int:
     """Put the newest jobs of these levels on a new shelf; see ``ClaimTables.shelve``."""
     executor = session.executor
@@ -88,19 +70,6 @@ def unshelve_early_jobs(session: Session, queue: str, *, from_shelf: int, now: d
     if early := executor.fetch(SELECT_EARLY_IDS, {"queue": queue, "shelf": from_shelf, "now": now}):
         with executor.transaction():
             _set_shelf(session, _TRY_LOCK_JOBS, [row.id for row in early], None, now=now)
-
-
-def has_older_pump_ended(
-    session: Session, request: ClaimRequest, *, since: datetime, now: datetime
-) -> bool:
-    """Look for a pump that ignored shelves; see ``ClaimTables.has_older_pump_ended``."""
-    seen_since = since - 2 * request.lease_duration
-    # A pump that has recorded no stop counts as dead one lease duration after its last heartbeat.
-    ends = (
-        pump.stopped_at or pump.seen_at + clamp_seconds_to_duration(pump.lease_seconds)
-        for pump in session.executor.fetch(SELECT_OLDER_PUMPS, {"since": seen_since})
-    )
-    return any(since < ended_at <= now for ended_at in ends)
 
 
 def _set_shelf(

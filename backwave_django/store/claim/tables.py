@@ -122,12 +122,6 @@ class SqlClaimTables(ClaimTables):
         """Take the jobs that are not due yet off their shelves."""
         shelves.unshelve_early_jobs(self._session, queue, from_shelf=from_shelf, now=self._now)
 
-    def has_older_pump_ended(self, *, since: datetime) -> bool:
-        """Return whether a pump that ignores shelves has stopped or died ``since`` then."""
-        return shelves.has_older_pump_ended(
-            self._session, self._request, since=since, now=self._now
-        )
-
     def list_keyed_priorities(self, queue: str) -> Sequence[int]:
         """Return the priorities in which a queue has due keyed jobs."""
         return list_keyed_priorities(self._session, queue, now=self._now)

@@ -28,17 +28,13 @@ from msgspec import Struct, field
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.core.protocol import PumpProtocol
-from backwave_django.logs import SafeLogger, current_job_context, warn_of_mistake, warn_once
+from backwave_django.logs import current_job_context, warn_of_mistake, warn_once
 from backwave_django.store.insert import insert_with_keys_and_parents
 from backwave_django.store.line_gaps import SELECT_LINE_POSITIONS
-from backwave_django.store.pumps import PUMP_PROTOCOL_SQL
 from backwave_django.store.report.dependents import cancel_locked_jobs, record_cancelled_outcomes
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow
 from backwave_django.store.sql.steps import chunked_statement
-
-logger = SafeLogger("backwave.store")
 
 _OTHER_TYPE_WARNING: Final = (
     "%s was not enqueued, because a job of %s has its unique key; all job types share their "
@@ -120,13 +116,6 @@ class _CancelRequestRow(NamedTuple):
 _SELECT_CANCEL_REQUESTS: Final = chunked_statement(
     "SELECT l.job_id, l.cancel_requested FROM {lease} l WHERE l.job_id {any:jobs}",
     _CancelRequestRow,
-)
-_SELECT_JOBS_ON_OLD_PUMPS: Final = chunked_statement(
-    f"""
-SELECT l.job_id AS id FROM {{lease}} l WHERE l.job_id {{any:jobs}}
-  AND (SELECT {PUMP_PROTOCOL_SQL} FROM {{pump}} p WHERE p.id = l.pump_id) < {PumpProtocol.V1_3}
-""",  # noqa: S608 - constants
-    IdRow,
 )
 _LOCK_RUNNING_HOLDERS: Final = chunked_statement(
     """
@@ -212,7 +201,6 @@ def _deduplicate_and_insert(
     locked_keys = database.lock_unique_key_holders(executor, replacing, started=False)
     live, locked = _read_holders_and_lock_replaceable(session, jobs, last_try=last_try)
     stopping = _lock_stopping_holders(session, live, last_try=last_try)
-    stopping = _leave_out_unsafe_successions(session, jobs, stopping)
     ended = _read_ended_jobs_blocking_keys(session, jobs)
 
     # 2. Decide, and free the keys that change hands.
@@ -328,32 +316,6 @@ def _lock_stopping_holders(
     if stopping and len(fetch(_LOCK_RUNNING_HOLDERS, {"jobs": stopping})) < len(stopping):
         raise UniqueKeyHoldersChanged(running[job] for job in stopping)
     return {running[job]: job for job in stopping if job in leases}
-
-
-def _leave_out_unsafe_successions(
-    session: Session, jobs: Sequence[NewJob], stopping: dict[str, UUID]
-) -> dict[str, UUID]:
-    """Return the ``stopping`` holders that a new job may follow. The others keep their keys.
-
-    The default policy forbids a run after a success. But if a cancelled job succeeds after all on a
-    pump before 1.3, that pump schedules its successor.
-    """
-    holders = {
-        stopping[job.unique_key]
-        for job in jobs
-        if job.unique_key in stopping and job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
-    }
-    if not holders:
-        return stopping
-    rows = session.executor.fetch(_SELECT_JOBS_ON_OLD_PUMPS, {"jobs": sorted(holders)})
-    unsafe = {row.id for row in rows}
-    for holder in unsafe:
-        logger.warning(
-            "a job was not enqueued, because cancelled job %s has its unique key and runs on a "
-            "worker older than 1.3, which could run both; enqueue it again once that has stopped",
-            holder,
-        )
-    return {key: holder for key, holder in stopping.items() if holder not in unsafe}
 
 
 def _take_keys_of_stopping_jobs(

@@ -118,22 +118,3 @@ def test_admin_says_that_the_code_declares_a_strict_rate(admin_client):
     url = reverse("admin:backwave_limit_set", args=["vendor"])
     page = confirm_action(admin_client, url, rate="20/day", strict="false", reason="no quota")
     assert "The code declares a strict rate for vendor" in checked_html(page)
-
-
-@pytest.mark.parametrize(
-    ("source", "pump", "is_reported"),
-    [
-        ("code", {}, True),
-        ("operator", {}, True),
-        (None, {}, False),
-        ("code", {"release_1_0": False}, False),
-        ("code", {"drain_requested": True}, False),
-    ],
-)
-def test_old_pump_is_reported_while_a_strict_rate_applies(source, pump, is_reported):
-    declare(Limit("vendor", rate="9/day", strict=source == "code"))
-    if source == "operator":
-        set_limit("--key=vendor", "--rate=9/day", "--strict")
-    f.PumpFactory(**{"seen_at": timezone.now(), "release_1_0": True} | pump)
-    codes = [each.code for each in monitor.compute_alerts(clock=timezone.now())]
-    assert ("outdated" in codes) is is_reported

@@ -203,14 +203,13 @@ def test_workers_give_back_the_tokens_of_jobs_that_they_refile():
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("is_older_release", [False, True])
 @pytest.mark.parametrize(("suffix", "by"), [("", None), (":*", "customer")])
-def test_two_deploys_do_not_undo_each_others_keys(suffix, by, is_older_release):
+def test_two_deploys_do_not_undo_each_others_keys(suffix, by):
     old, new = (backwave.Limit(name + suffix, rate="1/hour", by=by) for name in ("old", "new"))
     with Harness() as harness:
         deploy(limit=old).enqueue_many([(1,)] * 30)
         default_store().register(pump_info(lease_duration=DAY), now=harness.now)
-        Pump.objects.update(limit_keys=None if is_older_release else {"refiled.call": [old.key]})
+        Pump.objects.update(limit_keys={"refiled.call": [old.key]})
         seen = set()
         for limit in (new, old, new, old):
             deploy(limit=limit)

@@ -1,5 +1,4 @@
 import threading
-from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -9,7 +8,6 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.models import Job, Lease, Limit, Pump
-from tests.support import factories as f
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS, until
 from tests.system.conformance.subjects import locked_row
@@ -70,30 +68,6 @@ def test_second_run_in_one_process_leaves_the_jobs_of_the_first_alone():
         stopped_at = Pump.objects.get(group="test").stopped_at
         MAY_END.set()
     assert (stopped_at, CHARGES, handle.refresh().state) == (None, ["charged"], "succeeded")
-
-
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize(
-    ("version", "silent_minutes", "warns"),
-    [("0.1.0.post20261220+gab0cb6a", 0, True), ("0.1.0", 2, False), ("1.0.0", 0, False)],
-)
-def test_running_pump_from_before_1_0_is_warned_of(caplog, version, silent_minutes, warns):
-    f.PumpFactory(version=version, seen_at=timezone.now() - timedelta(minutes=silent_minutes))
-    with suppress(CommandError):  # SQLite refuses a second pump: types of other tests are atomic.
-        call_command("runpumps", "--dry-run")
-    assert ("runs a version before 1.0" in caplog.text) is warns
-
-
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize(("silent_seconds", "warns"), [(0, True), (120, False)])
-def test_running_pump_without_strict_rates_is_warned_of(settings, caplog, silent_seconds, warns):
-    settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "9/day", "STRICT": True}}}
-    seen_at = timezone.now() - timedelta(seconds=silent_seconds)
-    f.PumpFactory(version="0.1.0", release_1_0=True, seen_at=seen_at)
-    with suppress(CommandError):  # SQLite refuses a second pump: types of other tests are atomic.
-        call_command("runpumps", "--dry-run")
-    assert ("too old to enforce strict rates" in caplog.text) is warns
-    assert ("runs a version before 1.0" in caplog.text) is warns
 
 
 @pytest.mark.django_db(transaction=True)

@@ -30,7 +30,6 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
-from tests.support.factories import PumpFactory
 from tests.support.scale import IS_SCALED, SCALE
 from tests.support.variants import long_except
 
@@ -187,23 +186,11 @@ def test_new_limit_key_takes_a_job_off_its_shelf(blocked):
     assert [job.job_id.int for job in poll(blocked)] == [3]
 
 
-def test_job_that_an_earlier_release_has_left_on_its_shelf_starts_after_a_refresh(blocked):
+def test_job_that_a_manual_edit_has_left_on_its_shelf_starts_after_a_refresh(blocked):
     models.Job.objects.filter(id=uid(3)).update(limit_key="free")
     models.Job.objects.filter(id=uid(4)).update(limit_key="free", due_at=T0 + DAY + MINUTE)
     assert [job.job_id.int for job in poll(blocked, T0 + DAY)] == [3]
     assert [job.job_id.int for job in poll(blocked, T0 + DAY + MINUTE)] == [4]
-
-
-@pytest.mark.parametrize("stopped_at", [T0 + MINUTE, None], ids=["stopped", "killed"])
-def test_retry_that_an_earlier_release_has_left_on_its_shelf_starts_once_that_pump_has_ended(
-    blocked, stopped_at
-):
-    older = PumpFactory(release_1_1=True, lease_seconds=30, seen_at=T0 + 30 * SECOND)
-    models.Job.objects.filter(id=uid(3)).update(limit_key="free", due_at=T0 + 2 * MINUTE)
-    poll(blocked, T0 + 40 * SECOND)
-    models.Pump.objects.filter(pk=older.pk).update(stopped_at=stopped_at)
-    assert poll(blocked, T0 + 61 * SECOND) == []
-    assert [job.job_id.int for job in poll(blocked, T0 + 2 * MINUTE)] == [3]
 
 
 def test_job_whose_lease_an_earlier_release_has_lost_leaves_its_shelf(blocked):

@@ -25,7 +25,7 @@ from backwave_django.store.claim.pages import (
     SELECT_UNSHELVED_PAGE,
 )
 from backwave_django.store.claim.postgresql import build_claim_query
-from backwave_django.store.claim.shelves import SELECT_EARLY_IDS, SELECT_OLDER_PUMPS
+from backwave_django.store.claim.shelves import SELECT_EARLY_IDS
 from backwave_django.store.claim.subqueues import (
     LIST_SHARES,
     LIST_SUBQUEUES,
@@ -264,7 +264,6 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
         (SELECT_UNSHELVED_PAGE, "backwave_job_claim_shelf"),
         (SELECT_SHELVES_PAGE, "backwave_job_claim_shelf"),
         (SELECT_EARLY_IDS, "backwave_job_claim_shelf"),
-        (SELECT_OLDER_PUMPS, "backwave_pump_seen"),
         (SELECT_FIRST_JOBS_OF_KEY, "backwave_job_claim_keyed"),
         (SELECT_LIMIT_CHANGES, "backwave_limit_change_number"),
         (LIST_SHARES, "backwave_job_claim_shares"),

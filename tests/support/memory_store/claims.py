@@ -142,9 +142,6 @@ class MemoryClaimTables:
             if is_early and not self._tables.is_held(job.id):
                 job.shelf = None
 
-    def has_older_pump_ended(self, **_since):
-        return False  # Only today's code runs on this store.
-
     def list_keyed_priorities(self, queue):
         return sorted({-job.new.priority for job in self._keyed(queue) if job.due_at <= self._now})
 

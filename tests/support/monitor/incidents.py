@@ -320,9 +320,7 @@ class HarmlessScenarios(Scenario):
         self.add_due_jobs(created_at=self.now)
 
     def long_jobs_report_progress(self):
-        self.fill_all_slots(
-            self.long_time, **self.rng.choice([{"active_at": self.now}, {"progress_done": 5}])
-        )
+        self.fill_all_slots(self.long_time, active_at=self.now, progress_done=5)
         self.add_due_jobs()
 
     def long_jobs_save_checkpoints(self):
@@ -372,10 +370,6 @@ class HarmlessScenarios(Scenario):
 
     def deploy_waits_for_a_long_job_before_a_backlog(self):
         self.fill_all_slots(self.long_time, pump={"health": "draining"}, active_at=self.now)
-        self.add_due_jobs()
-
-    def long_jobs_log_on_an_earlier_release(self):
-        self.fill_all_slots(self.long_time, log="row 7")
         self.add_due_jobs()
 
     def last_attempts_of_a_pump_are_no_worse_than_others(self):

@@ -9,11 +9,9 @@ from django.db import connections, transaction
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core import bounds
-from backwave_django.core.protocol import CURRENT_PROTOCOL
-from backwave_django.models import Job, Lease, Pump
+from backwave_django.models import Job
 from backwave_django.store import default_store
 from tests.support.builders import claim_request, failed
-from tests.support.factories import PumpFactory
 from tests.system.actions.world import WAYS, give_up, manage
 
 
@@ -135,37 +133,6 @@ def test_key_still_counts_a_cancelled_job_that_succeeds(world, policy, payments)
     assert world.done == ["pay"] * payments + ["ship"]
     assert successors[0].refresh().output == payments
     assert ("did not run" in world.page(successors[0])) == (payments == 1)
-
-
-@pytest.mark.database(each=True)
-@pytest.mark.parametrize(
-    ("policy", "protocol", "is_enqueued"),
-    [
-        ("allow_after_failure", None, False),
-        ("allow_after_failure", CURRENT_PROTOCOL, True),
-        ("allow", None, True),
-    ],
-)
-def test_cancelled_job_keeps_its_key_while_it_runs_on_a_pump_that_could_double_it(
-    world, caplog, policy, protocol, is_enqueued
-):
-    @backwave.job("actions.pay", unique="key", if_duplicate=policy)
-    def pay():
-        world.work("pay")
-
-    job, successors = pay.enqueue(), []
-
-    def cancel_and_enqueue():
-        PumpFactory(seen_at=default_store().clock(), protocol=None)
-        Pump.objects.filter(pk=Lease.objects.get().pump_id).delete()
-        PumpFactory(id=Lease.objects.get().pump_id, protocol=protocol)
-        job.cancel(actor="ada")
-        successors.append(pay.enqueue())
-
-    world.hooks["pay"] = cancel_and_enqueue
-    world.finish()
-    assert (successors[0].id != job.id) == is_enqueued
-    assert ("a worker older than 1.3" in caplog.text) != is_enqueued
 
 
 def test_superseded_running_job_names_its_successor(world):

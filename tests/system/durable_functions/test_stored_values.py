@@ -1,9 +1,7 @@
 """Values and exceptions come back as they were, and the last release can read them."""
 
 import json
-import os
 import subprocess
-import sys
 from collections import Counter, OrderedDict, defaultdict, namedtuple
 from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from email import message_from_string
@@ -11,7 +9,6 @@ from http import HTTPStatus
 from io import BytesIO
 from pathlib import Path
 from urllib.error import HTTPError, URLError
-from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -27,13 +24,11 @@ from hypothesis import strategies as st
 import backwave_django as backwave
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.exceptions import decode_exception, encode_exception
-from backwave_django.jobs.payload.extended_types import IntWithMetadata
 from backwave_django.jobs.runtime.saved_codec import (
     decode_checkpoint_value,
     encode_checkpoint_value,
 )
 from tests.system.durable_functions.conftest import DAY, ctx, last_error
-from tests.system.released import archives
 
 BERLIN = ZoneInfo("Europe/Berlin")
 MIDNIGHT = datetime(2026, 3, 28, tzinfo=BERLIN)
@@ -210,34 +205,3 @@ def test_error_of_full_clean_keeps_its_messages(name):
     copy, _lost = decode_exception(encode_exception(error))
     assert copy.message_dict == error.message_dict
     assert copy.error_dict["name"][0].code == error.error_dict["name"][0].code
-
-
-OLD_READER = """
-import json, subprocess, sys, urllib.error, django, django.conf
-apps = ["django.contrib.auth", "django.contrib.contenttypes"]
-django.conf.settings.configure(INSTALLED_APPS=apps)
-django.setup()
-from backwave_django.jobs.payload import codec, exceptions
-assert codec.__file__.startswith(sys.argv[1])
-value, errors = json.load(sys.stdin)
-print(*codec.decode(value), *(type(exceptions.decode_exception(e)).__name__ for e in errors))
-"""
-
-
-@pytest.mark.cost("slow")
-def test_earlier_release_reads_what_is_saved(tmp_path):
-    code, job_id = archives.unpack("ab0cb6a", directory=tmp_path), UUID(int=7)
-    value = [
-        MIDNIGHT,
-        SafeString("<b>"),
-        backwave.JobHandle(job_id),
-        IntWithMetadata(7, {"rows": 1}),
-    ]
-    texts = json.dumps([saved(value), [encode_exception(error) for error, _ in ERRORS]])
-    environ = {name: text for name, text in os.environ.items() if "DJANGO" not in name}
-    command = [sys.executable, "-c", OLD_READER, str(code)]
-    done = subprocess.run(
-        command, input=texts, cwd=code, env=environ, capture_output=True, text=True, check=False
-    )
-    names = " ".join(type(error).__name__ for error, _ in ERRORS)
-    assert done.stdout == f"{MIDNIGHT} <b> {job_id} 7 {names}\n", done.stderr

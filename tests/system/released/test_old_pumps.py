@@ -1,4 +1,4 @@
-"""A pump and a web process of a release go on working while this tree's migrations are applied."""
+"""The previous release goes on working while this tree is installed and migrates the tables."""
 
 import os
 import sys
@@ -6,15 +6,12 @@ import sys
 import pytest
 from django.core.management import call_command
 from django.db import connection
-from django.db.migrations.executor import MigrationExecutor
 
-import backwave_django as backwave
-from backwave_django.core.limits.keys import join_keys
-from backwave_django.models import Job, Lease, Limit, Outcome, Pump, Schedule
+from backwave_django.models import Job, Outcome
 from tests.support.paths import ROOT
 from tests.system.processes.faults.servers import fetch
 from tests.system.processes.processes import ProcessRunner
-from tests.system.released.archives import PREVIOUS_RELEASE, RELEASES, unpack
+from tests.system.released.archives import PREVIOUS_RELEASE, unpack
 from tests.system.released.record import HERE
 
 pytestmark = pytest.mark.cost("slow")
@@ -29,22 +26,6 @@ while count < 20 or not os.path.exists(sys.argv[1]):
     count += bool(echo.enqueue(count))
     threading.Event().wait(0.03)
 print(count)
-"""
-SAVE = """
-import django, backwave_django as backwave
-django.setup()
-from keeper.jobs import echo
-backwave.save_schedule("echo:7", every=1, job=echo.s(7))
-"""
-#: A settings module that also declares a job with its own process.
-CONVERTER = """
-import logging, backwave_django as backwave
-from keeper.settings import *
-
-@backwave.job("convert", own_process=True)
-def convert():
-    logging.getLogger("converter").warning("opening bad.pdf")
-    backwave.current().wait(60)
 """
 SLEEPER = """
 import os, time, backwave_django as backwave
@@ -65,18 +46,8 @@ def use_store():
 """
 
 
-@backwave.job("tests.old_pumps.remind")
-def remind():
-    pass
-
-
 def succeeded() -> int:
     return int(fetch("SELECT count(*) FROM backwave_job WHERE state = %s", "succeeded")[0][0])
-
-
-def has_migrations_ahead() -> bool:
-    executor = MigrationExecutor(connection)
-    return bool(executor.migration_plan(executor.loader.graph.leaf_nodes("backwave")))
 
 
 @pytest.fixture
@@ -105,27 +76,16 @@ def test_missing_history_is_an_error(monkeypatch, tmp_path):
         unpack(PREVIOUS_RELEASE, directory=tmp_path)
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        release
-        if release == PREVIOUS_RELEASE
-        else pytest.param(release, marks=pytest.mark.cost("long"))
-        for release in RELEASES
-    ],
-)
 @pytest.mark.database(each=True)
-def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, release):
+def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
     def start(code, *arguments):  # -P keeps this checkout, the working directory, off the path.
         path = os.pathsep.join(map(str, (code, HERE / "project")))
         return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
 
-    old = unpack(release, directory=tmp_path)
+    old = unpack(PREVIOUS_RELEASE, directory=tmp_path)
     where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
     assert start(old, "-m", "django", "migrate").wait() == 0
     assert (where.wait(), where.log.startswith(str(old))) == (0, True)
-    is_needed_anyway = release in {PREVIOUS_RELEASE, "1.6.0", "1.7.0"}  # Tests below run those two.
-    assert has_migrations_ahead() or is_needed_anyway, "this release can leave COMMITS"
 
     pump = start(old, "-m", "django", "runpumps")
     senders = [start(old, "-c", ENQUEUE, str(runner.gate))]
@@ -143,109 +103,6 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path, releas
     assert (pump.wait(), "halted" in pump.log) == (0, False)
     assert not Job.objects.exclude(spent=0).exists()
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
-
-
-@pytest.mark.cost("long")
-def test_pump_of_ab0cb6a_leaves_jobs_with_several_keys(runner, tmp_path):
-    call_command("migrate", verbosity=0)
-    connection.close()
-    path = os.pathsep.join(map(str, (unpack("ab0cb6a", directory=tmp_path), HERE / "project")))
-    runner.open_gate()
-    command, old = (sys.executable, "-P"), {"PYTHONPATH": path}
-    assert runner.start(*command, "-c", ENQUEUE, str(runner.gate), environ=old).wait() == 0
-    several = list(Job.objects.values_list("pk", flat=True)[:5])
-    Job.objects.filter(pk__in=several).update(limit_key=join_keys(["vendor", "customer:7"]))
-    runner.start(*command, "-m", "django", "runpumps", environ=old)
-    runner.until(lambda: succeeded() == 15)
-    # The claim that finds this job has seen the others too.
-    Job.objects.filter(pk=several.pop()).update(limit_key="zebra")
-    runner.until(lambda: succeeded() == 16)
-    assert not Job.objects.filter(pk__in=several, run__gt=0).exists()
-    new = {"PYTHONPATH": os.pathsep.join(map(str, (ROOT, HERE / "project")))}
-    runner.start(*command, "-m", "django", "runpumps", environ=new)
-    runner.until(lambda: succeeded() == 20)
-
-
-@pytest.mark.cost("long")
-def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(runner, tmp_path):
-    def start(code, *arguments):
-        path = os.pathsep.join(map(str, (code, HERE / "project")))
-        return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
-
-    old = unpack("ab0cb6a", directory=tmp_path)
-    call_command("migrate", verbosity=0)
-    connection.close()
-    assert start(ROOT, "-c", SAVE).wait() == 0
-    assert start(old, "-m", "django", "migrate").wait() == 0
-    pump = start(old, "-m", "django", "runpumps")
-    runner.until(succeeded)
-    pump.terminate()
-    assert (pump.wait(), "halted" in pump.log) == (0, False)
-    row = Schedule.objects.get(name="echo:7")
-    assert (row.retired_at, bool(row.shape)) == (None, True)
-    assert Job.objects.filter(schedule="echo:7", output="7").exists()
-
-
-def test_pump_of_1_0_starts_nothing_under_an_operators_strict_rate(runner, tmp_path):
-    def start(code, *arguments):
-        path = os.pathsep.join(map(str, (code, HERE / "project")))
-        return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
-
-    call_command("migrate", verbosity=0)
-    connection.close()
-    runner.open_gate()
-    assert start(ROOT, "-c", ENQUEUE, str(runner.gate)).wait() == 0
-    limit = Limit.objects.create(key="gateway", rate="3/day strict", source="operator")
-    old = start(unpack("1.0.0", directory=tmp_path), "-m", "django", "runpumps")
-    runner.until(lambda: "nothing starts under gateway" in old.log)
-    new = start(ROOT, "-m", "django", "runpumps")
-    echoes = Job.objects.filter(limit_key="gateway")
-    runner.until(lambda: echoes.filter(state="succeeded").count() >= 3)
-    new.terminate()
-    assert (new.wait(), echoes.filter(run__gt=0).count()) == (0, 3)
-    limit.delete()
-    runner.until(lambda: not echoes.exclude(state="succeeded").exists())
-    old.terminate()
-    assert (old.wait(), "halted" in old.log) == (0, False)
-
-
-def test_pump_that_ignores_the_dates_of_a_schedule_is_reported(runner, tmp_path):
-    def alert_codes():
-        return {alert["code"] for alert in backwave.status()["alerts"]}
-
-    call_command("migrate", verbosity=0)
-    connection.close()
-    path = os.pathsep.join(map(str, (unpack("1.1.0", directory=tmp_path), HERE / "project")))
-    command = (sys.executable, "-P", "-m", "django", "runpumps")
-    old = runner.start(*command, environ={"PYTHONPATH": path})
-    runner.until(Pump.objects.exists)
-    assert "dates_ignored" not in alert_codes()
-    backwave.save_schedule("later", every="1 day", start_at="2999-01-01", job=remind)
-    assert "dates_ignored" in alert_codes()
-    old.terminate()
-    assert (old.wait(), "halted" in old.log) == (0, False)
-    assert "dates_ignored" not in alert_codes()
-
-
-@pytest.mark.cost("long")
-@pytest.mark.platform("posix")
-def test_pump_of_1_6_gets_the_log_of_a_process_that_runs_this_tree(runner, tmp_path):
-    call_command("migrate", verbosity=0)
-    connection.close()
-    (tmp_path / "converter.py").write_text(CONVERTER)
-    installed = tmp_path / "installed"
-    installed.symlink_to(unpack("1.6.0", directory=tmp_path))
-    path = os.pathsep.join(map(str, (installed, tmp_path, HERE / "project")))
-    environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "converter"}
-    django = (sys.executable, "-P", "-m", "django")
-    runner.start(*django, "runpumps", environ=environ)
-    runner.until(Pump.objects.exists)
-
-    # The package is upgraded in place, and the pump is not restarted yet.
-    installed.unlink()
-    installed.symlink_to(ROOT)
-    assert runner.start(*django, "backwave_enqueue", "convert", environ=environ).wait() == 0
-    runner.until(Lease.objects.filter(log__endswith="opening bad.pdf").exists)
 
 
 class Installation:
@@ -279,25 +136,10 @@ class Installation:
 def installation(request, runner, tmp_path):
     call_command("migrate", verbosity=0)
     connection.close()
-    versions = [unpack("1.7.0", directory=tmp_path), ROOT]
+    versions = [unpack(PREVIOUS_RELEASE, directory=tmp_path), ROOT]
     if request.param == "rollback":
         versions.reverse()
     return Installation(runner, tmp_path, versions=versions)
-
-
-@pytest.mark.cost("long")
-@pytest.mark.platform("posix")
-def test_process_of_another_version_than_its_pump_runs_only_one_job(runner, installation):
-    # A job that ignores its timeout moves its type to processes, in either version.
-    worker = installation.start("runpumps")
-    installation.enqueue("sleep", "[600]")
-    runner.until(lambda: "a new worker takes its slot" in worker.log)
-    installation.replace_package()
-    done = Job.objects.filter(wire_name="sleep", state="succeeded")
-    for count in (1, 2):
-        installation.enqueue("sleep", "[0]")
-        runner.until(lambda count=count: done.count() == count)
-    assert len({backwave.JobHandle(job.pk).refresh().output for job in done} - {worker.pid}) == 2
 
 
 @pytest.mark.cost("long")

@@ -23,7 +23,7 @@ import django
 
 from tests.support.paths import ROOT
 from tests.support.pool_types import POOL_TYPE_VARIABLE
-from tests.system.released.archives import PREVIOUS_RELEASE, RELEASES, unpack
+from tests.system.released.archives import PREVIOUS_RELEASE, unpack
 from tests.system.torture.actors.children import die_with_parent
 
 DATABASES = ("sqlite", "postgresql", "mariadb", "mysql")
@@ -44,7 +44,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--no-faults", action="store_true", help="let everybody live")
     parser.add_argument(
         "--other-release",
-        choices=[*RELEASES, "none"],
+        choices=[PREVIOUS_RELEASE, "none"],
         default=PREVIOUS_RELEASE,
         help="half of the pumps are of this release (default: %(default)s)",
     )
@@ -54,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
         "--pool-type",
         choices=["threads", "processes"],
         default="threads",
-        help="of this release's pumps; processes are also killed at random (default: threads)",
+        help="of all pumps; processes are also killed at random (default: threads)",
     )
     options = parser.parse_args(arguments)
     if options.pooler and (options.database, options.other_release) != ("postgresql", "none"):
@@ -89,7 +89,6 @@ def _run_in_fork(options: argparse.Namespace, *, seed: int, seconds: float) -> i
 
 def _run_and_audit(options: argparse.Namespace, *, seed: int, seconds: float) -> int:
     os.environ.update(
-        TORTURE_OTHER_RELEASE=options.other_release,
         TORTURE_POOLER=options.pooler or "",
         TORTURE_CONNECTIONS=options.connections,
     )
@@ -146,11 +145,8 @@ def _prepare_other_release(release: str, directory: Path) -> Any:
         return None
     _print_line(f"half of the pumps are of {release}")
     children = importlib.import_module("tests.system.torture.actors.children")
-    code, environ = unpack(release, directory=directory), dict(os.environ)
-    environ.pop(POOL_TYPE_VARIABLE, None)  # Releases up to 1.7 have only threads.
-    if (code / "tests" / "torture").exists():  # where releases before 1.1 have this package
-        environ["DJANGO_SETTINGS_MODULE"] = "tests.torture.settings"
-    return partial(children.exec_runpumps, path=(code, ROOT), environ=environ)
+    code = unpack(release, directory=directory)
+    return partial(children.exec_runpumps, path=(code, ROOT), environ=dict(os.environ))
 
 
 def _print_report(report: Any, vendor: str, directory: Path) -> None:

@@ -26,8 +26,6 @@ TWICE = backwave.Retry(max_attempts=2, initial=timedelta(seconds=0.1))
 GATEWAY = "torture.gateway"
 GATEWAY_LIMIT = 2
 CAPPED_LIMIT = 3
-HAS_OTHER_RELEASE = os.environ.get("TORTURE_OTHER_RELEASE", "none") != "none"
-HAS_PUMPS_WITHOUT_SEVERAL_LIMITS = os.environ.get("TORTURE_OTHER_RELEASE") in {"341cac7", "ab0cb6a"}
 #: This event is never set. Job functions that ignore cancellation wait on it.
 _NEVER = threading.Event()
 _CONTEXT = backwave.context()
@@ -286,12 +284,10 @@ def tick(ctx: backwave.JobContext = _CONTEXT) -> Any:
 
 JOB_TYPES = (work, work, once, inherit, limited, shared, several, brief, pay, awaits, apart)
 OBSERVER_WIRE_NAME = "torture.mourn"
-#: Any pump may end any job, so all must declare the same observer, and older code lacks this type.
-_UNOBSERVED = (several,) if HAS_PUMPS_WITHOUT_SEVERAL_LIMITS else ()
 #: The job types whose dead letters are observed: all but scheduled runs. The observer lists itself
 #: too.
 OBSERVED_WIRE_NAMES = (
-    *dict.fromkeys(kind.wire_name for kind in JOB_TYPES if kind not in _UNOBSERVED),
+    *dict.fromkeys(kind.wire_name for kind in JOB_TYPES),
     fatal.wire_name,
     approve.wire_name,
     OBSERVER_WIRE_NAME,

@@ -17,11 +17,10 @@ _ERRORS_FROM_FAULTS = re.compile(
 _EXPECTED_DUPLICATE_KEY = re.compile(
     r'duplicate key value violates unique constraint ".*(job_live_key|checkpoint)'
 )
-#: The errors of two statements with which job functions dirty their sessions. Those of earlier
-#: releases create the table in a statement of its own.
+#: The errors of two statements with which job functions dirty their sessions.
 _DELIBERATE_ERRORS = re.compile(
     r"ERROR: .*\n(.* CONTEXT: .*\n)?.* STATEMENT:  "
-    r"(SELECT 1 / 0|(CREATE TEMP TABLE copied \(a int\); )?COPY copied FROM STDIN)\n"
+    r"(SELECT 1 / 0|CREATE TEMP TABLE copied \(a int\); COPY copied FROM STDIN)\n"
 )
 _ERROR = re.compile(r"(?:ERROR|PANIC):\s+|\[ERROR\]")
 _INNODB_DEADLOCK = re.compile(r"Transactions deadlock detected(.*?)(?:WE ROLL BACK|\Z)", re.DOTALL)

@@ -117,7 +117,7 @@ def read_gather_snapshot(checkpoints: AttemptCheckpoints, name: str) -> list[Job
 
 
 def _record_to_dict(record: JobRecord) -> dict[str, Any]:
-    # Older releases reject fields that they do not know, and a finished job waits for nothing.
+    # A finished job waits for nothing, so the format lacks that field.
     names = [field.name for field in fields(record) if field.name != "waiting_for"]
     return {name: getattr(record, name) for name in names} | {
         "state": record.state.value,
@@ -137,7 +137,7 @@ def _dict_to_record(values: dict[str, Any]) -> JobRecord:
 
 
 def _progress_to_list(progress: JobProgress) -> list[object]:
-    """Return three items, as older releases expect. The data goes into a note that they ignore."""
+    """Return the three items of the stored format, in which the data is a note on the first."""
     done, total, message = progress
     data = get_stored_data(progress)
     return [done if data is None else IntWithMetadata(done, {"data": data}), total, message]

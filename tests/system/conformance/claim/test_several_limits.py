@@ -8,7 +8,6 @@ import pytest
 from backwave_django.core.contract import ClaimResult, Store
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
 from backwave_django.core.limits.keys import (
-    OLD_PUMPS_PATTERN,
     LimitSpec,
     job_limit_keys,
     join_keys,
@@ -81,7 +80,6 @@ def test_job_uses_no_token_while_another_limit_stops_it(store: Store) -> None:
 
 @pytest.mark.parametrize("key", ["x|a", "x%7Ca", "|", "backwave.keys|0|a|", "backwave.keysake"])
 def test_separators_in_a_key_are_text(store: Store, key: str) -> None:
-    store.set_limit(OLD_PUMPS_PATTERN, number=0, actor=ACTOR, now=T0)
     for other in ("a", "customer:1|*"):
         store.set_limit(other, number=0, actor=ACTOR, now=T0)
     store.set_limit(key, number=2, actor=ACTOR, now=T0)

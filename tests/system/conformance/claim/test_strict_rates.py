@@ -97,14 +97,6 @@ def test_clock_that_was_set_back_costs_one_period(store: Store) -> None:
 
 
 @pytest.mark.on_databases
-def test_pump_of_an_earlier_release_finds_no_token_while_starts_count(store: Store) -> None:
-    fill(store, 5)
-    claim(store, "100/day strict", T0, limit=1)
-    full_at = models.Bucket.objects.get().full_at
-    assert Rate.parse("100/day").available_tokens(full_at, now=T0 + DAY + MINUTE) == 0
-
-
-@pytest.mark.on_databases
 def test_starts_by_a_pump_of_an_earlier_release_count(store: Store) -> None:
     fill(store, 20)
     claim(store, "10/day strict", T0, limit=1)

@@ -79,10 +79,6 @@ def find_snapshot_violations(rows: list[tuple[Any, ...]]) -> list[tuple[str, str
     if capped > jobs.CAPPED_LIMIT:
         violations.append(("limit-never-exceeded", f"{capped} leases of the queue"))
     keyed = sum(jobs.GATEWAY in job_limit_keys(row[4]) for row in rows)
-    if jobs.HAS_PUMPS_WITHOUT_SEVERAL_LIMITS:
-        # As the guide to upgrades says, such a pump counts only the leases with this one key.
-        alone = sum(row[4] == jobs.GATEWAY for row in rows)
-        keyed = max(alone, keyed - alone)
     if keyed > jobs.GATEWAY_LIMIT:
         violations.append(("key-limit-never-exceeded", f"{keyed} leases of the key"))
     return violations

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from backwave_django.core.limits.keys import job_limit_keys
 from tests.system.torture.audits.evidence import Evidence, Row
-from tests.system.torture.jobs import GATEWAY, HAS_OTHER_RELEASE
+from tests.system.torture.jobs import GATEWAY
 from tests.system.torture.settings import BACKWAVE
 
 #: How long a pump waits for a timed-out function, less a margin for its clock.
@@ -13,8 +13,6 @@ _WAIT_SECONDS = BACKWAVE["GROUPS"]["strict"]["LEASE_DURATION"] - 0.5
 
 def check_timed_out_functions_run_alone(evidence: Evidence) -> Iterator[tuple[str, str]]:
     """No retry starts while the function of an exclusive job runs on after its timeout."""
-    if HAS_OTHER_RELEASE:  # Before 1.5, pumps let go at the timeout.
-        return
     starts, ends = _times(evidence, "body.started"), _times(evidence, "body.returned")
     for job_id, history in evidence.outcomes.items():
         for row in history:
