@@ -187,10 +187,16 @@ SETTING_SUGGESTIONS: Final[SuggestionTable] = {
     "RETRIES MAX_RETRIES": 'Set BACKWAVE["RETRY"]["MAX_ATTEMPTS"], which counts the first attempt.',
     "TASK_TIME_LIMIT DEFAULT_TIMEOUT": 'Set BACKWAVE["TIMEOUT"].',
     "RESULTS RESULT_EXPIRES DEFAULT_RESULT_TTL SAVE_LIMIT": 'Set BACKWAVE["RETENTION"].',
-    "BEAT_SCHEDULE SCHEDULES TIMEZONE TIME_ZONE UTC CATCH_UP": "Use @backwave.schedule.",
+    "BEAT_SCHEDULE TIMEZONE TIME_ZONE UTC CATCH_UP": "Use @backwave.schedule.",
     "TASK_ROUTES TASK_ANNOTATIONS": 'Set BACKWAVE["JOB_OPTIONS"].',
     "RECYCLE MAX_RSS": "Pass --max-jobs or --max-memory to runpumps.",
     "IMPORTS IMPORT_PATHS": "Import these modules in the jobs module of an installed app.",
+    "POOLER": 'Set "DISABLE_SERVER_SIDE_CURSORS": True in DATABASES.',
+    "DIRECT_URL": 'Add the URL to DATABASES, and set BACKWAVE["DIRECT_DATABASE"] to its alias.',
+    "PURGE": 'To keep finished jobs forever, set BACKWAVE["RETENTION"] to None. Without that, '
+    "they are deleted.",
+    "SCHEDULES": 'If it has an "OWNER", set BACKWAVE["SCHEDULE_OWNER"] to that, or migrate will '
+    "not update your schedules. To declare a schedule, use @backwave.schedule.",
 }
 COMMAND_FLAG_SUGGESTIONS: Final[SuggestionTable] = {
     "-c -w --concurrency --workers --autoscale": f'set {_DEFAULT_GROUP_SETTING}["POOL_SIZE"]',
@@ -213,6 +219,7 @@ COMMAND_FLAG_SUGGESTIONS: Final[SuggestionTable] = {
     "--shutdown-timeout --shutdown-graceful-timeout": (
         f'set {_DEFAULT_GROUP_SETTING}["SHUTDOWN_TIMEOUT"]'
     ),
+    "--health-file": "pass --http-bind, and probe /readyz",
     "-D --detach --pid --pidfile": "remove it: run the command under systemd or in a container",
 }
 
@@ -291,13 +298,10 @@ def append_flag_suggestions(message: str) -> str:
     return "\n".join([message, *(f"{flag}: {advice}" for advice, flag in flag_by_advice.items())])
 
 
-def suggest_on_attribute_error(
-    suggestions: SuggestionTable, *, private: Collection[str] = ()
-) -> Callable[[C], C]:
+def suggest_on_attribute_error(suggestions: SuggestionTable) -> Callable[[C], C]:
     """Return a class decorator whose ``AttributeError`` says what replaces other queues' names.
 
-    ``suggestions`` maps those names to the advice. Each name in ``private`` is an old name that
-    still works, and reads the attribute with an underscore in front.
+    ``suggestions`` maps those names to the advice.
     """
 
     def getattr_with_suggestion(self: object, name: str) -> Any:
@@ -305,7 +309,7 @@ def suggest_on_attribute_error(
             message = f"{type(self).__name__!r} object has no attribute {name!r}: {advice}"
             raise AttributeError(message, name=name)
         # This raises Python's own error, or the one that a property has raised.
-        return object.__getattribute__(self, f"_{name}" if name in private else name)
+        return object.__getattribute__(self, name)
 
     def decorate(cls: C) -> C:
         cls.__getattr__ = getattr_with_suggestion  # type: ignore[attr-defined]  # Type checkers must not see it.

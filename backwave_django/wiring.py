@@ -193,9 +193,8 @@ def _sync_schedules_after_migrate(
     if not is_jobs_database or find_unapplied(connections[using]):
         return
     # Each test run migrates, so a project without schedules is spared the import of the store.
-    uses_schedules = schedules.specs() or get_config().schedule_release is not None
     stored_schedules: QuerySet[Model] = QuerySet(app_config.get_model("Schedule"), using=using)
-    if not uses_schedules and not stored_schedules.exists():
+    if not schedules.specs() and not stored_schedules.exists():
         return
     from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415
 

@@ -17,7 +17,6 @@ from urllib.parse import quote
 import pytest
 from django.conf import settings
 from django.contrib.contenttypes.models import ContentType
-from django.core.checks.registry import registry as check_registry
 from django.db import connection
 from django.test import TransactionTestCase, override_settings
 from hypothesis import HealthCheck
@@ -25,7 +24,6 @@ from hypothesis import settings as hypothesis_settings
 from pytest_django import DjangoDbBlocker
 
 from backwave_django.checks import declarations as declaration_checks
-from backwave_django.checks.tasks import check_ignored_celery_settings
 from backwave_django.core.limits.keys import OLD_PUMPS_PATTERN
 from backwave_django.models import Limit
 from backwave_django.monitor import error_texts
@@ -217,12 +215,6 @@ def need_program() -> Callable[[str], str]:
         return path
 
     return find
-
-
-@pytest.fixture(autouse=True, scope="session")
-def _without_check_of_the_celery_bridge():
-    """Tests import both the bridge and Celery. The check is tested in a process of its own."""
-    check_registry.registered_checks.discard(check_ignored_celery_settings)
 
 
 @pytest.fixture(autouse=True, scope="session")

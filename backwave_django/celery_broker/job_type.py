@@ -15,7 +15,9 @@ from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_qu
 from backwave_django.celery_broker.messages import Message, task_wire_name
 from backwave_django.celery_broker.time_limits import get_time_limits
 from backwave_django.celery_broker.tracing import CeleryTaskRunner
+from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.crashes import MAX_CRASHES
+from backwave_django.core.lifecycle.job import TYPED_PAYLOAD_END
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.options import build_declaration
@@ -40,8 +42,14 @@ class CeleryTaskJobType(JobType[..., Any]):
     def decode(self, payload: str, version: int) -> Call:  # noqa: ARG002 - messages have none
         """Return a call with the job's Celery message.
 
-        Celery itself checks the arguments.
+        Celery itself checks the arguments. Raises ``UndecodablePayload`` for typed values, which
+        the Celery bridge of version 1 could store, and which a task would get as plain data.
         """
+        if payload.endswith(TYPED_PAYLOAD_END):
+            raise UndecodablePayload(
+                "a Celery task cannot take a dataclass, an enum or a model: declare the function "
+                f"with @backwave.job({self.task.name!r}), and requeue the job"
+            )
         return Call((Message.from_payload(payload),), {})
 
     def _get_job_timeout(self, payload: Callable[[], str]) -> timedelta | None:

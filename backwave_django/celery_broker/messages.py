@@ -190,7 +190,8 @@ class Message(Struct, frozen=True, kw_only=True):
     def from_payload(cls, payload: str) -> Message:
         """Return the message of a job. Raises ``UndecodablePayload``.
 
-        A job that Celery did not publish, such as one from the admin, has no headers.
+        A job that Celery did not publish has no headers. It may come from the admin, or from the
+        Celery bridge of version 1.
         """
         args, kwargs = decode_call_as_passed(payload)
         stored: Any = decode(payload)

@@ -11,5 +11,4 @@ from backwave_django.checks import (  # noqa: F401 - Importing them registers th
     production,
     settings,
     tasks,
-    upgrades,
 )

@@ -218,7 +218,7 @@ def _check_transaction_pooler_settings(
     if not config.is_behind_pooler:
         return
     where = f'DATABASES["{config.database}"]'
-    if config.hints and not (config.direct_database or config.direct_url):
+    if config.hints and not config.direct_database:
         yield checks.Warning(
             f"{where} disables server-side cursors, as behind a transaction pooler. Pumps cannot "
             "listen for new jobs there and find them only at the next poll.",

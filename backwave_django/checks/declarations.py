@@ -25,7 +25,6 @@ from backwave_django.checks.settings import (
     register_check,
     register_config_check,
 )
-from backwave_django.compat.limits import ConstantKeyFunction
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.core.schedules.rules import ScheduleRule
@@ -97,9 +96,6 @@ def _find_likely_mistakes(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
     yield from _find_literal_limit_keys(job_type)
     yield from _find_literal_tags_and_queue(job_type)
     yield from _find_primary_key_as_subject(job_type)
-    for limit in job_type.limits:
-        if isinstance(limit.by, ConstantKeyFunction):
-            yield f"has one limit for all jobs: {limit.by.key!r}.", "Pass by=, or remove the *."
 
 
 def _find_literal_unique_key(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
@@ -271,3 +267,17 @@ def _check_sync_jobs_in_large_pools(config: conf.Config) -> CheckMessages:
                 ),
                 id="backwave.W013",
             )
+
+
+@checks.register(CHECK_TAG, deploy=True)
+def check_missing_at_most_once(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Suggest ``at_most_once`` for job types with one attempt, which can still start twice."""
+    return [
+        checks.Info(
+            f"{job.wire_name!r} has max_attempts=1, but starts again if its process is killed.",
+            hint="Pass at_most_once=True if it must not start twice.",
+            id="backwave.I002",
+        )
+        for job in registry.all()
+        if job.retry is not None and job.retry.max_attempts == 1 and not job.at_most_once
+    ]

@@ -102,7 +102,7 @@ def _seems_pooled(wrapper: Any, config: conf.Config, *, may_connect: bool) -> bo
         # for a session pooler. Without them, it says that there is no pooler at all.
         return not lacks_cursors
     # A separate direct connection implies that this one is not direct.
-    return lacks_cursors or bool(config.direct_database or config.direct_url)
+    return lacks_cursors or bool(config.direct_database)
 
 
 def _find_unreused(config: conf.Config) -> CheckMessages:

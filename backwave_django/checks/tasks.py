@@ -4,7 +4,6 @@ import sys
 
 import django
 from django.apps import apps
-from django.conf import settings
 from django.core import checks
 
 from backwave_django import conf
@@ -39,24 +38,3 @@ def check_celery_broker_settings(_config: conf.Config) -> CheckMessages:
         from backwave_django.celery_broker.checks import check_celery_apps  # noqa: PLC0415
 
         yield from check_celery_apps()
-
-
-@register_config_check
-def check_ignored_celery_settings(_config: conf.Config) -> CheckMessages:
-    """Report the Celery settings and tasks that ``backwave_django.celery`` ignores."""
-    if "backwave_django.celery" not in sys.modules:
-        return
-    supported = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")
-    names = [name for name in dir(settings) if name.startswith("CELERY")]
-    ignored = [name for name in names if name.removeprefix("CELERY_") not in supported]
-    if "celery" in sys.modules:
-        app = sys.modules["celery"].current_app
-        if str(app.conf.broker_url).startswith("backwave:"):
-            return
-        ignored += sorted(f"task {name}" for name in app.tasks if not name.startswith("celery."))
-    if ignored:
-        yield checks.Warning(
-            f"backwave_django.celery ignores {', '.join(ignored)}.",
-            hint='Import from celery again, and set CELERY_BROKER_URL = "backwave://".',
-            id="backwave.W047",
-        )

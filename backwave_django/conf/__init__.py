@@ -13,11 +13,9 @@ from django.conf import settings
 from django.core.signals import setting_changed
 from django.dispatch import receiver
 
-from backwave_django.compat.deprecation import warn
-from backwave_django.compat.settings import translate_deprecated_settings
 from backwave_django.conf.config import Config
 from backwave_django.conf.reader import SettingPath, SettingProblem, SettingsParser
-from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings
 
 __all__ = [
@@ -62,19 +60,9 @@ def read(raw_settings: object) -> tuple[Config | None, tuple[SettingProblem, ...
     Returns ``(config, ())`` if it is valid, and ``(None, problems)`` otherwise.
     """
     reader = SettingsParser(Config)
-    try:
-        translation = translate_deprecated_settings(raw_settings)
-    except InvalidOption as error:
-        reader.report_invalid_value(
-            error, SettingPath(error.option, check=_ROOT_SETTING_PATH.check)
-        )
-        return None, tuple(reader.problems)
-    for deprecation in translation.deprecated:
-        warn(*deprecation)
-    config = reader.parse_section(Config, translation.settings, _ROOT_SETTING_PATH, defaults={})
+    config = reader.parse_section(Config, raw_settings, _ROOT_SETTING_PATH, defaults={})
     if config is None:
         return None, tuple(reader.problems)
-    config = replace(config, deprecated=tuple(translation.deprecated), **translation.fields)
     groups = {name: replace(group, name=name) for name, group in config.groups.items()}
     group_retentions = ((group.queues, group.retention) for group in groups.values())
     return replace(

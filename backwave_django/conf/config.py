@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import cached_property
 from typing import Final
@@ -369,16 +369,20 @@ class Config(StoreSettings, JobDefaults):
         meaning="The name of this project among those that share the database. `migrate` changes "
         "only the [schedules](../how-to/write/schedules.md) of its own project.",
     )
-
-    # Keys of earlier releases set these fields. See ``compat.settings``.
-    pooler: str | None = None
-    direct_url: str | None = field(default=None, repr=False)
-    history: str = "detail"
-    expose_sensitive: bool = True
-    schedule_release: int | None = None
-    without_purge: tuple[str, ...] = ()
-    #: Each old form in the settings, with what to do instead.
-    deprecated: tuple[tuple[str, str], ...] = ()
+    history: str = setting(
+        choice_validator("off", "outcomes", "detail"),
+        "detail",
+        check="E058",
+        meaning='What is stored about attempts. With `"outcomes"`, Backwave stores no tracebacks '
+        'or logs. With `"off"`, it doesn\'t store error messages either.',
+    )
+    expose_sensitive: bool = setting(
+        validate_bool,
+        True,  # noqa: FBT003 - the default
+        check="E059",
+        meaning="Whether the `view_job_sensitive` [permission](permissions.md) shows sensitive "
+        "data. If not, that data is hidden from everybody, including superusers.",
+    )
 
     @cached_property
     def store_settings(self) -> StoreSettings:
@@ -395,7 +399,7 @@ class Config(StoreSettings, JobDefaults):
         without_cursors = connections[self.database].settings_dict.get(
             "DISABLE_SERVER_SIDE_CURSORS"
         )
-        return bool(self.pooler or (without_cursors and self.direct_database != self.database))
+        return bool(without_cursors) and self.direct_database != self.database
 
     @property
     def queues(self) -> frozenset[str]:

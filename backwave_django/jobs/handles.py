@@ -122,9 +122,7 @@ class OutputDescriptor:
         return handle._read_output()  # noqa: SLF001 - not for users
 
 
-@api_suggestions.suggest_on_attribute_error(
-    api_suggestions.HANDLE_ATTRIBUTE_SUGGESTIONS, private=("set_record", "set_enqueued")
-)
+@api_suggestions.suggest_on_attribute_error(api_suggestions.HANDLE_ATTRIBUTE_SUGGESTIONS)
 class JobHandle(Generic[R_co]):
     """A job's ID, with the state and output that were last read from the database.
 
@@ -201,13 +199,7 @@ class JobHandle(Generic[R_co]):
     @property
     def type(self) -> str:
         """The job's name, as ``find_jobs(type=...)`` takes it. Raises ``JobGone``."""
-        # An instance of a subclass may have assigned its own ``type``, through the setter below.
-        own: Mapping[str, str] = getattr(self, "__dict__", {})
-        return own["type"] if "type" in own else self._load_record().wire_name
-
-    @type.setter  # noqa: A003 - the property above
-    def type(self, value: str) -> None:
-        self.__dict__["type"] = value  # Subclasses could use this name before version 1.6.
+        return self._load_record().wire_name
 
     @property
     def is_finished(self) -> bool:

@@ -6,7 +6,6 @@ import argparse
 import re
 from collections.abc import Sequence
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
@@ -122,12 +121,6 @@ def _add_process_arguments(parser: CommandParser) -> None:
         "--dry-run",
         action="store_true",
         help="check everything, print what would run, then exit",
-    )
-    parser.add_argument(
-        "--health-file",
-        type=Path,
-        metavar="PATH",
-        help="deprecated, use --http-bind; touch this file every second while healthy",
     )
     # The command passes these hidden options to the processes that it starts itself: a child
     # that runs pumps, the server that forks a process for an attempt, and such an attempt.

@@ -192,7 +192,7 @@ def _has_run_out_of_time(job: Job) -> bool:
     if job.retry_until is None or job.terminal_at is None or job.spent >= (job.max_attempts or 0):
         return False
     # A timeout is also final if the job type does not retry timeouts.
-    return job.cause == Cause.FAILED or job.terminal_at >= job.retry_until
+    return _normalize_stored_cause(job.cause) == Cause.FAILED or job.terminal_at >= job.retry_until
 
 
 def describe_job_overrides(job: Job) -> Iterator[tuple[str, str]]:

@@ -6,7 +6,7 @@ A rate limit is a *bucket* of *tokens* that refills over time, and each start sp
 is in *debt* if its jobs have spent more tokens than the rate has provided.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -109,26 +109,14 @@ class LimitView(NamedTuple):
         return self.effective.limit != UNLIMITED
 
 
-def read_limit_views(
-    keys: Sequence[str],
-    *,
-    clock: datetime,
-    job_types: Mapping[str, str] | None = None,
-) -> dict[str, LimitView]:
-    """Return the limit of each of ``keys``. ``clock`` is the database's time.
-
-    To save queries, pass the type of a waiting job for each key as ``job_types``.
-    """
-    declared = declared_limits()
-    type_by_key = _find_legacy_limit_job_types(keys) if job_types is None else job_types
-    declared_for_keys = declared.with_job_type_limits(
-        {limit_key: name for limit_key, name in type_by_key.items() if name in declared.by_job_type}
-    )
+def read_limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]:
+    """Return the limit of each of ``keys``. ``clock`` is the database's time."""
+    declared = declared_limits().limits
     usage = LimitUsage(default_store(), keys)
     reserved = usage.list_reserved_keys(now=clock)
     holds = usage.get_last_holds()
     views = {}
-    effective = usage.resolve_limits(declared_for_keys)
+    effective = usage.resolve_limits(declared)
     for key, capacity in usage.build_capacities(effective, now=clock).items():
         capacity.evaluate(clock=clock)
         next_start = capacity.next_start_under_rate()
@@ -138,7 +126,7 @@ def read_limit_views(
         views[key] = LimitView(
             key=key,
             effective=effective[key],
-            declared=resolve_limit(key, chosen=LimitTable(), declared=declared_for_keys).limit,
+            declared=resolve_limit(key, chosen=LimitTable(), declared=declared).limit,
             running=capacity.running,
             next_start=next_start if next_start > clock else None,
             last_hold=Hold(key=key, until=hold[0], job_id=hold[1]) if hold else None,
@@ -156,24 +144,6 @@ def has_limit_key_condition(key: str) -> Q:
     # StrIndex tells capital letters from small ones on SQLite.
     contains_key = GreaterThan(StrIndex("limit_key", Value(f"|{escape_key(key)}|")), 0)
     return Q(limit_key=key) | (_HAS_MULTIPLE_LIMIT_KEYS & Q(contains_key))
-
-
-def _find_legacy_limit_job_types(keys: Sequence[str]) -> dict[str, str]:
-    """Map each limit key to the type of a job that waits under it.
-
-    Only job types with a limit of the deprecated form are included.
-    """
-    config = get_config()
-    legacy_types = declared_limits().by_job_type
-    if not legacy_types:
-        return {}
-    type_by_key = {}
-    waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
-    for key in keys:
-        first = waiting.filter(limit_key=key).values_list("wire_name", flat=True)[:1]
-        if first and first[0] in legacy_types:
-            type_by_key[key] = first[0]
-    return type_by_key
 
 
 def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitView]:
@@ -262,7 +232,7 @@ def find_key_with_strict_rate() -> str | None:
     The rate may be declared, or set by an operator.
     """
     declared = declared_limits()
-    for key, limit in (*declared.limits.by_key.items(), *declared.by_job_type.items()):
+    for key, limit in declared.limits.by_key.items():
         if is_strict(limit.rate):
             return key
     rows = Limit.objects.using(get_config().database).filter(
@@ -340,8 +310,6 @@ def unknown_key_warnings(view: LimitView) -> list[str]:
     key = view.key
     # There is nothing to warn of for a queue, a key without a limit, or a declared key.
     if parse_queue_key(key) or not view.is_limited or view.declared != UNLIMITED:
-        return []
-    if declared.by_job_type:  # A limit of the deprecated form does not declare its keys.
         return []
     if is_pattern(key):
         prefix = key[:-1]

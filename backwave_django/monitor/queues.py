@@ -181,7 +181,7 @@ def read_queue_views(
     paused = paused_types(clock=clock) if paused is None else paused
     served = {name for view in pumps for name in view.pump.queues}
     counts = count_jobs_by_queue(names, paused_types=paused, served=served, now=clock)
-    limits = read_limit_views([queue_key(name) for name in names], clock=clock, job_types={})
+    limits = read_limit_views([queue_key(name) for name in names], clock=clock)
     windows = declared_limits().windows
     finder = BlockerFinder(clock=clock, queue_rows=rows_by_name, limits=limits)
     return [

@@ -23,11 +23,7 @@ from backwave_django.operations.events import end_wait, send_event
 from backwave_django.operations.jobs import Jobs, cancel, delete, requeue, run_now
 from backwave_django.operations.limits import (
     lift_hold,
-    limit_key,
-    limit_queue,
     open_queue,
-    rate_key,
-    rate_queue,
     set_limit,
 )
 from backwave_django.operations.manual_runs import run_job_type
@@ -61,8 +57,6 @@ from backwave_django.operations.upkeep import (
     drain,
     purge,
     purge_steps,
-    read_input,
-    store_input,
 )
 from backwave_django.operations.workflows import cancel_workflow, restart_workflow, retry_workflow
 
@@ -87,8 +81,6 @@ __all__ = [
     "find_repeats",
     "left_out",
     "lift_hold",
-    "limit_key",
-    "limit_queue",
     "on_jobs",
     "open_queue",
     "pause",
@@ -97,9 +89,6 @@ __all__ = [
     "pause_schedule",
     "purge",
     "purge_steps",
-    "rate_key",
-    "rate_queue",
-    "read_input",
     "redact_conditions",
     "requeue",
     "restart_workflow",
@@ -113,7 +102,6 @@ __all__ = [
     "save_schedule",
     "send_event",
     "set_limit",
-    "store_input",
     "tally",
     "target_states",
     "trigger_schedule",

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Unpack
 
-from backwave_django.compat import limits as old_limits
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
@@ -73,12 +72,6 @@ def lift_hold(
     return default_store().lift_hold(
         _validate_limit_key(key, is_removal=True), actor=actor, now=now
     )
-
-
-limit_queue = old_limits.build_deprecated_limit_setter(set_limit, "limit_queue")
-rate_queue = old_limits.build_deprecated_limit_setter(set_limit, "rate_queue")
-limit_key = old_limits.build_deprecated_limit_setter(set_limit, "limit_key")
-rate_key = old_limits.build_deprecated_limit_setter(set_limit, "rate_key")
 
 
 @releases_pooled_connection

@@ -35,18 +35,28 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
     """
     selected = set(job_ids)
     alias = get_config().database
-    succeeded = Job.objects.using(alias).filter(cause=JobState.SUCCEEDED.value)
     gathered = Dependency.objects.filter(child_id=OuterRef("pk"), kind="gather")
     schedules = Schedule.objects.filter(name=OuterRef("schedule"), no_overlap=True)
-    columns = succeeded.annotate(
-        has_parts=has_rows_condition(gathered), no_overlap=has_rows_condition(schedules)
-    ).values_list(
-        "pk", "at_most_once", "unique_key", "if_duplicate", "has_parts", "no_overlap", named=True
+    columns = (
+        Job.objects.using(alias)
+        .annotate(has_parts=has_rows_condition(gathered), no_overlap=has_rows_condition(schedules))
+        .values_list(
+            "pk",
+            "state",
+            "at_most_once",
+            "unique_key",
+            "if_duplicate",
+            "has_parts",
+            "no_overlap",
+            named=True,
+        )
     )
+    # The state is compared here, so that no planner reads the index of all succeeded jobs.
     jobs = [
         job
         for batch in iter_batches(selected)
         for job in columns.filter(pk__in=filter_current_tenant_jobs(batch))
+        if job.state == JobState.SUCCEEDED
     ]
     gatherers = [job.pk for job in jobs if job.has_parts]
     parts = {part.id for group in group_parts("rerun", gatherers).values() for part in group}
@@ -90,13 +100,15 @@ def _find_deduplicated_parts(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the parts of these jobs whose success keeps a gather from enqueuing them again."""
     edges = Dependency.objects.using(get_config().database).filter(
         kind="gather",
-        parent__cause=JobState.SUCCEEDED.value,
         parent__if_duplicate__in=[IfDuplicate.ALLOW_AFTER_FAILURE.value, IfDuplicate.REJECT.value],
     )
     return {
         part
         for batch in iter_batches(job_ids)
-        for part in edges.filter(child_id__in=batch).values_list("parent_id", flat=True)
+        for part, state in edges.filter(child_id__in=batch).values_list(
+            "parent_id", "parent__state"
+        )
+        if state == JobState.SUCCEEDED
     }
 
 

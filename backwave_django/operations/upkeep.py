@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import datetime
-from typing import Any
 from uuid import UUID
 
-from backwave_django.compat import deprecation
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
@@ -32,22 +30,6 @@ def adopt(
     return default_store().adopt_from_other_environment(
         get_config().environment, is_copy=is_copy, actor=actor, now=now
     )
-
-
-def _build_deprecated_input_function(name: str) -> Callable[..., Any]:
-    """Return a deprecated function that calls ``name`` in ``store.inputs``."""
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        from backwave_django.store import inputs  # noqa: PLC0415 - not needed at startup
-
-        deprecation.warn(f"operations.{name}()", "keep large values in your own models")
-        return getattr(inputs, name)(*args, **kwargs)
-
-    return call
-
-
-store_input = _build_deprecated_input_function("store_input")
-read_input = _build_deprecated_input_function("read_input")
 
 
 @releases_pooled_connection

@@ -3,7 +3,6 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
@@ -37,7 +36,6 @@ class NodePlan(Struct, frozen=True, kw_only=True):
 
     groups: tuple[GroupSettings, ...]
     stop: PumpStopConditions = field(default_factory=PumpStopConditions)
-    health_file: Path | None = None
     max_memory: int | None = None
     prefork: PreforkPoolSettings | None = None
     checks_alerts: bool = True

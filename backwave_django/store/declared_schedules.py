@@ -1,8 +1,4 @@
-"""Writes the schedules that this process's code declares to the database.
-
-A schedule's *owner* names the code that declares it. A *release* is a number that the project
-raises with each deploy, so that older code cannot overwrite the schedules of newer code.
-"""
+"""Writes the schedules that this process's code declares to the database."""
 
 from datetime import datetime
 
@@ -13,43 +9,29 @@ from backwave_django.core.schedules.schedule import ScheduleSyncResult, Schedule
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import SafeLogger
-from backwave_django.models import Schedule
-from backwave_django.store.opening import default_store
 
 logger = SafeLogger("backwave.store")
 
 
 def sync_schedules(
-    store: Store,
-    *,
-    only_missing: bool = False,
-    owner: str | None = None,
-    release: int | None = None,
-    now: datetime,
+    store: Store, *, only_missing: bool = False, now: datetime
 ) -> tuple[ScheduleSyncResult, ...]:
     """Create, update and retire schedules, so that they match the code's declarations.
 
     With ``only_missing``, existing schedules stay unchanged and differences are logged, because
-    this process may run older code. The same happens if a higher ``release`` has synced. ``owner``
-    and ``release`` override the settings. An invalid declaration raises ``UsageError``, and nothing
-    is changed.
+    this process may run older code. An invalid declaration raises ``UsageError``, and nothing is
+    changed.
     """
     specs = schedules.specs()
     if only_missing and not specs:
         return ()
-    config = get_config()
-    owner = config.schedule_owner if owner is None else owner
-    release = config.schedule_release if release is None else release
-    if release is None or only_missing:
-        rows = store.declare_schedules(
-            specs,
-            owner=owner,
-            only_missing=only_missing,
-            now=now,
-            aliases=_collect_job_type_aliases(),
-        )
-    else:
-        rows = _sync_unless_newer_release(owner=owner, release=release, now=now)
+    rows = store.declare_schedules(
+        specs,
+        owner=get_config().schedule_owner,
+        only_missing=only_missing,
+        now=now,
+        aliases=_collect_job_type_aliases(),
+    )
     for row in rows:
         _log_sync_result(row)
     return rows
@@ -58,37 +40,6 @@ def sync_schedules(
 def _collect_job_type_aliases() -> dict[str, tuple[str, ...]]:
     """Return the earlier names of schedules that are named after their job types."""
     return {job_type.wire_name: job_type.aliases for job_type in registry.all() if job_type.aliases}
-
-
-def _sync_unless_newer_release(
-    *, owner: str, release: int, now: datetime
-) -> tuple[ScheduleSyncResult, ...]:
-    """Write the declared schedules and their ``release`` atomically.
-
-    Existing schedules stay unchanged if a higher release has already synced.
-    """
-    store = default_store()
-    owned = Schedule.objects.using(store.executor.using).filter(owner=owner)
-    with store.executor.transaction():
-        releases = owned.select_for_update().order_by("name").values_list("release", flat=True)
-        newest = max(filter(None, releases), default=0)
-        rows = store.declare_schedules(
-            schedules.specs(),
-            owner=owner,
-            only_missing=newest > release,
-            now=now,
-            aliases=_collect_job_type_aliases(),
-        )
-        if newest <= release:
-            owned.update(release=release)
-            return rows
-    detail = f"release {newest} has written it"
-    return tuple(
-        row
-        if row.result is ScheduleSyncStatus.CREATED
-        else ScheduleSyncResult(row.name, ScheduleSyncStatus.REFUSED, detail)
-        for row in rows
-    )
 
 
 def sync_schedules_at_pump_start(store: Store, *, only_missing: bool, now: datetime) -> None:

@@ -77,7 +77,7 @@ FROM {{job}} j{{index:PRIMARY}} JOIN {{job}} v{{index:PRIMARY}} ON v.id = (
   SELECT n.id FROM {{job}} n{{index:backwave_job_unique_last}}
   WHERE n.unique_key {{is_key:j.unique_key}} AND n.id > j.id
     AND (n.wire_name = j.wire_name OR n.if_duplicate IN ('replace', 'supersede'))
-    AND (n.cause <> 'succeeded' OR j.state = 'succeeded')
+    AND ((n.cause IS NOT NULL AND n.state <> 'succeeded') OR j.state = 'succeeded')
     AND (n.state <> 'cancelled' OR j.state = 'cancelled')
   ORDER BY n.unique_key DESC, n.id DESC LIMIT 1)
 WHERE j.id {{any:jobs}} AND j.cause IS NOT NULL

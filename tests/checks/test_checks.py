@@ -4,7 +4,6 @@ import ast
 import copy
 import json
 import sys
-from importlib import import_module
 from pkgutil import iter_modules
 
 import pytest
@@ -25,7 +24,6 @@ from backwave_django.checks.settings import (
     check_settings,
     check_unserved_queues,
 )
-from backwave_django.checks.tasks import check_ignored_celery_settings
 from backwave_django.conf import config
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import JobTypeRegistry
@@ -76,9 +74,7 @@ def test_all_checks_are_registered():
         one for each in modules for name, one in vars(each).items() if name.startswith("check_")
     }
     assert check_settings in found
-    assert found - set(registered) == {
-        check_ignored_celery_settings
-    }  # The tests have turned it off.
+    assert found <= set(registered)
 
 
 def test_wrong_setting_is_an_error_with_its_id_and_what_is_valid():
@@ -373,13 +369,6 @@ def test_job_type_that_is_named_like_another_queue_is_warned_about(
     settings.BACKWAVE = {"GROUPS": {"default": {"QUEUES": ["default", "mail"]}}}
     job_types.add(JobType(lambda: None, Declaration(wire_name="mail")))
     assert ids(declarations.check_likely_job_type_mistakes()) == ["backwave.W077"]
-
-
-def test_celery_setting_that_the_bridge_ignores_is_warned_about(settings, monkeypatch):
-    import_module("backwave_django.celery")
-    monkeypatch.delitem(sys.modules, "celery", raising=False)
-    settings.CELERY_TASK_ACKS_LATE = True
-    assert ids(check_ignored_celery_settings()) == ["backwave.W047"]
 
 
 @pytest.mark.parametrize("queues", [["default", "*"], {"default": 1, "mail.*": 2}])

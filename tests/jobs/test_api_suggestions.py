@@ -107,14 +107,11 @@ def test_wrong_enqueue_gets_its_next_step(mistake, words):
         mistake()
 
 
-@pytest.mark.filterwarnings("ignore:JobType.cls")  # A mock reads each attribute.
-def test_copies_mocks_and_released_names_keep_working(harness):
+def test_copies_and_mocks_work(harness):
     handle = echo.enqueue()
     assert pickle.loads(pickle.dumps(handle)) == copy.deepcopy(handle) == handle  # noqa: S301 - our own
     assert copy.copy(echo.s(1)).enqueue().wait(1).output == 1
     assert not hasattr(create_autospec(echo), "delay")
-    assert handle.set_record(handle.record) is handle
-    assert not [name for name in dir(handle) if name.startswith("set_")]
 
 
 def test_worker_flag_gets_its_setting():
@@ -219,19 +216,16 @@ def test_answers_of_backwaves_own_calls_can_be_remembered(harness, call):
     assert (type(replayed), replayed) == (type(first), first)
 
 
-@pytest.mark.filterwarnings("ignore:.*without by=:DeprecationWarning")
 def test_a_check_names_declarations_that_only_seem_right(monkeypatch):
     monkeypatch.setattr(registry, "_by_name", {})
     backwave.job("mail")(lambda: None)
     backwave.job("reports", queue="reports", unique="report")(lambda: None)
     backwave.job("slips.sync", unique="sync:{customer_id}")(lambda: None)
-    backwave.job("slips.call", limit=backwave.Limit("shop:*", 1))(lambda: None)
     assert {each.hint for each in check_likely_job_type_mistakes()} == {
         'To choose a queue, pass queue="mail".',
         "Pass a function as unique=.",
-        "Pass by=, or remove the *.",
     }
-    assert len(check_likely_job_type_mistakes()) == 3
+    assert len(check_likely_job_type_mistakes()) == 2
 
 
 def test_celerys_operator_for_chains_gets_its_advice():

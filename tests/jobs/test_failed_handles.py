@@ -113,12 +113,3 @@ def test_workflow_handle_follows_a_mock_of_its_record_or_counts():
         assert (flow.name, flow.steps, flow.is_finished) == (record.name, {}, True)
     with mock.patch.object(backwave.WorkflowHandle, "counts", record.counts):
         assert flow.is_finished
-
-
-def test_subclass_keeps_its_own_attribute_named_type():
-    class Upload(backwave.JobHandle):
-        def __init__(self, job_id):
-            super().__init__(job_id)
-            self.type = "csv"
-
-    assert Upload("0197304c-5b80-7000-8000-000000000000").type == "csv"

@@ -81,9 +81,8 @@ def renamed(ctx: backwave.JobContext = backwave.context()) -> None:
     heard.append(ctx.scheduled_for)
 
 
-@pytest.mark.parametrize("release", [None, 2])
 @pytest.mark.parametrize("is_paused", [False, True])
-def test_a_schedule_continues_when_its_job_type_is_renamed(is_paused, release) -> None:
+def test_a_schedule_continues_when_its_job_type_is_renamed(is_paused) -> None:
     start, store = datetime(2027, 6, 1, tzinfo=UTC), default_store()
     backwave.add_schedule("tests.over_time.former", every=3600, job=renamed)
     sync_schedules(store, now=start)
@@ -93,7 +92,7 @@ def test_a_schedule_continues_when_its_job_type_is_renamed(is_paused, release) -
     with Harness(now=start) as harness:
         sync_schedules(store, only_missing=True, now=harness.now)  # a pump starts before migrate
         harness.advance(minutes=90)
-        sync_schedules(store, release=release, now=harness.now)
+        sync_schedules(store, now=harness.now)
         harness.advance(minutes=45)
     assert heard == ([] if is_paused else [start + timedelta(hours=n) for n in (1, 2)])
     current = Schedule.objects.get(retired_at=None)

@@ -49,7 +49,6 @@ def test_error_message_cannot_move_the_cursor_or_pass_for_a_reason(job):
     assert "\n* Forged" not in output
 
 
-@pytest.mark.filterwarnings("ignore:.*EXPOSE_SENSITIVE")
 def test_why_shows_no_values_if_the_admin_shows_none(job, settings):
     settings.BACKWAVE = settings.BACKWAVE | {"EXPOSE_SENSITIVE": False}
     output = manage("backwave_why", job.id)

@@ -28,7 +28,6 @@ REASONS = {
     ("backwave_rerun", 1): "not changed",
     ("backwave_run_now", 1): "not changed",
     ("backwave_status", 2): "no pump serves it",
-    ("backwave_sync_schedules", 1): "schedules match the code",
 }
 
 
@@ -45,7 +44,6 @@ def run(*arguments, stderr=None):
     return code, output.getvalue()
 
 
-@pytest.mark.filterwarnings("ignore:.*backwave_sync_schedules")
 @pytest.mark.parametrize(("command", "expected"), PROVOCATIONS)
 def test_exit_code(command, expected, request, settings):
     settings.SILENCED_SYSTEM_CHECKS = ERROR_IDS

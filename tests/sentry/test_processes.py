@@ -229,7 +229,7 @@ def test_beat_schedule_sends_check_ins_with_monitor_beat_tasks(studio, inbox):
         "sentry_sdk.init(integrations=[CeleryIntegration(monitor_beat_tasks=True)])",
         'CELERY_BEAT_SCHEDULE = {"hourly": {"task": "traced", "schedule": 3600}}',
     )
-    studio.manage("backwave_sync_schedules")
+    studio.manage("migrate")
     operations.trigger_schedule("hourly", actor=backwave.Actor(name="maria"), now=timezone.now())
     studio.run_jobs("--drain")
     opened, closed = inbox.check_ins

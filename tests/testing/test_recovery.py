@@ -299,14 +299,6 @@ def test_kept_jobs_do_not_hold_up_the_purge(harness, monkeypatch):
     assert Job.objects.count() == 3
 
 
-def test_released_names_for_inputs_work_with_a_warning(harness):
-    job = echo.enqueue(1)
-    with pytest.deprecated_call():
-        operations.store_input(job.id, ["a", "b"], now=harness.now)
-    with pytest.deprecated_call():
-        assert operations.read_input(job.id) == ["a", "b"]
-
-
 def failed_versions(harness, count):
     down.append(True)
     ids = []

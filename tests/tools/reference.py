@@ -15,12 +15,11 @@ from importlib import import_module
 import django
 from django.apps import apps
 
-from backwave_django.compat.private_apis import PROCESS_CHANGES
 from tests.support.paths import ROOT
 
 PAGES = [
     ROOT / "docs" / "reference" / f"{name}.md"
-    for name in ("api", "settings", "commands", "checks", "permissions", "patches")
+    for name in ("api", "settings", "commands", "checks", "permissions")
 ]
 API = ROOT / "docs" / "reference" / "api"
 DOCUMENTED_TYPES = {
@@ -45,7 +44,6 @@ CHECK_MEANINGS = {
         "`binlog_format = STATEMENT`, `sql_safe_updates` or a small `max_allowed_packet`."
     ),
     "E071": "Workers cannot run one of your Celery tasks or schedules.",
-    "I001": "A setting has a [deprecated form](../how-to/operate/upgrade.md#deprecated-forms).",
     "I041": "A Celery task's time limit exceeds the `SHUTDOWN_TIMEOUT` of its pool of processes.",
     "I044": "Your Celery queue named `default` merges with Celery's default queue.",
     "W002": 'SQLite is not set up for multiple threads, and can fail with "database is locked".',
@@ -53,7 +51,6 @@ CHECK_MEANINGS = {
     "W011": "A backend in `TASKS` lists a queue that no group serves.",
     "W040": "Backwave is not tested with your version of Celery.",
     "W045": "`CELERY_BROKER_URL` is `backwave://`, but Celery sends its tasks to another broker.",
-    "W047": "The old bridge, `backwave_django.celery`, ignores part of your Celery setup.",
     "W060": "A setting such as `LIMITS` names a queue that no group serves.",
     "W070": "Settings such as `BACKWAVE_TIMEOUT` are ignored. Put them in the `BACKWAVE` dict.",
     "W076": "A router puts Backwave's tables in a database other than the one that stores jobs.",
@@ -85,7 +82,6 @@ def regenerate_tables(text: str) -> str:
         "api": table_of_contents(),
         "commands": "\n\n".join(command_sections()),
         "checks": check_list(),
-        "patches": "\n\n".join(patch_sections()),
         "permissions": permission_list(),
         "setting_checks": setting_check_list(),
     }
@@ -159,16 +155,12 @@ def command_sections() -> Iterator[str]:
     helps, options = {}, {}
     for name in sorted(path.stem for path in folder.glob("[!_]*.py")):
         command = load_command_class("backwave_django", name)
-        if _is_deprecated(command.help):
-            continue
         parser: ArgumentParser = command.create_parser("manage.py", name)
         helps[name] = command.help
         options[name] = {
             f"- {_format_option(action)}: {_format_help(action)}": action
             for action in parser._actions
-            if action.dest not in common
-            and action.help != SUPPRESS
-            and not _is_deprecated(action.help)
+            if action.dest not in common and action.help != SUPPRESS
         }
     uses = Counter(line for lines in options.values() for line in lines)
     shared = {
@@ -200,11 +192,6 @@ def command_sections() -> Iterator[str]:
     yield "\n".join(line for line in shared if line not in conditions)
 
 
-def _is_deprecated(help_text: str | None) -> bool:
-    """Return whether a command or option belongs only in the guide to upgrading."""
-    return (help_text or "").lower().startswith("deprecated")
-
-
 def _format_option(action: Action) -> str:
     value = action.metavar or (action.dest.upper() if action.nargs != 0 else "")
     if isinstance(value, tuple):
@@ -218,14 +205,6 @@ def _format_option(action: Action) -> str:
 def _format_help(action: Action) -> str:
     text = " ".join((action.help or "").split()).replace("%%", "%")
     return text[:1].upper() + text[1:] + ("" if text.endswith((".", ")")) else ".")
-
-
-def patch_sections() -> Iterator[str]:
-    """Yield a heading and a table for each subject of the process-wide changes."""
-    for subject, changes in PROCESS_CHANGES.items():
-        rows = (f"| {each.what} | {each.processes} | {each.why} |" for each in changes)
-        yield f"## {subject}"
-        yield "\n".join(("| Change | Where | Why |", "| --- | --- | --- |", *rows))
 
 
 def permission_list() -> str:

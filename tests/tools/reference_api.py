@@ -48,7 +48,6 @@ PAGES = {
     "testing": ("Testing", ".testing .testing.plugin"),
     "django": ("Parts for Django", ".apps .tasks .mail .tenants .views .web .pumps.joblog .admin"),
     "models": ("Models", ".models"),
-    "celery": ("The Celery bridge's API", ".celery"),
 }
 #: Attributes of instances that only Backwave reads.
 HIDDEN = {"encoded_tags", "module"}

@@ -8,6 +8,7 @@ A job is *unroutable* if the pump that claimed it does not know its type or vers
 arguments do not fit. An attempt has *lapsed* if it was lost with its process.
 """
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from enum import Enum, StrEnum, auto
 from typing import Final, NamedTuple
@@ -230,3 +231,18 @@ class ReportedOutcome(Struct, frozen=True):
     lease_id: UUID
     verdict: ReportStatus
     state: JobState | None = None
+
+
+def strip_failure_details(outcomes: Sequence[Outcome], *, history: str) -> Sequence[Outcome]:
+    """Return the outcomes without the failure details that ``HISTORY`` excludes.
+
+    ``"detail"`` keeps everything. Other values remove tracebacks, and ``"off"`` also removes error
+    messages.
+    """
+    if history == "detail":
+        return outcomes
+    blank_fields = {"traceback": "", **({"message": ""} if history == "off" else {})}
+    return [
+        outcome._replace(failure=outcome.failure and outcome.failure._replace(**blank_fields))
+        for outcome in outcomes
+    ]

@@ -46,7 +46,6 @@ def is_silent_without_excuse(
 class StrandedJob(NamedTuple):
     """A job whose pump seems to have been killed."""
 
-    wire_name: str
     queue: str
     limit_key: str | None
     at_most_once: bool
@@ -56,11 +55,8 @@ class StrandedJob(NamedTuple):
 def may_take_over(job: StrandedJob, *, chosen: LimitTable, declared: DeclaredLimits) -> bool:
     """Return whether a job's lease may end early, given the operators' and the declared limits."""
     keys = job_limit_keys(job.limit_key)
-    # Some job types declare one limit for all their keys, instead of limits by key or pattern.
-    job_types = dict.fromkeys(keys, job.wire_name) if job.wire_name in declared.by_job_type else {}
-    table = declared.with_job_type_limits(job_types)
     of_queue, *of_keys = (
-        resolve_limit(key, chosen=chosen, declared=table).limit
+        resolve_limit(key, chosen=chosen, declared=declared.limits).limit
         for key in (queue_key(job.queue), *keys)
     )
     # A key for which this pump knows no limit may have one in the code of the other pump.

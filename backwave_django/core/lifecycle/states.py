@@ -9,7 +9,7 @@ import warnings
 from enum import StrEnum
 from typing import Final
 
-#: The names that an earlier release used for some causes, in code and in rows.
+#: The names that an earlier release has stored for some causes.
 _RENAMED_CAUSES: Final = {
     "returned": "succeeded",
     "attempts": "failed",
@@ -103,13 +103,6 @@ class Cause(StrEnum):
     SUPERSEDED = "superseded"
     JOB = "job"
 
-    # Deprecated names:
-    RETURNED = SUCCEEDED
-    ATTEMPTS = FAILED
-    TIMEOUT = TIMED_OUT
-    OUTPUT = OUTPUT_REFUSED
-    DEADLINE = EXPIRED
-
     @classmethod
     def _missing_(cls, value: object) -> Cause | None:
         """Read the names that an earlier release has written into rows and events."""
@@ -121,9 +114,8 @@ class Cause(StrEnum):
 
     def __eq__(self, other: object) -> bool:
         if type(other) is str and str.__eq__(self, _RENAMED_CAUSES.get(other, "")):
-            message = f'The cause "{other}" is deprecated: use "{self}".'
-            warnings.warn(message, DeprecationWarning, stacklevel=2)
-            return True
+            # An answer would mislead: ``cause != "returned"`` would be true for a success.
+            raise ValueError(f'no cause is named "{other}": compare with "{self}"')
         return str.__eq__(self, other)
 
     def __ne__(self, other: object) -> bool:

@@ -14,9 +14,10 @@ write those rows, and web requests could then deadlock.
 A rate is strict if any rate that it overrides is, so that nobody breaks a quota by accident.
 
 Several limit keys of one job are stored *joined*: ``backwave.keys|NUMBER|stripe|customer:7|``.
-``NUMBER`` is a checksum of the first keys, by which the pumps of version 1.0 group jobs. With one
-column for all keys, schedules, workflows, leases and indexes need nothing more for several keys.
-The price is that the keys must be short, and that counting one reads all running jobs with several.
+``NUMBER`` is a checksum of the first keys. It is part of the stored format, and makes jobs with the
+same first keys sort together. With one column for all keys, schedules, workflows, leases and
+indexes need nothing more for several keys. The price is that the keys must be short, and that
+counting one reads all running jobs with several.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -115,21 +116,15 @@ class EffectiveLimit(NamedTuple):
 class LimitTable(Struct, frozen=True, dict=True):
     """The limits that either operators or the code give to keys and patterns."""
 
-    #: The recordings of halted pumps contain this name. Other code reads ``by_key``.
-    caps: Mapping[str, LimitSpec] = {}
-
-    @property
-    def by_key(self) -> Mapping[str, LimitSpec]:
-        """The limit of each key or pattern."""
-        return self.caps
+    by_key: Mapping[str, LimitSpec] = {}
 
     @cached_property
     def _patterns_longest_first(self) -> list[str]:
-        return sorted(filter(is_pattern, self.caps.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
+        return sorted(filter(is_pattern, self.by_key.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
 
     def iter_matching_keys(self, key: str) -> Iterator[str]:
         """Yield ``key`` if it has a limit, and then the matching patterns, longest first."""
-        if key in self.caps:
+        if key in self.by_key:
             yield key
         if parse_queue_key(key) is None:
             for pattern in self._patterns_longest_first:
@@ -138,23 +133,10 @@ class LimitTable(Struct, frozen=True, dict=True):
 
 
 class DeclaredLimits(Struct, frozen=True):
-    """The limits, and windows by queue, from the code and settings of one process.
-
-    ``by_job_type`` are the limits of job types whose keys no pattern describes, by job name.
-    """
+    """The limits, and windows by queue, from the code and settings of one process."""
 
     limits: LimitTable = msgspec.field(default_factory=LimitTable)
     windows: Mapping[str, str] = {}
-    by_job_type: Mapping[str, LimitSpec] = {}
-
-    def with_job_type_limits(self, job_types: Mapping[str, str]) -> LimitTable:
-        """Return the declared limits, plus those of ``job_types`` (job names by limit key)."""
-        job_type_limits = {key: self.by_job_type[name] for key, name in job_types.items()}
-        return (
-            LimitTable({**job_type_limits, **self.limits.by_key})
-            if job_type_limits
-            else self.limits
-        )
 
 
 def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> EffectiveLimit:

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from enum import StrEnum
-from operator import attrgetter
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -29,7 +28,6 @@ from typing import (
 from msgspec import Struct
 
 from backwave_django import api_suggestions
-from backwave_django.compat.deprecation import deprecated_property
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import (
     InvalidDeclaration,
@@ -265,8 +263,6 @@ class JobType(Generic[P, R]):
     def job_class(self) -> type[Any] | None:
         """The class that ``@job`` decorates, or ``None`` if it decorates a function."""
         return self._function.cls
-
-    cls = deprecated_property("JobType.cls", "use job_class", attrgetter("job_class"))
 
     @property
     def is_named(self) -> bool:

@@ -91,21 +91,6 @@ def _validate_entry_field(key: str, value: object, field_path: str) -> object:
     return value
 
 
-def omit_unrecorded_classes(
-    committed: Mapping[str, ManifestEntry], current: Mapping[str, ManifestEntry]
-) -> dict[str, ManifestEntry]:
-    """Return ``current`` without the ``classes`` of the job types that have none in ``committed``.
-
-    Manifests that version 1.3 wrote have no such key.
-    """
-    return {
-        name: {
-            key: entry[key] for key in entry if key != "classes" or key in committed.get(name, ())
-        }
-        for name, entry in current.items()
-    }
-
-
 def diff_manifests(
     committed: Mapping[str, ManifestEntry], current: Mapping[str, ManifestEntry]
 ) -> tuple[ManifestChange, ...]:
@@ -185,8 +170,7 @@ def _iter_argument_changes(
         "parameter ", before.get("parameters", ()), after["parameters"]
     )
     new: dict[str, list[str]] = after.get("classes", {})
-    # If the committed entry has recorded no classes, they count as unchanged.
-    old = before.get("classes", new)
+    old = before.get("classes", {})
     yield from ((f"class {cls} removed", True) for cls in old.keys() - new.keys())
     yield from ((f"class {cls} added", False) for cls in new.keys() - old.keys())
     for cls in old.keys() & new.keys():

@@ -287,17 +287,7 @@ class JobTypeRegistry:
     def limits(self) -> Mapping[str, LimitSpec]:
         """Return the declared limits by key or pattern."""
         limits = [limit for _, job_type in self._iter_by_name() for limit in job_type.limits]
-        return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
-
-    def limits_by_job_type(self) -> Mapping[str, LimitSpec]:
-        """Return the limits that belong to a job type, by job name and alias.
-
-        These use the deprecated form of ``Limit``, whose key is a function.
-        """
-        limits = [
-            (name, limit) for name, job_type in self._iter_by_name() for limit in job_type.limits
-        ]
-        return {name: limit.cap for name, limit in limits if limit.is_by_job_type}
+        return {limit.key: limit.cap for limit in limits}
 
     def queues(self) -> frozenset[str]:
         """Return the default queues of all job types."""
@@ -335,13 +325,13 @@ class JobTypeRegistry:
         self._by_name = {**self._by_name, **dict.fromkeys(names, job_type)}
 
     def _reject_conflicting_limits(self, job_type: AnyJobType) -> None:
-        limits_by_key = {limit.key: limit for limit in job_type.limits if not limit.is_by_job_type}
+        limits_by_key = {limit.key: limit for limit in job_type.limits}
         for other in self._by_name.values() if limits_by_key else ():
             if other is job_type or is_redeclared_by_reload(job_type, other):
                 continue
             for other_limit in other.limits:
                 limit = limits_by_key.get(other_limit.key, other_limit)
-                if other_limit.cap != limit.cap and not other_limit.is_by_job_type:
+                if other_limit.cap != limit.cap:
                     raise InvalidDeclaration(
                         f"limit key {limit.key!r} is declared with {other_limit.numbers} by "
                         f"{other.label} and with {limit.numbers} by {job_type.label}: use the "
@@ -374,11 +364,7 @@ def declared_limits() -> DeclaredLimits:
     """
     config = get_config()
     queue_limits = {queue_key(queue): limit for queue, limit in config.limits.items()}
-    return DeclaredLimits(
-        LimitTable({**registry.limits(), **queue_limits}),
-        config.windows,
-        registry.limits_by_job_type(),
-    )
+    return DeclaredLimits(LimitTable({**registry.limits(), **queue_limits}), config.windows)
 
 
 def enqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:

@@ -8,7 +8,6 @@ from contextlib import suppress
 from copy import deepcopy
 from datetime import datetime
 from functools import cache
-from operator import attrgetter
 from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
 from asgiref.sync import sync_to_async
@@ -17,7 +16,6 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from msgspec.structs import replace
 
 from backwave_django import api_suggestions, telemetry
-from backwave_django.compat.deprecation import deprecated_property
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
 from backwave_django.core.lifecycle.job import EnqueueResult, NewJob, to_stored_version
@@ -151,10 +149,6 @@ class BoundOptions(Generic[P, R]):
     def wire_name(self) -> str:
         """The name that jobs of this type are stored under."""
         return self._target.wire_name
-
-    limit = deprecated_property(
-        "BoundOptions.limit", "read the limit of the job type", attrgetter("_target.limit")
-    )
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
         """Return a signature: this job type with these options and arguments.

@@ -6,7 +6,6 @@ from itertools import permutations
 from typing import Any, Final
 from uuid import UUID
 
-from backwave_django.compat.limits import escape_queue_like_key, translate_deprecated_limit
 from backwave_django.core.bounds import (
     MAX_CONCURRENCY_LIMIT,
     MAX_LIMIT_KEY_CHARS,
@@ -70,9 +69,6 @@ class Limit:
     strict: bool = field(default=False, kw_only=True)
     # The number and the parsed rate. Elsewhere this is a ``limit``, but the name here is public.
     cap: LimitSpec = field(init=False, repr=False, compare=False)
-    #: Whether the limit has the deprecated form, in which a function returns the whole key. Only
-    #: the job type then shows which number and rate apply to a job.
-    is_by_job_type: bool = field(default=False, init=False, repr=False)
     #: Whether the declaration says, with ``by=None``, that all jobs share the key.
     _is_explicitly_shared: bool = field(default=False, init=False, repr=False, compare=False)
 
@@ -80,8 +76,8 @@ class Limit:
         object.__setattr__(self, "_is_explicitly_shared", self.by is None)
         if self.by is _NOT_GIVEN:
             object.__setattr__(self, "by", None)
-        for name, value in translate_deprecated_limit(self.key, self.by).items():
-            object.__setattr__(self, name, value)
+        if callable(self.key):
+            raise InvalidOption("limit", self.key, 'use Limit("tenant:*", 2, by=function)')
         _validate_limit_key(self.key)
         if is_pattern(self.key) != (self.by is not None):
             hint = "end the key with * and pass by=, or do neither"
@@ -123,8 +119,6 @@ class Limit:
         name = key_value_to_string(
             "limit", parameters.evaluate_key_source(self.by, args, kwargs), hint=hint
         )
-        if name is not None and self.is_by_job_type:
-            name = escape_queue_like_key(name)
         return None if name is None else _validate_limit_key(f"{self.key[:-1]}{name}")
 
 
@@ -143,8 +137,6 @@ def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
         raise InvalidOption(name, keys, hint)
     if len(keys) <= 1:
         return value[0] if value else None
-    if any(limit.is_by_job_type for limit in value):
-        raise InvalidOption(name, keys, 'use Limit("tenant:*", 2, by=function) in a list')
     for inner, outer in permutations(value, 2):
         if conflict := _describe_limit_conflict(inner, outer):
             raise InvalidOption(name, inner.key, conflict)

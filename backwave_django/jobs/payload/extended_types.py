@@ -79,10 +79,7 @@ class Secret(str):
 
 
 class IntWithMetadata(int):
-    """An integer that is stored with metadata, its ``note``.
-
-    Older releases ignore the metadata.
-    """
+    """An integer that is stored with metadata, its ``note``."""
 
     note: dict[str, Any]
 

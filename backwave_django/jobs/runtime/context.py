@@ -21,9 +21,8 @@ from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 
 from backwave_django import api_suggestions
-from backwave_django.compat.deprecation import accept_deprecated_keyword, warn
 from backwave_django.core.durations import Duration, as_timeout
-from backwave_django.core.errors import InvalidOption
+from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob, NewJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import Cancelled, HasLimitKey
@@ -225,19 +224,21 @@ class JobContext:
         if reason is not None:
             raise Cancelled(f"stop requested: {reason}")
 
-    @accept_deprecated_keyword("timeout", new="duration")
     def wait(self, duration: Duration) -> None:
         """Wait like ``time.sleep``, but raise ``Cancelled`` as soon as the attempt must stop.
 
         ``duration`` is a ``timedelta`` or a number of seconds. If the pump shuts down and the wait
         would take too long, this also raises ``Cancelled``. The job then runs again later, without
-        using an attempt. In async functions, use ``await ctx.asleep(duration)``.
+        using an attempt. In an async job, it raises ``UsageError``: use
+        ``await ctx.asleep(duration)``.
         """
         seconds = as_timeout(duration, option="duration").total_seconds()
-        if is_event_loop_running():
-            warn(
-                "ctx.wait() in an async job, where it blocks all other async jobs,",
-                "use `await ctx.asleep(duration)`",
+        # A plain job function may block a loop that it has started itself. It has no ``task``.
+        task = self._signals.task
+        if task and is_event_loop_running() and task.get_loop() is asyncio.get_running_loop():
+            raise UsageError(
+                "ctx.wait() would block the event loop that async jobs share: use "
+                "`await ctx.asleep(duration)`"
             )
         reason = self._signals.wait(seconds)
         if reason:

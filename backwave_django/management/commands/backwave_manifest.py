@@ -5,10 +5,8 @@ from argparse import ArgumentParser
 from pathlib import Path
 from typing import Any
 
-from django.core.management import call_command
 from django.core.management.base import CommandError
 
-from backwave_django.compat.deprecation import warn
 from backwave_django.jobs.declare import manifest
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.management.manifests import (
@@ -41,18 +39,10 @@ class Command(EscapedOutputCommand):
             action="store_true",
             help="Write the file even if changes break waiting jobs.",
         )
-        parser.add_argument(
-            "--check", action="store_true", help="Deprecated. Run `backwave_preflight --manifest`."
-        )
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Print how the code differs from the manifest, and write it unless jobs would break."""
         path = Path(options["file"])
-        if options["check"]:
-            warn("backwave_manifest --check", "run backwave_preflight --manifest")
-            streams = {name: options[name] for name in ("stdout", "stderr") if name in options}
-            call_command("backwave_preflight", manifest=str(path), **streams)
-            return
         current_entries = manifest.build_manifest(registry.all())
         changes = manifest.diff_manifests(read_manifest(path) or {}, current_entries)
         print_manifest_changes(self, changes)

@@ -96,10 +96,8 @@ class Command(DatabaseCommand):
         current = manifest.build_manifest(registry.all())
         if committed is None:
             raise CommandError(f"{path} does not exist: create it with `backwave_manifest`")
-        if committed == manifest.omit_unrecorded_classes(committed, current):
+        if committed == current:
             self.stdout.write(f"{path} matches the code.")
-            if committed != current:
-                self.stdout.write("Run `backwave_manifest` to record the fields of classes too.")
             return
         changes = manifest.diff_manifests(committed, current)
         print_manifest_changes(self, changes)

@@ -17,7 +17,6 @@ from contextlib import ExitStack, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
 from io import StringIO
-from pathlib import Path
 from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
@@ -27,7 +26,6 @@ from msgspec.structs import replace
 from backwave_django import telemetry
 from backwave_django.alerting import checking_alerts_in_background
 from backwave_django.api_suggestions import append_flag_suggestions
-from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import format_settings_help
 from backwave_django.core.errors import ConfigurationError
@@ -179,9 +177,6 @@ class Command(BaseCommand):
             plan = self._apply_celery_prefork_pool(
                 build_plan_from_options(config, options), options
             )
-            if options["health_file"]:
-                warn("runpumps --health-file", "pass --http-bind, and probe /readyz")
-                plan = replace(plan, health_file=Path(options["health_file"]))
             require_migrated_database(config)
             with keep_frames_of_celery_tasks() if plan.is_debugging else nullcontext():
                 code = self._run_plan(plan, config, options)

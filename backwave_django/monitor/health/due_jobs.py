@@ -194,18 +194,14 @@ class DueJobReader:
         return parameters
 
     def _add_limits_and_blockers(self, job_groups: Sequence[DueJobGroup]) -> list[GroupWithLimits]:
-        job_type_by_key = {
-            key: group.wire_name for group in job_groups for key in job_limit_keys(group.limit_key)
-        }
+        all_keys = {key for group in job_groups for key in job_limit_keys(group.limit_key)}
         limits: Mapping[str, LimitView] = {}
-        if job_type_by_key:
+        if all_keys:
             # The leases of dead pumps fill a limit too, but are no excuse for a stall.
             running = Counter(
                 key for job in self._running.running_jobs for key in job_limit_keys(job.limit_key)
             )
-            stored = read_limit_views(
-                list(job_type_by_key), clock=self._clock, job_types=job_type_by_key
-            )
+            stored = read_limit_views(sorted(all_keys), clock=self._clock)
             limits = {key: view._replace(running=running[key]) for key, view in stored.items()}
         # The query has left out the jobs of paused types.
         finder = BlockerFinder(clock=self._clock, limits=limits, paused={})

@@ -117,8 +117,6 @@ def find_limits_inheriting_declared_rate() -> list[str]:
     rated_prefixes = [
         key.removesuffix("*") for key, limit in declared.limits.by_key.items() if limit.rate
     ]
-    if any(limit.rate for limit in declared.by_job_type.values()):
-        rated_prefixes.append("")  # A limit of the deprecated form may apply to any key.
     rows = Limit.objects.using(get_config().database).filter(rate=None).exclude(source="code")
     return [
         key

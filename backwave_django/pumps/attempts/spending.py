@@ -65,10 +65,7 @@ class TokenSpender:
             )
         # The key is ``None`` if the limit's ``by`` function exempts this job.
         if key := keys[name]:
-            limits = declared_limits()
-            declared = limits.with_job_type_limits(
-                {key: job.wire_name} if job.wire_name in limits.by_job_type else {}
-            )
+            declared = declared_limits().limits
             expense = Expense(key=key, amount=amount, queue=job.queue, declared=declared)
             self._commit(expense, signals)
 

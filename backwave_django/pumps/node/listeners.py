@@ -69,15 +69,13 @@ class PostgresListener:
         *,
         using: str,
         direct: str | None = None,
-        url: str | None = None,
         is_backing_off: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._url = url
         self._is_backing_off = is_backing_off
         self._using = using
         #: The alias to listen on: the same database, without a pooler in between.
         self._listen_alias = direct or using
-        self._is_configured_as_direct = bool(direct or url)
+        self._is_configured_as_direct = bool(direct)
         self._closed = threading.Event()
         #: Whether a notification has arrived, or their absence has been logged.
         self._is_delivery_checked = False
@@ -187,7 +185,7 @@ class PostgresListener:
             SERVER_KEEPALIVE_SETTINGS,
         )
 
-        connection = _connect(self._listen_alias, url=self._url)
+        connection = _connect(self._listen_alias)
         try:
             parameters = {
                 **SERVER_KEEPALIVE_SETTINGS,
@@ -211,7 +209,7 @@ class PostgresListener:
         """
         if not self._is_configured_as_direct:
             raise _SessionSharedByPooler
-        with _connect(self._listen_alias, url=self._url) as other:
+        with _connect(self._listen_alias) as other:
             if not has_dedicated_session(connection, other=other):
                 raise _SessionSharedByPooler
 
@@ -276,21 +274,9 @@ def _read_data_version(connection: sqlite3.Connection) -> int | None:
     return int(row[0])
 
 
-def _connect(using: str, *, url: str | None = None) -> psycopg.Connection[Any]:
-    # These imports are late, because a project on SQLite has no psycopg.
-    import psycopg  # noqa: PLC0415
-
+def _connect(using: str) -> psycopg.Connection[Any]:
+    # This import is late, because a project on SQLite has no psycopg.
     from backwave_django.store.backends.postgresql.connection import connect  # noqa: PLC0415
 
-    if url is not None:
-        parameters: dict[str, Any] = {**PostgreSQL.timeouts, **_FAST_KEEPALIVES}
-        try:
-            return psycopg.connect(url, autocommit=True, **parameters)
-        except (psycopg.Error, ValueError) as error:
-            # The driver quotes the pieces of a wrong URL, and any piece may be part of a password.
-            raise psycopg.OperationalError(
-                f'could not connect to BACKWAVE["DIRECT_URL"] ({type(error).__name__}); '
-                'to see why, set BACKWAVE["DIRECT_DATABASE"] instead'
-            ) from None
     options = connections[using].settings_dict["OPTIONS"]
     return connect(using, {**PostgreSQL.timeouts, **options, **_FAST_KEEPALIVES})

@@ -17,9 +17,8 @@ from django.conf import settings
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
+from backwave_django import private_apis
 from backwave_django.alerting import checking_alerts_in_background
-from backwave_django.compat import private_apis
-from backwave_django.compat.health_file import HealthFile
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.errors import ConfigurationError, StoreError
@@ -126,7 +125,6 @@ class Node:
         self._scheduled_restarts: list[tuple[float, Pump]] = []
         self._has_given_up = self._is_retiring = self._ends_when_idle = False
         self._clock = SystemClock()
-        self._health_file = plan.health_file and HealthFile(plan.health_file)
         self._manager = manager or SystemdNotifier()
         self._shutdown = GracefulShutdown(self.pumps, clock=self._clock)
         #: Asks all pumps to finish their running jobs and stop. Safe in a signal handler.
@@ -343,7 +341,7 @@ class Node:
         return started
 
     def _report_status(self) -> None:
-        """Report health to systemd and the health file.
+        """Report health to systemd.
 
         This also logs how many log lines the rate limit has suppressed.
         """
@@ -353,10 +351,6 @@ class Node:
             self._manager.stopping()
         elif all(pump.health_tracker.is_healthy() for pump in self.pumps):
             self._manager.ready()
-        if self._health_file is not None and all(
-            pump.health_tracker.is_healthy() for pump in self.pumps
-        ):
-            self._health_file.touch()
         for pump in self.pumps:
             pump.attempts.attempt_logger.log_suppressed_count()
 
@@ -396,8 +390,7 @@ class Node:
             group,
             pump_id=info.id,
             stop=self._plan.stop,
-            purges=self._config.retention.deletes_anything
-            and group.name not in self._config.without_purge,
+            purges=self._config.retention.deletes_anything,
         )
         if self._plan.is_debugging:
             config = replace(config, is_debugging=True)

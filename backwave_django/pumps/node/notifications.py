@@ -111,11 +111,10 @@ def _create_listener(
             if database.has_one_writer
             else None
         )
-    if config.is_behind_pooler and not (config.direct_database or config.direct_url):
+    if config.is_behind_pooler and not config.direct_database:
         return None  # a transaction pooler would run LISTEN in a shared session
     return PostgresListener(
         using=config.database,
         direct=config.direct_database,
-        url=None if config.direct_database else config.direct_url,
         is_backing_off=is_backing_off,
     )

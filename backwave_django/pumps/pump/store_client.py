@@ -10,7 +10,6 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.compat.outcomes import strip_failure_details
 from backwave_django.conf import get_config
 from backwave_django.core.contract import ClaimFailedAfterReport, ReportResult, Store, SweepResult
 from backwave_django.core.driver import commands as c
@@ -30,7 +29,12 @@ from backwave_django.core.lifecycle.leases import (
     PumpStatus,
     RenewalStatus,
 )
-from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
+from backwave_django.core.lifecycle.outcomes import (
+    Outcome,
+    ReportedOutcome,
+    ReportStatus,
+    strip_failure_details,
+)
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.pump.evidence import EvidenceCollector

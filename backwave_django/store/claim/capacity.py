@@ -20,24 +20,21 @@ from backwave_django.core.limits.keys import (
     LimitSpec,
     LimitTable,
     is_joined_key,
-    non_queue_limit_key,
     parse_queue_key,
     resolve_limit,
     split_keys,
 )
 from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
-from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.buckets import (
     BUCKETS_SQL,
     BUCKETS_WITHOUT_LATERAL_SQL,
 )
-from backwave_django.store.claim.floors import Floors
 from backwave_django.store.claim.lease_census import LeaseQuery
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.claim.survey import log_invalid_value_once
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement, fill_sql
+from backwave_django.store.sql.statements import fill_sql
 
 logger = SafeLogger("backwave.store")
 
@@ -99,15 +96,6 @@ SELECT_LIMIT_USAGE: Final = LeaseQuery(
     _LimitUsageRow,
     without_lateral=fill_sql(_LIMIT_USAGE_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
 )
-SELECT_FIRST_JOB_TYPE: Final = Statement(
-    """
-SELECT j.wire_name FROM {job} j{index:backwave_job_claim_shares}
-WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
-  AND j.queue = %(queue)s AND j.share = %(share)s AND j.limit_key = %(key)s
-  AND j.priority = %(priority)s AND j.due_at >= %(floor)s
-ORDER BY j.due_at LIMIT 1
-"""
-)
 
 
 class LimitUsage:
@@ -162,13 +150,11 @@ class LimitUsage:
 
 
 def load_capacities(
-    session: Session, declared: DeclaredLimits, keys: Mapping[str, Subqueue], *, now: datetime
+    session: Session, declared: DeclaredLimits, keys: Collection[str], *, now: datetime
 ) -> dict[str, Capacity]:
     """Return each key's limit and use; see ``ClaimTables.load_capacities``."""
     usage = LimitUsage(session, keys)
-    limits = usage.resolve_limits(
-        declared.with_job_type_limits(_find_declaring_job_types(session, declared, keys))
-    )
+    limits = usage.resolve_limits(declared.limits)
     capacities = usage.build_capacities(limits, now=now)
     for key, capacity in capacities.items():
         if isinstance(rate := capacity.limit.rate, UnreadableRate):
@@ -216,22 +202,3 @@ def _add_usage_to_capacities(
         capacities[row.key].bucket = RateBucket(row.at, row.rate, row.taken_at, row.queue, starts)
     elif row.kind == "hold" and row.at and row.at > now:
         capacities[row.key].held_until = row.at
-
-
-def _find_declaring_job_types(
-    session: Session, declared: DeclaredLimits, keys: Mapping[str, Subqueue]
-) -> dict[str, str]:
-    """Map each limit key to the name of its first job's type.
-
-    A key is included only if that job type declares the limit.
-    """
-    names = declared.by_job_type
-    job_types = {}
-    for key, subqueue in keys.items() if names else ():
-        if key != non_queue_limit_key(subqueue.key):
-            continue
-        floor = session.get_state(Floors).of_subqueue(subqueue).due_at
-        rows = session.executor.fetch(SELECT_FIRST_JOB_TYPE, {**subqueue._asdict(), "floor": floor})
-        if rows and rows[0][0] in names:
-            job_types[key] = rows[0][0]
-    return job_types

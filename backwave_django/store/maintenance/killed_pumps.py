@@ -78,9 +78,7 @@ def _take_over_leases(
     """
     leases = session.executor.fetch(SELECT_LEASES_OF_PUMPS, {"pumps": [pump_id]})
     jobs = {
-        lease: StrandedJob(
-            job.wire_name, lease.queue, job.limit_key, job.at_most_once, job.runs_alone
-        )
+        lease: StrandedJob(lease.queue, job.limit_key, job.at_most_once, job.runs_alone)
         for lease, job in pair_with_jobs(session, leases)
     }
     keys = {key for job in jobs.values() for key in queue_and_limit_keys(job.queue, job.limit_key)}

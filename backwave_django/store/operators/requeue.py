@@ -65,7 +65,8 @@ _SELECT_DECLARED_PARENT_EDGES: Final = Statement(
 # those few, and must not be requeued with them. The ``trial`` parameter names that job's type.
 _CANCELLED_DESCENDANTS_SQL: Final = """
 WITH RECURSIVE below (id) AS (
-  SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'
+  SELECT j.id FROM {job} j
+  WHERE j.id {any:jobs} AND j.cause IS NOT NULL AND j.state <> 'succeeded'
   UNION
   SELECT d.child_id FROM below b CROSS JOIN {edges}
   WHERE d.mode = 'on_success' AND (
@@ -74,7 +75,10 @@ WITH RECURSIVE below (id) AS (
 SELECT id FROM below ORDER BY id
 """
 _SELECT_UNSUCCESSFUL_JOBS: Final = Statement(
-    "SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'", IdRow
+    """
+SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause IS NOT NULL AND j.state <> 'succeeded'
+""",
+    IdRow,
 )
 _SELECT_CANCELLED_CHILDREN: Final = Statement(
     """

@@ -60,7 +60,7 @@ def warn_of_unknown_limit_key(session: Session, key: str, actor: Actor) -> None:
         return
     if key in _get_declared_queues():
         logger.warning("%r is a queue: to limit it, pass the key %r", key, queue_key(key))
-    elif not declared.by_job_type:  # Such job types may compute any key.
+    else:
         advice = _suggest(key, declared.limits.by_key)
         logger.warning("no job type has the limit key %r%s", key, advice)
 

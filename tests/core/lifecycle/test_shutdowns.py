@@ -9,11 +9,11 @@ from backwave_django.core.limits.rates import Rate
     ("limits", "expected"),
     [
         ({}, False),
-        ({"shop.sync": LimitSpec(1)}, False),
-        ({"shop.sync": LimitSpec(rate=Rate.parse("5/second"))}, True),
+        ({"customer:*": LimitSpec(1)}, False),
+        ({"customer:*": LimitSpec(rate=Rate.parse("5/second"))}, True),
     ],
 )
 def test_keyed_job_is_taken_over_only_if_it_is_known_to_have_just_a_rate(limits, expected):
-    job = StrandedJob("shop.sync", "default", "customer:7", at_most_once=False, runs_alone=False)
-    declared = DeclaredLimits(by_job_type=limits)
+    job = StrandedJob("default", "customer:7", at_most_once=False, runs_alone=False)
+    declared = DeclaredLimits(LimitTable(limits))
     assert may_take_over(job, chosen=LimitTable(), declared=declared) is expected

@@ -56,10 +56,14 @@ def test_causes_of_the_release_before_are_read_under_their_new_names():
     assert (Cause("returned"), Cause("attempts")) == (Cause.SUCCEEDED, Cause.FAILED)
 
 
-def test_causes_answer_to_their_names_in_the_first_release():
-    assert Cause.ATTEMPTS is Cause.FAILED is Cause("attempts")
-    with pytest.deprecated_call(match='use "failed"'):
-        assert (Cause.FAILED == "attempts", Cause.FAILED != "attempts") == (True, False)
+@pytest.mark.parametrize("compare", [operator.eq, operator.ne])
+@pytest.mark.parametrize("name", ["returned", "attempts", "timeout", "output", "deadline"])
+def test_comparison_of_a_cause_with_its_stored_old_name_is_refused(name, compare):
+    with pytest.raises(ValueError, match=f'compare with "{Cause(name)}"'):
+        compare(Cause(name), name)
+
+
+def test_cause_differs_from_other_values():
     assert (Cause.FAILED == "timeout", Cause.FAILED != 1) == (False, True)
 
 

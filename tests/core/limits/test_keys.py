@@ -7,7 +7,6 @@ from backwave_django.core.limits.keys import (
     OPERATOR_SOURCE,
     PATTERN_SOURCE,
     UNLIMITED,
-    DeclaredLimits,
     EffectiveLimit,
     LimitOrigin,
     LimitSpec,
@@ -118,13 +117,6 @@ def test_star_at_the_end_makes_a_pattern_of_a_limit_key():
     assert (queue_key("mail"), parse_queue_key("queue:mail"), parse_queue_key("mail")) == (
         *("queue:mail", "mail", None),
     )
-
-
-def test_key_without_a_pattern_has_the_limit_of_its_job_type():
-    declared = DeclaredLimits(DECLARED, by_job_type={"shop.pack": LimitSpec(2)})
-    assert declared.with_job_type_limits({}) == DECLARED
-    known = declared.with_job_type_limits({"depot-7": "shop.pack", "gateway": "shop.pack"})
-    assert (known.by_key["depot-7"], known.by_key["gateway"]) == (LimitSpec(2), LimitSpec(4))
 
 
 @given(st.lists(st.text("ab|%7C*é", min_size=1), min_size=2, unique=True), st.integers(1, 2))

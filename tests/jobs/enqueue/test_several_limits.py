@@ -13,7 +13,6 @@ import backwave_django as backwave
 from backwave_django import Limit, monitor, operations
 from backwave_django.core.limits.keys import job_limit_keys, join_keys
 from backwave_django.core.schedules.schedule import INHERITED_OPTIONS_TAG
-from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import warn_once
 from backwave_django.models import Job, OperatorAction, Outcome, Schedule
 from backwave_django.models.queue import Hold
@@ -214,8 +213,7 @@ def test_by_must_name_a_parameter_that_is_no_secret():
     [("several.vendro", False), ("several.shop", False), ("shop:*", False)]
     + [(key, True) for key in (VENDOR.key, SHOP.key, "several.shop:7", "several.*")],
 )
-def test_limit_of_a_mistyped_key_gets_a_warning(admin_client, monkeypatch, key, is_known):
-    monkeypatch.setattr(type(registry), "limits_by_job_type", lambda _self: {})  # Of other tests.
+def test_limit_of_a_mistyped_key_gets_a_warning(admin_client, key, is_known):
     declare([SHOP, VENDOR])
     call_command("backwave_limit", "--key", key, "0", stderr=(errors := StringIO()))
     page = admin_client.get(reverse("admin:backwave_limit_changelist")).content.decode()

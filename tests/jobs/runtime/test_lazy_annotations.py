@@ -7,7 +7,6 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.admin.run_form import _build_argument_fields
-from backwave_django.celery import shared_task
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.testing import Harness
 from tests.support.tasks.framework import task
@@ -41,11 +40,6 @@ class Class:
         return sum(ids) * self.ctx.attempt
 
 
-@shared_task(name="tests.lazy.celery")
-def of_celery(ids: Sequence[int]) -> int:
-    return sum(ids)
-
-
 @task
 def of_django(ids: Sequence[int]) -> int:
     return sum(ids)
@@ -55,9 +49,8 @@ def of_django(ids: Sequence[int]) -> int:
 def test_each_kind_of_job_runs():
     with Harness() as harness:
         handles = [function.enqueue([1, 2]), Class.enqueue([1, 2])]
-        of_celery.delay([1, 2])
         of_django.enqueue([1, 2])
-        assert harness.run_until_idle() == 4
+        assert harness.run_until_idle() == 3
         assert [handle.refresh().output for handle in handles] == [3, 3]
 
 

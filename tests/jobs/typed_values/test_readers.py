@@ -131,8 +131,8 @@ def manifest_without_classes(case):
     for entry in entries.values():
         entry.pop("classes", None)
     path.write_text(json.dumps(entries), encoding="utf-8")
-    assert run("backwave_preflight", "--manifest", path)[0] == 0
     assert run("backwave_manifest", "--file", path)[0] == 0
+    assert run("backwave_preflight", "--manifest", path)[0] == 0
 
 
 def upcast(case):

@@ -267,7 +267,7 @@ def test_waiting_with_the_context_is_for_the_kind_of_function(caplog):
         assert running.join() == 0
         assert time.perf_counter() - began < 20, "it does not wait for SHUTDOWN_TIMEOUT"
     outcome = Outcome.objects.get(job_id=refused.id)
-    assert (outcome.error_class or "") == "DeprecationWarning", "tests turn warnings into errors"
+    assert (outcome.error_class or "").endswith("UsageError")
     assert "await ctx.asleep(duration)" in (outcome.message or "")
     assert Job.objects.get(pk=released.id).spent == 0
 

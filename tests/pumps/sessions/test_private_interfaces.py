@@ -1,4 +1,6 @@
-"""How the private interfaces that connections rely on behave. ``tests/compat/`` has the others.
+"""How the private interfaces that connections rely on behave.
+
+``tests/private_apis/`` has the others.
 
 The second half takes interfaces away, and shows that Backwave then takes the safe way.
 """

@@ -1,1 +1,1 @@
-"""Two sample projects: ``club`` uses Backwave's Celery bridge, and ``mill`` the real Celery."""
+"""Sample projects that use Celery."""

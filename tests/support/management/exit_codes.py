@@ -5,7 +5,6 @@ from io import StringIO
 from django.core.management import call_command
 
 import backwave_django as backwave
-from backwave_django.jobs.schedules import schedules
 from tests.support.factories import JobFactory, LeaseFactory
 
 
@@ -43,14 +42,6 @@ def outdated_manifest(request):
     return ["--file", str(path)]
 
 
-def unsynced_schedule(request):
-    own, monkeypatch = type(schedules)(), request.getfixturevalue("monkeypatch")
-    for module in ("jobs.schedules", "store.declared_schedules"):
-        monkeypatch.setattr(f"backwave_django.{module}.schedules", own)
-    backwave.add_schedule("nightly", "0 3 * * *", job=noop)
-    return ["--check"]
-
-
 #: For each command and exit code, a function that sets up its cause and returns the arguments.
 PROVOCATIONS = {
     ("backwave_cancel", 1): succeeded_job,
@@ -64,5 +55,4 @@ PROVOCATIONS = {
     ("backwave_run_now", 1): running_job,
     ("backwave_status", 0): nothing,
     ("backwave_status", 2): unserved_job,
-    ("backwave_sync_schedules", 1): unsynced_schedule,
 }

@@ -94,9 +94,7 @@ def release_killed_pump_leases(
 
 def _may_take_over(tables: Tables, lease: LeaseRow, declared: DeclaredLimits) -> bool:
     job = tables.jobs[lease.job_id]
-    stranded = StrandedJob(
-        job.new.wire_name, lease.queue, lease.limit_key, job.at_most_once, tables.runs_alone(job)
-    )
+    stranded = StrandedJob(lease.queue, lease.limit_key, job.at_most_once, tables.runs_alone(job))
     return may_take_over(stranded, chosen=LimitTable(tables.limits), declared=declared)
 
 

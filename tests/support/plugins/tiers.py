@@ -39,7 +39,7 @@ def _paths(names: str) -> tuple[str, ...]:
 #: The tests of the code that can lose or repeat a job.
 EVERYDAY = {
     "sqlite": _paths(
-        "checks compat conf core jobs management migrations monitor pumps store "
+        "checks conf core jobs management migrations monitor private_apis pumps store "
         "system/conformance test_api_suggestions.py test_deletion.py test_operations.py "
         "test_operations_api.py"
     ),

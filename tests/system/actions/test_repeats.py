@@ -86,6 +86,13 @@ def test_confirmations_say_what_is_repeated(world, refund):
     assert not Job.objects.filter(terminal_at=None).exists()
 
 
+def test_rerun_warns_of_a_success_that_is_stored_with_its_old_cause(world, refund):
+    refund.send("go")
+    world.finish()
+    assert Job.objects.filter(cause="succeeded").update(cause="returned")
+    assert "despite at_most_once: 1" in manage("backwave_rerun", "--type=actions.refund")
+
+
 @pytest.mark.parametrize("way", ["command", "admin"])
 def test_rerun_by_filter_repeats_each_job_and_part_once_even_if_sent_twice(world, way):
     world.start("gathering")

@@ -49,11 +49,8 @@ def record_surface(code, *, is_release):
 def record_data(name, code):
     with TemporaryDirectory() as folder:
         run_keeper_module("store", folder=folder, code=code, RECORDING="yes", RELEASE=name)
-        text = Path(folder, "data.json").read_text()
-        text = re.sub(rf'"{re.escape(socket.gethostname())}(?=[":])', '"host', text)
-        text = re.sub(r'File \\"[^"]*/(keeper|backwave_django)/', r'File \\"\1/', text)
         path = HERE / "data" / f"{name}.json"
-        path.write_text(_one_row_in_each_line(json.loads(text)))
+        save_rows(folder, path)
         with PrivatePostgres() as server, ExitStack() as servers:
             urls = {"sqlite": None, "postgresql": server.create_database("keeper")}
             for kind in PROGRAMS:
@@ -64,6 +61,14 @@ def record_data(name, code):
                 path.with_suffix(f".{vendor}.txt").write_text(
                     Path(folder, "schema.txt").read_text()
                 )
+
+
+def save_rows(folder, path):
+    """Save the rows that a keeper module has left in ``folder``, without hosts and paths."""
+    text = Path(folder, "data.json").read_text()
+    text = re.sub(rf'"{re.escape(socket.gethostname())}(?=[":])', '"host', text)
+    text = re.sub(r'File \\"[^"]*/(keeper|backwave_django)/', r'File \\"\1/', text)
+    path.write_text(_one_row_in_each_line(json.loads(text)))
 
 
 def _one_row_in_each_line(data):

@@ -1,6 +1,7 @@
 """What a release has offered goes only with a note, and what it has stored opens whole."""
 
 import re
+from contextlib import ExitStack
 
 import pytest
 from django.db import connection
@@ -103,6 +104,19 @@ def test_data_on_mysql_opens_whole_and_unfinished_jobs_end(release, tmp_path, da
     assert (tmp_path / "schema.txt").read_text() == data.with_suffix(f".{kind}.txt").read_text()
 
 
+@pytest.mark.cost("slow")
+@pytest.mark.database(each=True)
+def test_jobs_of_the_celery_bridge_and_of_old_limits_open_and_run(tmp_path, request):
+    with ExitStack() as stack:
+        url = None
+        if connection.vendor == "postgresql":
+            url = request.getfixturevalue("postgres_server").create_database("old_forms")
+        elif connection.vendor == "mysql":
+            server = stack.enter_context(GivenMySQL(request.getfixturevalue("database_url")))
+            url = server.create_database("old_forms")
+        run_keeper_module("upgrade_old_forms", folder=tmp_path, url=url, CELERY="yes")
+
+
 def test_ids_of_removed_checks_are_not_used_again():
     code = "".join(path.read_text() for path in (ROOT / "backwave_django").rglob("*.py"))
-    assert re.findall(r"\b(?:E002|E024|E025|E028|W003)\b", code) == []
+    assert re.findall(r"\b(?:E002|E024|E025|E028|I001|W003|W047)\b", code) == []

@@ -27,7 +27,6 @@ CALLS = 57
 LINES = 29_000
 #: Only pumps, commands and pages load these.
 NOT_AT_SETUP = (
-    "backwave_django.celery",
     "backwave_django.core.contract",
     "backwave_django.core.driver",
     "backwave_django.jobs.runtime.durable",

@@ -43,7 +43,7 @@ def test_importing_the_package_needs_no_settings_and_imports_no_models():
     )
     assert isinstance(loaded, list)
     packages = {name.split(".")[1] for name in loaded if "." in name}
-    assert packages == {"api_suggestions", "compat", "conf", "core", "jobs", "logs", "telemetry"}
+    assert packages == {"api_suggestions", "conf", "core", "jobs", "logs", "telemetry"}
 
 
 def test_a_project_without_services_and_traces_does_not_pay_for_them():

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeVar, cast
 from asgiref.sync import sync_to_async
 from msgspec import Struct
 
-from backwave_django.compat import private_apis
+from backwave_django import private_apis
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.checkpoints import (
     REPLAY_MARKER_PREFIXES,

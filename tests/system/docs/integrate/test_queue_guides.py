@@ -6,7 +6,6 @@ from datetime import timedelta
 import pytest
 
 import backwave_django as backwave
-from backwave_django.celery import shared_task
 from backwave_django.testing import Harness
 from tests.support.paths import ROOT
 
@@ -35,29 +34,20 @@ def names(transactional_db):
             "harness": harness,
             "backwave": backwave,
             "backwave_django": backwave,
-            "download": str.upper,
-            "shared_task": shared_task,
             "timedelta": timedelta,
         }
 
 
-@pytest.mark.parametrize(
-    ("guide", "lines"),
-    [("reference/celery-bridge", 7), ("how-to/integrate/come-from-other-queues", 11)],
-)
-def test_the_code_of_the_guide_works(guide, lines, names):
-    page = (GUIDES / f"{guide}.md").read_text().rpartition("## The old Celery bridge")[2]
+def test_the_code_of_the_guide_works(names):
+    page = (GUIDES / "how-to/integrate/come-from-other-queues.md").read_text()
     for block in re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL):
         exec(block, names)  # noqa: S102 - our own documentation
     send = names.setdefault("send", backwave.job("guides.send")(send_receipt))
     names["handle"] = send.enqueue(1)
     names["job_id"] = names["handle"].id
     names["harness"].run_until_idle()
-    names["report"] = send
-    if "fetch_rates" in names:
-        names["result"] = names["fetch_rates"].delay("monday")
     names["ctx"] = backwave.JobContext
     codes = list(right_sides(page))
-    assert len(codes) >= lines
+    assert len(codes) >= 11
     for code in codes:
         eval(code, names)  # noqa: S307 - our own documentation

@@ -14,7 +14,7 @@ from django.test import RequestFactory
 from django_tenants.utils import schema_context
 
 import backwave_django as backwave
-from backwave_django import JobHandle, WorkflowHandle, admin, celery, operations, views
+from backwave_django import JobHandle, WorkflowHandle, admin, operations, views
 from backwave_django.models import Checkpoint, Job, Schedule, Workflow
 from backwave_django.tasks import BackwaveBackend
 from backwave_django.testing import Harness
@@ -78,9 +78,7 @@ def handle_call(kind, name, key, *arguments, **options):
     return call
 
 
-job, flow, result = (
-    partial(handle_call, each) for each in (JobHandle, WorkflowHandle, celery.AsyncResult)
-)
+job, flow = (partial(handle_call, each) for each in (JobHandle, WorkflowHandle))
 backend = BackwaveBackend("default", {})
 #: Each way is a function of acme's jobs. It must answer another tenant as if they did not exist.
 ACCESS_PATHS = {
@@ -135,12 +133,6 @@ ACCESS_PATHS = {
         for name in ("retry", "restart")
     },
     "WorkflowHandle.cancel": flow("cancel", "live", **AS_OTHER_TENANT_ACTOR),
-    **{
-        f"AsyncResult.{name}": result(name, "done")
-        for name in ("state", "status", "result", "ready", "successful")
-    },
-    "AsyncResult.failed": result("failed", "dead"),
-    "AsyncResult.get": result("get", "done", 1),
     "BackwaveBackend.get_result": lambda it: backend.get_result(str(it.task)),
     "BackwaveBackend.aget_result": lambda it: async_to_sync(backend.aget_result)(str(it.task)),
     "task.get_result": lambda it: tasks.hello.get_result(str(it.task)),
@@ -163,8 +155,6 @@ ACCESS_PATHS = {
     "operations.find_overlaps": operation_call("find_overlaps", ["outdated"]),
     "operations.end_wait": operation_call("end_wait", "waiting", None),
     "operations.send_event": operation_call("send_event", "waiting", "go", 1),
-    "operations.read_input": operation_call("read_input", "later"),
-    "operations.store_input": lambda it: operations.store_input(it.done, ["x"], now=it.now),
     "operations.on_jobs": lambda it: list(
         operations.on_jobs(
             "move", [it.later, it.waiting], actor=backwave.Actor(name="e"), now=it.now, priority=5
@@ -218,7 +208,7 @@ WITHOUT_JOB_ACCESS = {
     "run_job_type purge purge_steps acknowledge_schedule lift_hold adopt pause_all resume_all "
     "pause_job_type resume_job_type",
     "": "runpumps backwave_enqueue backwave_import_beat backwave_limit backwave_pause "
-    "backwave_resume backwave_sync_schedules backwave_window backwave_preflight "
+    "backwave_resume backwave_window backwave_preflight "
     "backwave_manifest backwave_adopt",
 }
 
@@ -226,7 +216,7 @@ WITHOUT_JOB_ACCESS = {
 def list_public_api():
     """Return the public functions, commands and members of handles."""
     names = {name for name, app in get_commands().items() if "backwave" in str(app)}
-    for kind in (JobHandle, WorkflowHandle, celery.AsyncResult):
+    for kind in (JobHandle, WorkflowHandle):
         names |= {f"{kind.__name__}.{name}" for name in vars(kind) if name[0] != "_"}
     methods = inspect.getmembers(BackwaveBackend, inspect.isfunction)
     names |= {f"BackwaveBackend.{name}" for name, _method in methods if name[0] != "_"}
@@ -234,7 +224,7 @@ def list_public_api():
     names |= {f"JobContext.{name}" for name in dir(backwave.JobContext) if name.endswith("_of")}
     for label, module in (("backwave", backwave), ("operations", operations), ("views", views)):
         for name, function in inspect.getmembers(module, inspect.isfunction):
-            is_own = function.__module__ == module.__name__ or ".compat." in function.__module__
+            is_own = function.__module__ == module.__name__
             if name[0] != "_" and (is_own or module is backwave):
                 names.add(f"{label}.{name}")
     return names
@@ -262,7 +252,6 @@ def enqueue_all(harness):
     backwave.save_schedule("yearly", "0 0 1 1 *", job=child.s("x"), no_overlap=True)
     of_schedule = Job.objects.filter(pk__in=[ids["outdated"], ids["later"]])
     of_schedule.update(schedule=Schedule.objects.get(no_overlap=True).name)
-    operations.store_input(ids["later"], [SECRET], now=harness.now)
     return ids
 
 
@@ -296,8 +285,6 @@ def reaching(_tenants):
         leaks, blocked = [], []
         for name, access_path in ACCESS_PATHS.items():
             gone = try_in_schema(access_path, "globex", jobs, deleted=True)
-            if name == "operations.store_input":
-                gone = ("raised JobGone", False)
             if try_in_schema(access_path, "globex", jobs) != gone:
                 leaks.append(name)
             blocked += [

@@ -7,7 +7,6 @@ from django.db import connection, transaction
 from django_tenants.utils import schema_context
 
 import backwave_django as backwave
-from backwave_django.celery import shared_task
 from tests.system.processes.tenants.models import Tenant
 
 
@@ -40,11 +39,6 @@ async def flowing(name):
     await Group.objects.acreate(name=name)
     async with backwave.workflow("steps") as flow:
         flow.add(child, f"{name} child")
-
-
-@shared_task
-def bridged(name):
-    child(name)
 
 
 @backwave.job("tenants.content_type")

@@ -31,7 +31,6 @@ from tests.system.processes.tenants.jobs import (
     HOLDING,
     INTERRUPTED,
     KINDS,
-    bridged,
     child,
     content_type,
     debounced,
@@ -177,7 +176,7 @@ def crossing(tenants):
     with transaction.atomic():
         connection.set_tenant(tenants["acme"])
         call, content_type_job = child.s("call"), content_type.enqueue("globex")
-        bridged.delay_on_commit("commit")
+        child.on_commit("commit")
         step = async_to_sync(view)()
         with pytest.raises(backwave.UsageError, match="tenant changed"):
             async_to_sync(view)(then=tenants["globex"])

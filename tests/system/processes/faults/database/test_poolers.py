@@ -36,7 +36,7 @@ COMMANDS = (
     "backwave_status",
     "backwave_metrics",
     "backwave_failures",
-    "backwave_sync_schedules",
+    "migrate",
     "backwave_pause --all",
     "backwave_resume --all",
     "backwave_limit --key vendor 3",

@@ -38,6 +38,9 @@ HAS_TYPED_VALUES = HAS_STEPS and os.environ["RELEASE"] not in {"ab0cb6a", "1.0.0
 HAS_MAX_AGE = HAS_TYPED_VALUES and os.environ["RELEASE"] != "1.3.0"
 #: Whether the project is that of 1.5 or a later release.
 HAS_FAILING_GATHERS = HAS_MAX_AGE and os.environ["RELEASE"] != "1.4.0"
+if os.environ.get("CELERY"):
+    CELERY_BROKER_URL = CELERY_RESULT_BACKEND = "backwave://"
+    CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}
 if HAS_FEATURES:
     EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
     _LANGUAGE = ("django.utils.translation.get_language", "django.utils.translation.override")

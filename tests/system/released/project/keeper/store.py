@@ -69,6 +69,10 @@ def main():
     handles["leased"] = jobs.killed.enqueue()
     run_pumps()
     handles |= import_module("keeper.typed").rerun(handles) if settings.HAS_TYPED_VALUES else {}
+    write_data(handles)
+
+
+def write_data(handles):
     models = [each for each in apps.get_app_config("backwave").get_models() if not each._meta.proxy]
     applied = MigrationRecorder.Migration.objects.filter(app="backwave")
     found = {

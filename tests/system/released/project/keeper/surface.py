@@ -23,7 +23,6 @@ MODULES = {
     "": (),
     ".admin": (),
     ".apps": ("BackwaveConfig",),
-    ".celery": (),
     ".mail": (),
     ".models": (),
     ".operations": (
@@ -47,7 +46,7 @@ INTERNAL = re.compile(
     r"\.(invoke|ainvoke|decode|encode|encode_output|new_job|parameters|signals|leased|close_services|key_of|covers"
     r"|collected_tags|position_from|listener|set_enqueued|standing_for|by_key|from_shorthand|formatted_values|values|numbers|task_class"
     r"|configure|apply_settings|in_code|set_by|option"
-    r"|caller|check_schedulable|schedule_spec|one_off_option|place|calls|set_record|is_by_job_type"
+    r"|caller|check_schedulable|schedule_spec|one_off_option|place|calls|set_record"
     r"|names_group|new_step|takes|wait_from)$"
 )
 
@@ -61,8 +60,6 @@ def describe_parameters(name, function):
             yield f"{name} takes argument {place}"
         if each.kind in {each.KEYWORD_ONLY, each.POSITIONAL_OR_KEYWORD}:
             yield f"{name} takes {each.name}="
-    if hasattr(function, "old_keyword"):
-        yield f"{name} takes {function.old_keyword}="
     variable = {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}
     required = [p for p in parameters if p.default is p.empty and p.kind not in variable]
     yield f"{name} requires {len(required)}"
@@ -160,9 +157,6 @@ def settings():
             1
         ]
         yield from (f"setting {place}{key}" for key in re.findall(r"[A-Z_]{4,}", problem.hint))
-    if find_spec("backwave_django.compat"):
-        old = import_module("backwave_django.compat.settings")
-        yield from (f"setting {key}" for key in (*old._KEYS, "SCHEDULES", "GROUPS.*.PURGE"))
 
 
 def main():

@@ -136,6 +136,8 @@ def main():
     data = json.loads((DATA / f"{os.environ['RELEASE']}.json").read_text())
     load(data)
     Path("manifest.json").write_text(data["manifest"])
+    if os.environ["RELEASE"] == "1.3.0":  # Its manifest lacks classes. Adding them breaks nothing.
+        call_command("backwave_manifest", file="manifest.json")
     call_command("backwave_preflight", manifest="manifest.json")
     call_command("backwave_preflight")
     call_command("migrate", verbosity=0)

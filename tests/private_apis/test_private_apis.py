@@ -12,16 +12,16 @@ import django
 import pytest
 
 import backwave_django
-from backwave_django.compat import private_apis
-from backwave_django.compat.private_apis import (
+from backwave_django import private_apis
+from backwave_django.core.groups import PumpStopConditions
+from backwave_django.jobs.runtime.durable import concurrency
+from backwave_django.logs import warn_once
+from backwave_django.private_apis import (
     PATCHES,
     PRIVATE_NAMES,
     PrivateLibraryApi,
     has_class_or_instance_attribute,
 )
-from backwave_django.core.groups import PumpStopConditions
-from backwave_django.jobs.runtime.durable import concurrency
-from backwave_django.logs import warn_once
 from tests.support.pumps.running import RunningNode
 from tests.system.durable_functions.conftest import DAY, ctx, harness, last_error, start  # noqa: F401 - fixtures
 
@@ -49,7 +49,7 @@ OURS = {
         "_get_job_timeout",
         "_expects",
     ),
-    *("_parts", "_walk_parts_with_parents", "_is_parallel"),
+    *("_parts", "_walk_parts_with_parents", "_is_parallel", "_stores_jobs"),
     *("_payload_version", "_stored_data", "_takes_typed_values", "_wire_name"),
 }
 
@@ -143,7 +143,7 @@ def test_source_uses_no_private_name_or_patch_that_the_list_lacks():
                 found |= dict.fromkeys(inherited_names(kind), file)
     known = LISTED | DOCUMENTED | OURS
     unlisted = {name: file for name, file in found.items() if name not in known}
-    assert unlisted == {}, "use a public API, or add these to compat/private_apis.py"
+    assert unlisted == {}, "use a public API, or add these to private_apis.py"
     assert set(filter(is_private, LISTED | OURS)) - found.keys() == set(), "no longer used"
 
 
