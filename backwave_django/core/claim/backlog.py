@@ -160,15 +160,14 @@ class LevelBacklog:
         has_opened = forgotten.opens_at is not None and forgotten.opens_at <= claim.now
         return has_opened or 2 * forgotten.overtaken_by >= claim.tuning.max_subqueues
 
-    def keys_to_measure(self, now: datetime, *, measures_all: bool) -> dict[str, Subqueue]:
-        """Return all blocking keys, or those that may have opened, each with its next subqueue.
+    def keys_to_measure(self, now: datetime, *, measures_all: bool) -> list[str]:
+        """Return all blocking keys, or those that may have opened.
 
         The key that has blocked for longest comes first.
         """
         blocked = self.blocked
         keys = blocked if measures_all else self.openings.keys_to_recheck(now=now)
-        in_order = sorted(keys, key=lambda key: blocked[key].first_turn)
-        return {key: blocked[key].next.subqueue for key in in_order}
+        return sorted(keys, key=lambda key: blocked[key].first_turn)
 
     def has_run_out_of_remembered(self) -> bool:
         """Return whether forgotten subqueues may be next, given that no remembered one is ready."""

@@ -100,9 +100,7 @@ class SubqueueDiscovery:
         # A full first key, such as a quota, spares the lookups of the others.
         # So the first pass measures only first keys, and the second pass all remaining keys.
         for key_count in (1, None):
-            ledger.load_capacities(
-                {key: head.subqueue for head in heads for key in head.keys[:key_count]}
-            )
+            ledger.load_capacities(key for head in heads for key in head.keys[:key_count])
             heads = [head for head in heads if not self.backlog.block_if_full(head, ledger)]
 
 

@@ -39,21 +39,16 @@ class CapacityLedger:
         self.capacities: dict[str, Capacity] = {}
         self.busy: set[str] = set()
         self.charges: dict[str, Charge] = {}
-        self._subqueue_by_key: dict[str, Subqueue] = {}
         self._locked_keys: set[str] = set()
         self._key_to_wait_for: str | None = None
 
-    def load_capacities(self, keys: Mapping[str, Subqueue]) -> None:
-        """Measure the keys that are new to this claim. See ``ClaimTables.load_capacities``."""
-        missing = {key: subqueue for key, subqueue in keys.items() if key not in self.capacities}
-        self._subqueue_by_key |= missing
-        self._read_capacities(missing)
+    def load_capacities(self, keys: Iterable[str]) -> None:
+        """Measure the keys that are new to this claim."""
+        self._read_capacities([key for key in dict.fromkeys(keys) if key not in self.capacities])
 
     def _read_capacities(self, keys: Iterable[str]) -> None:
         remaining = iter(keys)
-        while batch := {
-            key: self._subqueue_by_key[key] for key in islice(remaining, _KEYS_PER_STATEMENT)
-        }:
+        while batch := list(islice(remaining, _KEYS_PER_STATEMENT)):
             measured = self._tables.load_capacities(batch)
             needs_clock = any(capacity.needs_clock() for capacity in measured.values())
             # The present is after ``now`` if this claim was slow or had to wait.
@@ -95,17 +90,16 @@ class CapacityLedger:
                 self.capacities[key].is_unsaved = False
         self._locked_keys.clear()
 
-    def lock(self, starts: Sequence[tuple[Subqueue, Sequence[str]]]) -> None:
-        """Lock and count the keys of these starts, unless they are known to have no limit.
+    def lock(self, starts: Sequence[Sequence[str]]) -> None:
+        """Lock and count the keys of each start, unless they are known to have no limit.
 
         Keys that other claims hold count as full. If all starts need one key, it is worth a wait.
         """
         starts_by_key: Counter[str] = Counter()
-        for subqueue, keys in starts:
+        for keys in starts:
             for key in keys:
                 if key not in self.capacities or self.capacities[key].limit != UNLIMITED:
                     starts_by_key[key] += 1
-                    self._subqueue_by_key.setdefault(key, subqueue)
         shared_key = next(
             (key for key, count in starts_by_key.items() if count == len(starts)), None
         )

@@ -281,7 +281,7 @@ class LevelSearch:
             )
 
     def _block_subqueues_at_limit(self, heads: Sequence[SubqueueHead]) -> None:
-        self.ledger.load_capacities({key: head.subqueue for head in heads for key in head.keys})
+        self.ledger.load_capacities(key for head in heads for key in head.keys)
         for head in heads:
             self._block_if_full(head)
 
@@ -290,7 +290,7 @@ class LevelSearch:
         ledger = self.ledger
         queue_keys = self.queue_keys
         plan = list(islice(plan_starts(self._backlog, heads, self._first_jobs, ledger), job_count))
-        ledger.lock([(start.subqueue, (*queue_keys, *start.keys)) for start in plan])
+        ledger.lock([(*queue_keys, *start.keys) for start in plan])
         budget = CapacityBudget(ledger)
         plan = [
             start

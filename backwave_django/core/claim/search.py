@@ -164,7 +164,7 @@ class ClaimSearch:
         return search is not None and search.has_keyed_jobs(level)
 
     def _lease_from_queue(self, levels: list[Level], queue_keys: tuple[str, ...]) -> None:
-        self._ledger.load_capacities(dict.fromkeys(queue_keys, levels[0].plain_subqueue))
+        self._ledger.load_capacities(queue_keys)
         for level in levels:
             if not (
                 self._jobs_still_needed
@@ -178,7 +178,7 @@ class ClaimSearch:
                 self._lease_plain_jobs(level.plain_subqueue, queue_keys)
 
     def _lease_plain_jobs(self, subqueue: Subqueue, queue_keys: tuple[str, ...]) -> None:
-        self._ledger.lock([(subqueue, queue_keys)])
+        self._ledger.lock([queue_keys])
         if count := min(self._jobs_still_needed, self._ledger.free_slots_for(subqueue, queue_keys)):
             jobs = self._tables.lease({subqueue: count}, limit=count).get(subqueue, ())
             self._ledger.charge([(subqueue, queue_keys)] * len(jobs))

@@ -141,11 +141,8 @@ class ClaimTables(Protocol):
         All of the subqueues belong to one level.
         """
 
-    def load_capacities(self, keys: Mapping[str, Subqueue]) -> dict[str, Capacity]:
-        """Return each key's limit and usage, not yet evaluated.
-
-        ``keys`` maps each key to a subqueue that has jobs with that key.
-        """
+    def load_capacities(self, keys: Collection[str]) -> dict[str, Capacity]:
+        """Return each key's limit and usage, not yet evaluated."""
 
     def read_limit_changes(self, *, after: int) -> tuple[Collection[str], int]:
         """Return the keys and patterns whose limits or holds operators have changed.

@@ -163,7 +163,7 @@ class SqlClaimTables(ClaimTables):
     def _claimable(self) -> dict[str, object]:
         return claimable_parameters(self._session, self._request, now=self._now)
 
-    def load_capacities(self, keys: Mapping[str, Subqueue]) -> dict[str, Capacity]:
+    def load_capacities(self, keys: Collection[str]) -> dict[str, Capacity]:
         """Return each key's limit and use."""
         return capacity.load_capacities(self._session, self._request.declared, keys, now=self._now)
 

@@ -48,7 +48,7 @@ def find_startable_jobs(world: "World", request: "ClaimRequest", *, now: "dateti
         if new.queue not in queues or not view.is_claimable(job):
             continue
         subqueue = Subqueue(new.queue, -new.priority, new.share, new.limit_key)
-        keys = dict.fromkeys(queue_and_limit_keys(new.queue, new.limit_key), subqueue)
+        keys = queue_and_limit_keys(new.queue, new.limit_key)
         capacities = view.load_capacities(keys).values()
         for capacity in capacities:
             capacity.evaluate(clock=now)
