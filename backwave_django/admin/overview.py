@@ -194,8 +194,9 @@ class _DashboardBuilder:
                     lease,
                     self._admin_url("job", "change", lease.job_id),
                     monitor.format_duration(clock - lease.acquired_at),
+                    progress,
                 )
-                for lease in overview.running
+                for lease, progress in overview.running
             ],
             "schedules": [
                 (

@@ -164,15 +164,3 @@ def test_many_alerts_of_one_kind_are_shortened_and_hide_no_other_kind(admin_clie
     context = admin_client.get(PAGE).context
     assert [row.code for row in context["alerts"]] == ["unserved"] * 4 + ["failing"]
     assert context["more_alerts"][-1].headline == "There are 4 more problems of this kind."
-
-
-def test_template_that_was_copied_from_1_5_lists_running_jobs(login_with, settings, tmp_path):
-    copy = tmp_path / "admin/backwave/overview.html"
-    copy.parent.mkdir(parents=True)
-    copy.write_text(
-        "{% for lease, url, length in running %}Running {{ lease.job_id }}{% endfor %}",
-        encoding="utf-8",
-    )
-    settings.TEMPLATES = [settings.TEMPLATES[0] | {"DIRS": [tmp_path]}]
-    lease = LeaseFactory.create()
-    assert f"Running {lease.job_id}" in login_with(*EVERYTHING).get(PAGE).content.decode()

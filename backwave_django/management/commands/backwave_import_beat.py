@@ -23,8 +23,8 @@ class Command(DatabaseCommand):
     """Import the schedules of django-celery-beat."""
 
     help = (
-        "Import the schedules of django-celery-beat from its tables. Without --write, only show "
-        "what would be imported."
+        "Import the schedules of django-celery-beat from its tables. Their start_time and expires "
+        "become the start and the end. Without --write, only show what would be imported."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:

@@ -13,7 +13,7 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.jobs.records import Alert
+from backwave_django.jobs.records import Alert, JobProgress
 from backwave_django.models import Job, Lease, OperatorAction
 from backwave_django.monitor.failure_messages import read_failure_messages
 from backwave_django.monitor.failures import FailureGroupSummary
@@ -66,7 +66,7 @@ class SystemOverview(NamedTuple):
     error_messages: Mapping[tuple[str, str], str]
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
-    running: Sequence[Lease]
+    running: Sequence[tuple[Lease, JobProgress | None]]
     schedules: Sequence[ScheduleView]
     actions: Sequence[OperatorAction]
 
@@ -153,8 +153,8 @@ def _iter_chart_markers(
             yield ChartMarker(minute, text % {"count": count}, "pump")
 
 
-def _read_longest_running_leases(alias: str) -> list[Lease]:
-    """Return the oldest leases. One without progress shows that of its job's earlier attempts.
+def _read_longest_running_leases(alias: str) -> list[tuple[Lease, JobProgress | None]]:
+    """Return the oldest leases with their jobs' progress.
 
     Each lease also has its job's ``wire_name``, which is ``None`` without a job.
     """
@@ -167,13 +167,11 @@ def _read_longest_running_leases(alias: str) -> list[Lease]:
             earlier_progress=Subquery(job.values("progress")),
         )
     )
-    oldest = leases.order_by("acquired_at")[:MAX_ROWS_PER_LIST]
-    for lease in oldest:
-        # The unsaved job only carries the stored progress. The lease is changed only in memory.
-        if progress := get_job_progress(Job(progress=lease.earlier_progress), lease=lease):
-            lease.progress_done = progress.done
-            lease.progress_total = progress.total
-    return list(oldest)
+    # The unsaved job only carries the stored progress.
+    return [
+        (lease, get_job_progress(Job(progress=lease.earlier_progress), lease=lease))
+        for lease in leases.order_by("acquired_at")[:MAX_ROWS_PER_LIST]
+    ]
 
 
 def status(*, clock: datetime) -> dict[str, Any]:

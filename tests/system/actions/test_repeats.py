@@ -8,7 +8,8 @@ from django.core.management import load_command_class
 
 import backwave_django as backwave
 from backwave_django.models import Job, OperatorAction
-from backwave_django.store import inputs
+from backwave_django.store import default_store, inputs
+from backwave_django.store.repeats import find_outdated_failures
 from tests.system.actions.world import HOUR, WAYS, give_up, manage
 
 
@@ -91,6 +92,29 @@ def test_rerun_warns_of_a_success_that_is_stored_with_its_old_cause(world, refun
     world.finish()
     assert Job.objects.filter(cause="succeeded").update(cause="returned")
     assert "despite at_most_once: 1" in manage("backwave_rerun", "--type=actions.refund")
+
+
+@pytest.mark.parametrize("cause", ["succeeded", "returned"])
+def test_requeue_of_a_success_leaves_its_cancelled_child(world, cause):
+    parent = world.helper.enqueue("parent")
+    child = world.helper.options(after=parent).enqueue("child")
+    world.finish()
+    Job.objects.filter(pk=parent.id).update(cause=cause)
+    # This is how a child ends if another of its parents fails.
+    Job.objects.filter(pk=child.id).update(state="cancelled", cause="parent")
+    backwave.operations.requeue([parent.id], actor="ada")
+    assert child.refresh().state == "cancelled"
+
+
+@pytest.mark.parametrize("cause", ["succeeded", "returned"])
+def test_newer_success_does_not_count_as_a_newer_failure(world, cause):
+    world.hooks["first"] = give_up
+    old = world.start("unique", if_duplicate="replace")
+    world.finish()
+    new = world.subject.enqueue("second")
+    world.finish()
+    Job.objects.filter(pk=new.id).update(cause=cause)
+    assert find_outdated_failures(default_store(), [old.id]) == set()
 
 
 @pytest.mark.parametrize("way", ["command", "admin"])
