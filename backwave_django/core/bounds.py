@@ -40,6 +40,9 @@ MAX_SCHEDULE_CHARS = 200
 MAX_OWNER_CHARS = 100
 MAX_WORKFLOW_CHARS = 200
 MAX_STEP_CHARS = 200
+#: A workflow's step names and their IDs share one column. Even fully escaped, this fits into
+#: MariaDB's default packet.
+MAX_NAMED_STEPS_BYTES = 8_000_000
 MAX_CHECKPOINT_NAME_CHARS = 200
 #: The name of a wait is stored with a prefix, in the same column.
 MAX_WAIT_NAME_CHARS = 180

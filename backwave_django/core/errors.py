@@ -41,6 +41,8 @@ function does not catch them, and the function stops.
 from collections.abc import Sequence
 from uuid import UUID
 
+from backwave_django.core.strings import quote_start
+
 
 class BackwaveError(Exception):
     """The base class of Backwave's exceptions.
@@ -122,7 +124,7 @@ class InvalidOption(UsageError, ValueError):
     """
 
     def __init__(self, option: str, value: object, hint: str) -> None:
-        super().__init__(f"{option}={value!r}: {hint}")
+        super().__init__(f"{option}={quote_start(value)}: {hint}")
         self.option = option
         self.value = value
         self.hint = hint
@@ -176,7 +178,7 @@ class UnknownJobType(UsageError, LookupError):
             else f": {restart if in_pump else ''}declare it in the jobs or tasks module of an "
             "installed app, or import its module there"
         )
-        super().__init__(f"no job type is registered as {wire_name!r}{hint}")
+        super().__init__(f"no job type is registered as {quote_start(wire_name)}{hint}")
         self.wire_name = wire_name
 
 

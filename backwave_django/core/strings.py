@@ -10,6 +10,8 @@ from collections.abc import Container, Iterable
 from typing import Any, Final
 
 CELERY_JOB_PREFIX: Final = "celery:"
+#: Enough for the longest valid name or key.
+_MAX_QUOTED_CHARS: Final = 600
 _NUL: Final = "\0"
 # These patterns are compiled at their first use, because wide ranges take a millisecond each.
 _UNSTORABLE_CHARS_PATTERN: Final = "[\0\ud800-\udfff]"
@@ -41,6 +43,12 @@ def escape_control_chars(text: str) -> str:
     The result is safe to print as one line of a terminal or log.
     """
     return re.sub(_CONTROL_CHARS_PATTERN, lambda match: ascii(match[0])[1:-1], text)
+
+
+def quote_start(value: object) -> str:
+    """Return the ``repr`` of ``value`` for a message, or only its start if it is very long."""
+    text = repr(value)
+    return text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}…"
 
 
 def quote_for_shell(text: str) -> str:

@@ -28,7 +28,7 @@ from django.core.exceptions import SynchronousOnlyOperation
 from msgspec.structs import replace
 
 from backwave_django import api_suggestions, telemetry
-from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
+from backwave_django.core.bounds import MAX_NAMED_STEPS_BYTES, MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClosed
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
@@ -119,6 +119,7 @@ class Workflow:
         self._jobs: list[NewJob] = []
         self._handles: list[JobHandle] = []
         self._named_steps: dict[str, JobHandle] = {}
+        self._named_steps_bytes = 0
         # This is ``None`` before the ``with`` block, true inside it, and false after it.
         self._is_open: bool | None = None
         self._thread_values: _SyncThreadContextSnapshot | None = None
@@ -224,11 +225,8 @@ class Workflow:
         name: str | None = None,
     ) -> JobHandle[R]:
         mode = check_enum_member(EdgeMode, after_mode, "after_mode")
-        if (
-            name is not None
-            and check_key("name", name, max_chars=MAX_STEP_CHARS) in self._named_steps
-        ):
-            raise InvalidOption("name", name, "another step of this workflow has this name")
+        if name is not None:
+            self._check_and_count_name(name)
         parents = tuple((parent, mode) for parent in parse_parent_job_ids(after))
         job = call.new_step()
         job = replace(job, workflow=self.id, parents=(*parents, *job.parents))
@@ -238,6 +236,19 @@ class Workflow:
         if name is not None:
             self._named_steps[name] = handle
         return handle
+
+    def _check_and_count_name(self, name: str) -> None:
+        if check_key("name", name, max_chars=MAX_STEP_CHARS) in self._named_steps:
+            raise InvalidOption("name", name, "another step of this workflow has this name")
+        # The workflow's own ID has the length of a step's.
+        size = self._named_steps_bytes + len(json.dumps({name: str(self.id)}))
+        if size > MAX_NAMED_STEPS_BYTES:
+            hint = (
+                f"the names and IDs of a workflow's named steps may take {MAX_NAMED_STEPS_BYTES:,} "
+                "bytes as JSON: use shorter names, or name only the steps whose output you read"
+            )
+            raise InvalidOption("name", name, hint)
+        self._named_steps_bytes = size
 
     def _insert_workflow(self) -> None:
         store = ports.get_ports().enqueue_store

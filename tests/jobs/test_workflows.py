@@ -260,3 +260,21 @@ def test_after_mode_is_never_taken_for_an_argument():
         first = flow.add(work, "first")
         with pytest.raises(backwave.InvalidOption, match="needs a call"):
             flow.add(any_keywords, after=first, after_mode="on_any")
+
+
+@pytest.mark.cost("slow")
+def test_too_many_long_step_names_are_refused_before_anything_is_sent(django_assert_num_queries):
+    def add_steps():
+        with backwave.workflow("huge") as flow:
+            for number in range(70_000):
+                flow.add(double.s(1), name=f"{number:€>200}")
+
+    with django_assert_num_queries(0), pytest.raises(backwave.InvalidOption, match="8,000,000 b"):
+        add_steps()
+
+
+@pytest.mark.parametrize("option", ["unique", "about", "queue"])
+def test_error_quotes_only_the_start_of_a_huge_option(option):
+    with pytest.raises(backwave.InvalidOption, match=f"^{option}='xxx") as raised:
+        double.options(**{option: "x" * 1_000_000}).enqueue(1)
+    assert len(str(raised.value)) < 1_000
