@@ -1,15 +1,13 @@
 """Deletes ended jobs with all their related rows, for the purge and for operators."""
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
-from backwave_django.store.sql.steps import (
-    delete_where,
-)
+from backwave_django.store.sql.steps import chain_statements, delete_found_ids_sql, delete_where
 
 
 class EndedJob(NamedTuple):
@@ -58,13 +56,27 @@ _MARK_KEY_SUCCEEDED: Final = Statement(
     "UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}"
 )
 
-_DELETE_PARENT_EDGES: Final = delete_where(
-    "dependency", "child_id {any:jobs}", index="backwave_dependency_child"
+
+def _delete_rows_of_jobs(table: str, column: str, *, index: str) -> Statement[Any]:
+    """Return a DELETE of the rows whose ``column`` is one of ``jobs``."""
+    # For a long list after IN, MySQL and MariaDB read the whole index, despite the hint.
+    select = (
+        f"SELECT t.id FROM {{ids:jobs}} {{join_in_order}} {{{table}}} t{{index:{index}}}"  # noqa: S608 - constants
+        f" ON t.{column} = o.id"
+    )
+    return Statement(
+        f"DELETE FROM {{{table}}} WHERE {column} {{any:jobs}}",  # noqa: S608 - constants
+        stepwise=chain_statements(select, delete_found_ids_sql(table)),
+    )
+
+
+_DELETE_PARENT_EDGES: Final = _delete_rows_of_jobs(
+    "dependency", "child_id", index="backwave_dependency_child"
 )
 _DELETE_WITH_RELATED: Final = (
-    delete_where("outcome", "job_id {any:jobs}", index="backwave_outcome_run"),
-    delete_where("checkpoint", "job_id {any:jobs}", index="backwave_checkpoint_name"),
-    delete_where("dependency", "parent_id {any:jobs}", index="backwave_dependency_edge"),
+    _delete_rows_of_jobs("outcome", "job_id", index="backwave_outcome_run"),
+    _delete_rows_of_jobs("checkpoint", "job_id", index="backwave_checkpoint_name"),
+    _delete_rows_of_jobs("dependency", "parent_id", index="backwave_dependency_edge"),
     # The order keeps PostgreSQL from searching the whole index of parents for these children.
     Statement(
         "DELETE FROM {dependency} WHERE id = ANY(ARRAY(SELECT d.id FROM {dependency} d"
@@ -72,7 +84,7 @@ _DELETE_WITH_RELATED: Final = (
         without_lateral=_DELETE_PARENT_EDGES.text,
         stepwise=_DELETE_PARENT_EDGES.steps,
     ),
-    delete_where("settle", "parent_id {any:jobs}", index="backwave_settle_parent"),
+    _delete_rows_of_jobs("settle", "parent_id", index="backwave_settle_parent"),
     Statement("{delete:job jobs}"),
 )
 _DELETE_EMPTY_WORKFLOWS: Final = delete_where(

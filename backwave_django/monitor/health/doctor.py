@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from django.core.checks import run_checks
-from django.db.models import Exists, Model, OuterRef, Q, QuerySet
+from django.db.models import Exists, Model, OuterRef, QuerySet
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -31,6 +31,7 @@ from backwave_django.store import default_store
 from backwave_django.store.maintenance.purging.jobs import has_jobs_to_purge
 from backwave_django.store.maintenance.purging.targets import find_purge_targets
 from backwave_django.store.opening import DjangoExecutor, connection
+from backwave_django.store.reads.job_order import select_of_open_edges
 from backwave_django.store.reads.server import find_oldest_transaction, has_asynchronous_standby
 
 #: Clocks may differ by this much before it is worth an alert.
@@ -159,7 +160,9 @@ def _consistency_alerts() -> Iterator[Alert]:
     )
     yield from _alert_if_any_rows(
         "dead_edge",
-        Dependency.objects.using(alias).filter(~Exists(live_parent), Q(settled=False)),
+        Dependency.objects.using(alias).filter(
+            ~Exists(live_parent), pk__in=select_of_open_edges("id")
+        ),
         _("Open dependencies on parents that have finished or were deleted: %(count)s."),
         _("Start a pump if none is running. It closes them within a minute."),
     )

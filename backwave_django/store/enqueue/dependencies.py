@@ -49,8 +49,12 @@ INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
 VALUES (%(parent)s, %(child)s, %(mode)s, {false}, %(kind)s)
 """
 )
-_MARK_DEPENDENCY_SETTLED: Final = Statement(
-    "UPDATE {dependency} SET settled = {true} WHERE parent_id = %(parent)s AND child_id = %(child)s"
+# One statement for each edge could read all of the child's edges each time.
+_SET_SETTLED: Final = Statement(
+    """
+UPDATE {dependency} SET settled = CASE WHEN %(is_settled)s THEN {true} ELSE {false} END
+WHERE child_id = %(child)s AND parent_id {any:parents}
+"""
 )
 _SET_INITIAL_STATE: Final = Statement(
     """
@@ -273,13 +277,11 @@ def _write_initial_states(
     *,
     clock: datetime,
 ) -> None:
-    settled = [
-        {"parent": parent, "child": child}
+    ended_parents = {
+        child: [parent for parent in parent_modes if has_parent_ended(states.get(parent))]
         for child, parent_modes in edges.items()
-        for parent in parent_modes
-        if has_parent_ended(states.get(parent))
-    ]
-    session.executor.execute_many(_MARK_DEPENDENCY_SETTLED, settled)
+    }
+    set_edges_settled(session, ended_parents, is_settled=True)
     to_cancel = [
         job_id
         for job_id, initial in initial_states.items()
@@ -299,6 +301,18 @@ def _write_initial_states(
         cancel_and_relink_successors(
             session, to_cancel, cause=Cause.PARENT, now=clock, may_wait=True
         )
+
+
+def set_edges_settled(
+    session: Session, parents_by_child: Mapping[UUID, list[UUID]], *, is_settled: bool
+) -> None:
+    """Settle or open the edges from these parents to each child."""
+    rows = [
+        {"child": child, "parents": parents, "is_settled": is_settled}
+        for child, parents in parents_by_child.items()
+        if parents
+    ]
+    session.executor.execute_many(_SET_SETTLED, rows)
 
 
 def _build_enqueue_result(

@@ -62,7 +62,8 @@ class LastJobWithKeyRow(NamedTuple):
 _COLUMNS_SQL: Final = """t.unique_live, t.wire_name, t.state, t.run, t.workflow, t.created_at,
   t.pending_parents, {clock} AS read_at"""
 _SELECT_LAST_JOBS: Final = chunked_statement(
-    f"SELECT t.id, {_COLUMNS_SQL} FROM {{job}} t WHERE t.unique_live {{any:keys}}",  # noqa: S608 - names of columns
+    f"SELECT t.id, {_COLUMNS_SQL} FROM {{job}} t{{index:backwave_job_live_key}}"  # noqa: S608 - names of columns
+    " WHERE t.unique_live {any:keys}",
     LastJobWithKeyRow,
 )
 # The clock is read after the wait: here by the outer query, while MySQL already has the locks.

@@ -74,7 +74,7 @@ SELECT j.unique_live, j.id, j.run,
   OR COALESCE(j.if_duplicate, '') <> 'replace'
     AND EXISTS (SELECT 1 FROM {dependency} d WHERE d.child_id = j.id AND d.kind = 'line')
   AS is_awaited, j.state, j.wire_name
-FROM {job} j WHERE j.unique_live {any:keys}
+FROM {job} j{index:backwave_job_live_key} WHERE j.unique_live {any:keys}
 """,
     _UnfinishedHolderRow,
 )

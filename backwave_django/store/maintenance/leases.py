@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from backwave_django.core.bounds import MAX_DEFAULT_BATCH_SIZE
 from backwave_django.core.lifecycle.crashes import (
     NextState,
 )
@@ -57,14 +58,20 @@ SELECT_LEASES_OF_PUMPS: Final = Statement(
 def end_leases_with_outcomes(
     session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
 ) -> tuple[dict[UUID, JobState | None], datetime]:
-    """Record the outcomes.
+    """Record the outcomes, in batches that commit one by one.
 
     Return the jobs' new states by the IDs of the leases that ended, and the database's time.
     """
-    rows, clock = record_outcomes(session, outcomes, fence=fence, now=now)
-    ended = {row.lease_id: row.state for row in rows if row.verdict is ReportStatus.APPLIED}
-    if ended and any(outcome.due_at is not None and outcome.due_at <= now for outcome in outcomes):
-        announce_jobs_in_any_queue(session)  # the sweeping pump may serve other queues, or be full
+    clock = now if outcomes else session.clock()
+    ended: dict[UUID, JobState | None] = {}
+    # With stale statistics, the work of one report is quadratic in its size.
+    for start in range(0, len(outcomes), MAX_DEFAULT_BATCH_SIZE):
+        batch = outcomes[start : start + MAX_DEFAULT_BATCH_SIZE]
+        rows, clock = record_outcomes(session, batch, fence=fence, now=now)
+        applied = {row.lease_id: row.state for row in rows if row.verdict is ReportStatus.APPLIED}
+        if applied and any(each.due_at is not None and each.due_at <= now for each in batch):
+            announce_jobs_in_any_queue(session)  # This pump may serve other queues, or be full.
+        ended |= applied
     return ended, clock
 
 

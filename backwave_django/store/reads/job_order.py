@@ -11,10 +11,10 @@ from django.db.models.expressions import RawSQL
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.models import Dependency
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
 from backwave_django.store import load_database_backend
 from backwave_django.store.reads.pagination import Segment
+from backwave_django.store.sql.statements import render_sql
 
 
 def _state_in_condition(states: Iterable[str]) -> Q:
@@ -27,7 +27,6 @@ def _state_in_condition(states: Iterable[str]) -> Q:
 HAS_ENDED: Final = _state_in_condition(TERMINAL_STATES)
 #: Jobs whose last attempt may have failed, and that no operator has dealt with.
 MAY_HAVE_FAILURE: Final = _state_in_condition(FAILING_STATES)
-
 
 START_ORDER_COLUMNS: Final = ("priority", "due_at", "id")
 #: The indexes that find the few jobs of a filter or a search term, whatever their state. Each
@@ -43,6 +42,15 @@ _MYSQL_FILTER_INDEXES: Final = (
 )
 
 
+def select_of_open_edges(column: str) -> RawSQL:
+    """Return a subquery for a column of the dependencies that are not settled.
+
+    The ORM's own condition misses SQLite's index if another version of Django has created that.
+    """
+    text = f"SELECT d.{column} FROM {{dependency}} d WHERE {{open:d}}"  # noqa: S608 - a column's name
+    return RawSQL(render_sql(text, load_database_backend(get_config().database)).named, ())  # noqa: S611 - constants
+
+
 def pagination_segments_for_state(
     state: JobState | None, *, in_one_queue: bool = False
 ) -> Sequence[Segment]:
@@ -55,8 +63,7 @@ def pagination_segments_for_state(
         condition = Q() if state is None else Q(state=state.value)
         return (Segment(columns=("id",), descending=True, condition=condition),)
     if state is JobState.AWAITING:
-        waiting = Dependency.objects.filter(settled=False).values("child_id")
-        condition = Q(state=state.value, pk__in=waiting)
+        condition = Q(state=state.value, pk__in=select_of_open_edges("child_id"))
         return (Segment(columns=("id",), descending=True, condition=condition),)
     if state is JobState.SCHEDULED:
         return _scheduled_job_segments(in_one_queue=in_one_queue)

@@ -104,23 +104,19 @@ def delete_found_ids_sql(table: str) -> str:
     return f"{{delete:{table} found}}"
 
 
-def delete_where(
-    table: str, condition: str, *, extra_condition: str = "", index: str = ""
-) -> Statement[Any]:
+def delete_where(table: str, condition: str, *, extra_condition: str = "") -> Statement[Any]:
     """Return a DELETE of the rows that meet ``condition``.
 
     On MySQL, it selects the IDs first, so that it locks only the rows that it deletes.
     ``extra_condition`` is the part of the condition that others may change meanwhile, with the
-    table called ``t``. ``index`` names MySQL's index for a long list, for which old statistics make
-    it scan the table.
+    table called ``t``.
     """
-    hint = f"{{index:{index}}}" if index else ""
     lock = (
         [lock_by_ids_sql(table, extra_condition=f"AND {extra_condition}")]
         if extra_condition
         else []
     )
-    select = f"SELECT id FROM {{{table}}}{hint} WHERE {condition}"  # noqa: S608 - constants
+    select = f"SELECT id FROM {{{table}}} WHERE {condition}"  # noqa: S608 - constants
     steps = chain_statements(select, *lock, delete_found_ids_sql(table))
     return Statement(f"DELETE FROM {{{table}}} WHERE {condition}", stepwise=steps)  # noqa: S608 - constants
 

@@ -34,14 +34,21 @@ class _Undone(Exception):
     """Raised to roll back what an EXPLAIN has carried out."""
 
 
-def visited(store: PumpStore, statement: Statement[Any], parameters: Any) -> int:
-    """Return how many rows the statement reads when it is carried out once more."""
+def analyzed_plan(
+    store: PumpStore, statement: Statement[Any], parameters: Any
+) -> list[dict[str, Any]]:
+    """Carry out the statement and undo it. Return the nodes of its plan, with their row counts."""
     explain = Statement("EXPLAIN (ANALYZE, FORMAT JSON) " + statement.text)
     plans: list[Any] = []
     with suppress(_Undone), store.executor.transaction():
         plans += store.executor.fetch(explain, parameters)
         raise _Undone
-    return sum(_read(node) for node in nodes(plans[0][0][0]["Plan"]))
+    return list(nodes(plans[0][0][0]["Plan"]))
+
+
+def visited(store: PumpStore, statement: Statement[Any], parameters: Any) -> int:
+    """Return how many rows the statement reads when it is carried out once more."""
+    return sum(map(_read, analyzed_plan(store, statement, parameters)))
 
 
 def _read(node: dict[str, Any]) -> int:

@@ -45,7 +45,8 @@ _LOCK_ROWS_SQL: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {a
 _SELECT_LOCK_ROWS: Final = Statement(_LOCK_ROWS_SQL)
 _TRY_LOCK_ROWS: Final = Statement(_LOCK_ROWS_SQL + " {skip_locked}")
 _SELECT_KEY_HOLDERS: Final = chunked_statement(
-    "SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}"
+    "SELECT unique_live, id, run FROM {job}{index:backwave_job_live_key}"
+    " WHERE unique_live {any:keys}"
 )
 _LOCK_JOBS: Final = chunked_statement(lock_by_ids_sql("job", among="jobs", lock_mode="lock"))
 # This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.

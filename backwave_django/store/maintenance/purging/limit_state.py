@@ -1,27 +1,28 @@
 """Purges the rate buckets, holds and reservations that no longer affect any job."""
 
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 
 from backwave_django.core.bounds import HOLD_AND_RESERVATION_RETENTION, PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-_DELETE_FULL_BUCKETS: Final = Statement(
-    "DELETE FROM {bucket} WHERE full_at < %(horizon)s AND key IN ("
-    "SELECT b.key FROM {bucket} b WHERE b.full_at < %(horizon)s LIMIT %(most)s)",
-    stepwise="DELETE FROM {bucket} WHERE full_at < %(horizon)s LIMIT %(most)s",
-)
-_DELETE_ENDED_HOLDS: Final = Statement(
-    "DELETE FROM {hold} WHERE until < %(horizon)s AND key IN ("
-    "SELECT b.key FROM {hold} b WHERE b.until < %(horizon)s LIMIT %(most)s)",
-    stepwise="DELETE FROM {hold} WHERE until < %(horizon)s LIMIT %(most)s",
-)
-_DELETE_ENDED_RESERVATIONS: Final = Statement(
-    "DELETE FROM {reservation} WHERE until < %(horizon)s AND key IN ("
-    "SELECT b.key FROM {reservation} b WHERE b.until < %(horizon)s LIMIT %(most)s)",
-    stepwise="DELETE FROM {reservation} WHERE until < %(horizon)s LIMIT %(most)s",
-)
+
+def _delete_batch(table: str, column: str) -> Statement[Any]:
+    """Return a DELETE of at most ``most`` rows whose ``column`` is before ``horizon``."""
+    delete = f"DELETE FROM {{{table}}} WHERE {column} < %(horizon)s"  # noqa: S608 - constants
+    keys = f"SELECT b.key FROM {{{table}}} b WHERE b.{column} < %(horizon)s LIMIT %(most)s"  # noqa: S608 - constants
+    return Statement(
+        # With IN, PostgreSQL may run the subquery again for each row.
+        f"{delete} AND key = ANY(ARRAY({keys}))",
+        without_lateral=f"{delete} AND key IN ({keys})",
+        stepwise=f"{delete} LIMIT %(most)s",
+    )
+
+
+_DELETE_FULL_BUCKETS: Final = _delete_batch("bucket", "full_at")
+_DELETE_ENDED_HOLDS: Final = _delete_batch("hold", "until")
+_DELETE_ENDED_RESERVATIONS: Final = _delete_batch("reservation", "until")
 
 
 def purge_limit_state(session: Session, *, now: datetime) -> None:
