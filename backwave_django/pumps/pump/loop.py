@@ -14,7 +14,6 @@ from backwave_django.core.contract import ReportResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.driver.recorder import FlightRecorder
 from backwave_django.core.lifecycle.interruptions import AT_MOST_ONCE_CAUTION
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import (
@@ -75,7 +74,6 @@ class PumpLoop:
         self._end = end
         self._clock = pump.clock
         self._driver = pump.driver = Driver(pump.config, now=pump.clock.now())
-        self.recorder = FlightRecorder(self._driver)
         self._pending: deque[_PendingWork] = deque()
         #: The leases that the last report has ended.
         self._last_reported_leases: frozenset[UUID] = frozenset()
@@ -144,10 +142,10 @@ class PumpLoop:
         if timeout_at is not None and timeout_at <= now:
             overdue = self._driver.find_overdue_leases(now=now)
             if corrections := self._dispatcher.check_overdue_attempts(overdue, now=now):
-                self._queue_first(self.recorder.step(corrections, now=now))
+                self._queue_first(self._driver.step(corrections, now=now))
                 if self._driver.has_stopped:
                     return
-        if commands := self.recorder.step(event, now=now):
+        if commands := self._driver.step(event, now=now):
             self._queue_first(commands)
 
     def _queue_first(self, commands: Sequence[c.Command]) -> None:

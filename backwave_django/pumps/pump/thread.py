@@ -21,7 +21,6 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.identity import LOCAL_PUMP_IDS
 from backwave_django.pumps.pump.dispatcher import Dispatcher
 from backwave_django.pumps.pump.loop import PumpLoop
-from backwave_django.pumps.pump.recordings import save_recording
 from backwave_django.pumps.pump.state import PumpExit, PumpState
 from backwave_django.pumps.pump.store_client import (
     PumpStore,
@@ -61,7 +60,6 @@ class PumpThread:
         self._attempt_counter = attempt_counter
         self._on_connect = on_first_connect
         self._on_exit = on_exit
-        self._loop: PumpLoop | None = None
 
     def run(self) -> None:
         """Register the pump, run its loop, and record how it has stopped."""
@@ -81,13 +79,13 @@ class PumpThread:
             )
             try:
                 if first_events := self._register_with_retries(client):
-                    self._loop = PumpLoop(
+                    loop = PumpLoop(
                         self._pump,
                         client=client,
                         dispatcher=self._dispatcher,
                         end=partial(self._end, client=client),
                     )
-                    self._loop.run(first_events)
+                    loop.run(first_events)
                 else:
                     self._pump.exit_result = PumpExit()
             except Exception as error:
@@ -175,11 +173,6 @@ class PumpThread:
         self._pump.exit_result = PumpExit(
             problem=problem, abandoned=self._pump.assignments.executing
         )
-        if self._loop is not None:
-            version = self._pump.info.version
-            save_recording(
-                self._loop.recorder, pump=self._pump.name, problem=problem, version=version
-            )
         client.store.drop()
         self._record_pump_stopped(client, problem=problem)
 

@@ -1,4 +1,3 @@
-import os
 import threading
 from datetime import timedelta
 
@@ -18,7 +17,6 @@ from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO
 from tests.support.pumps.shared_state import SEEN as RAN
 from tests.support.waiting import until
-from tests.system.simulation.recordings import read, replay
 
 pytestmark = [pytest.mark.database(each=True), pytest.mark.django_db(transaction=True)]
 
@@ -282,9 +280,7 @@ def test_no_session_is_left_when_a_node_has_ended():
     until(lambda: not sessions(), what="the node's sessions have ended")
 
 
-def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_path, monkeypatch):
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-
+def test_a_halted_pump_starts_again_and_works_once_its_database_is_right():
     def rename(old, new):
         with connection.cursor() as cursor:
             cursor.execute(f"ALTER TABLE {old} RENAME TO {new}")
@@ -299,12 +295,6 @@ def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_pat
         handle = note.enqueue(1)
         until(lambda: handle.refresh().state == "succeeded")
     assert running.code == EXIT_DRAINED
-    file, *_ = tmp_path.glob("backwave-halt-*")
-    if os.name == "posix":  # Windows has no such modes.
-        assert file.stat().st_mode & 0o077 == 0
-    steps = list(replay(read(file)))
-    assert all(step.is_same for step in steps)
-    assert "Halt(" in str(steps[-1].decision)
 
 
 @pytest.mark.usefixtures("_all_short")

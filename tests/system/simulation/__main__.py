@@ -1,21 +1,18 @@
 """Search for simulated runs that break an invariant, and inspect them.
 
 ``swarm --minutes N`` runs seed after seed; ``coverage --seeds N`` says what they reached;
-``replay PLAN`` runs a plan file again, or the recording of a pump that halted; ``shrink PLAN``
-makes a plan smaller, in place.
+``replay PLAN`` runs a plan file again; ``shrink PLAN`` makes a plan smaller, in place.
 """
 
 import argparse
 import sys
 import time
-import traceback
 from collections.abc import Callable, Sequence
 from itertools import count
 from pathlib import Path
 
-from tests.system.simulation import plans, recordings
+from tests.system.simulation import plans
 from tests.system.simulation.cluster.world import SimulationReport, run_plan
-from tests.system.simulation.recording_versions import find_commit, replay_with_commit
 from tests.system.simulation.scenarios import generate_plan
 from tests.system.simulation.shrinking import shrink
 from tests.system.simulation.swarm import save_shrunk_plan, search_seeds
@@ -75,37 +72,9 @@ def _searched(options: argparse.Namespace, *, report: bool) -> int:
 
 
 def _replay(options: argparse.Namespace) -> int:
-    if options.plan.suffix == ".gz":
-        return _replay_recording(options.plan)
     report = run_plan(_plan(options.plan))
     _say(f"{report.violated}: {report.detail}" if report.violated else "every invariant held")
     return 1 if report.violated else 0
-
-
-def _replay_recording(path: Path) -> int:
-    recording = recordings.read(path)
-    if not recordings.is_readable(recording):
-        return _replay_with_its_version(path, recording["version"])
-    for now, event, decision, is_same in recordings.replay(recording):
-        if isinstance(decision, Exception):
-            decided = "".join(traceback.format_exception(decision))
-        else:
-            decided = ", ".join(type(command).__name__ for command in decision) or "nothing"
-        _say(f"{now:%H:%M:%S.%f} {type(event).__name__} -> {decided}")
-        if not is_same:
-            _say(f"the recorded pump, of version {recording['version']}, decided differently")
-            return 1
-    _say(f"{len(recording['steps'])} decisions as recorded; halted by: {recording['problem']}")
-    return 0
-
-
-def _replay_with_its_version(path: Path, version: str) -> int:
-    commit = find_commit(version)
-    if commit is None:
-        _say(f"this recording needs version {version!r}, which is not in this clone's history")
-        return 2
-    _say(f"this recording has an older format, so commit {commit[:7]} replays it")
-    return replay_with_commit(path, commit)
 
 
 def _shrink(options: argparse.Namespace) -> int:
