@@ -8,8 +8,7 @@ import traceback
 from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Final
+from typing import Final
 
 import backwave_django
 from backwave_django.core.bounds import (
@@ -30,7 +29,6 @@ _FINGERPRINT_FRAMES: Final = 5
 _MAX_CAUSE_CHAIN_LENGTH: Final = 20
 #: The middle of a deep recursion is not useful, and formatting it is slow.
 _MAX_FRAMES: Final = 200
-_MAX_CACHED_STACKS: Final = 256
 #: The error class stored for a crash. It is never raised.
 _CRASH_ERROR_CLASS: Final = "backwave_django.JobCrashed"
 _UNPRINTABLE_FAILURE: Final = Failure(
@@ -143,64 +141,25 @@ def _safe_error_message(error: BaseException) -> str:
 
 def _format_traceback(error: BaseException) -> str:
     try:
-        # ``limit=0`` skips the frames, which the next line takes from a cache.
-        report = traceback.TracebackException(type(error), error, None, limit=0, compact=True)
-        _attach_cached_stacks(report, error)
+        report = traceback.TracebackException.from_exception(
+            error, limit=-_MAX_FRAMES, compact=True
+        )
+        _drop_own_frames(report)
         return "".join(report.format())
     except BaseException:  # deep groups, no memory, hostile attributes
         return f"{class_name(type(error))}: the traceback cannot be shown\n"
 
 
-def _attach_cached_stacks(report: traceback.TracebackException, error: BaseException) -> None:
-    """Give ``report`` the frames of ``error``, and likewise for its causes and group members."""
-    pending: list[tuple[traceback.TracebackException | None, Any]] = [(report, error)]
+def _drop_own_frames(report: traceback.TracebackException) -> None:
+    """Remove Backwave's frames from ``report``, its causes and its members, if they have others."""
+    pending = [report]
     while pending:
-        formatted, exception = pending.pop()
-        if formatted is not None:
-            formatted.stack = _get_cached_stack(exception.__traceback__)
-            pending.append((formatted.__cause__, exception.__cause__))
-            pending.append((formatted.__context__, exception.__context__))
-            if formatted.exceptions:
-                pending += zip(formatted.exceptions, exception.exceptions, strict=True)
-
-
-class _FormattedStack(traceback.StackSummary):
-    """The frames of a traceback without the package's own, formatted once."""
-
-    def __init__(self, tb: TracebackType | None) -> None:
-        frames = traceback.extract_tb(tb, limit=-_MAX_FRAMES)
-        super().__init__(
-            [frame for frame in frames if not frame.filename.startswith(BACKWAVE_PATH_PREFIX)]
-            or frames
+        each = pending.pop()
+        frames = (
+            frame for frame in each.stack if not frame.filename.startswith(BACKWAVE_PATH_PREFIX)
         )
-        self._lines = super().format()
-
-    def format(self, **_options: object) -> list[str]:
-        return self._lines
-
-
-_stack_cache: Final[dict[object, _FormattedStack]] = {}
-
-
-def _get_cached_stack(tb: TracebackType | None) -> _FormattedStack:
-    """Return the formatted frames of a traceback, cached for failures with the same call path.
-
-    Without the cache, Python would read and parse the source line of each frame. That takes several
-    times as long as a short job.
-    """
-    locations = []
-    entry = tb
-    while entry is not None:
-        code = entry.tb_frame.f_code
-        locations.append((code.co_filename, code, entry.tb_lasti))
-        entry = entry.tb_next
-    call_path = tuple(locations[-_MAX_FRAMES:])
-    stack = _stack_cache.get(call_path)
-    if stack is None:
-        if len(_stack_cache) >= _MAX_CACHED_STACKS:
-            _stack_cache.clear()
-        stack = _stack_cache[call_path] = _FormattedStack(tb)
-    return stack
+        each.stack[:] = list(frames) or each.stack
+        pending += filter(None, (each.__cause__, each.__context__, *(each.exceptions or ())))
 
 
 def _list_innermost_app_frames(error: BaseException) -> list[str]:
