@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from backwave_django.pumps.limitations import IS_LINUX
+from backwave_django.pumps.process_stat import read_process_stat
 
 
 def find_descendants(ancestor: int | None = None) -> list[int]:
@@ -45,10 +46,7 @@ def terminate_unless_detached(pids: Iterable[int]) -> None:
 def _iter_processes_from_proc() -> Iterator[tuple[int, int]]:
     for folder in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # It has ended.
-            # These fields follow the command's name, which is in parentheses and may contain any
-            # character.
-            _state, parent, *_ = (folder / "stat").read_bytes().rpartition(b")")[2].split()
-            yield int(folder.name), int(parent)
+            yield int(folder.name), read_process_stat(folder).parent
 
 
 def _iter_processes_from_ps() -> Iterator[tuple[int, int]]:

@@ -5,12 +5,16 @@ import socket
 from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
+from typing import Final
 from uuid import UUID
 
 from msgspec import Struct
 
 from backwave_django.pumps.limitations import IS_LINUX
+from backwave_django.pumps.process_stat import read_process_stat
 
+#: The version that this process runs. An upgrade in place may change the one on the disk.
+VERSION: Final = metadata.version("backwave-django")
 _BOOT_ID_PATH = Path("/proc/sys/kernel/random/boot_id")
 _PID_NAMESPACE_PATH = Path("/proc/self/ns/pid")
 _STATM_RESIDENT_PAGES_INDEX = 1
@@ -50,7 +54,7 @@ def get_process_identity() -> ProcessIdentity:
         pid=os.getpid(),
         boot_id=boot_id,
         pid_namespace=pid_namespace,
-        version=metadata.version("backwave-django"),
+        version=VERSION,
     )
 
 
@@ -85,8 +89,6 @@ def memory_bytes(pid: int | None = None) -> int:
 
 def _is_zombie(pid: int) -> bool:
     try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
+        return read_process_stat(Path(f"/proc/{pid}")).state == "Z"
     except OSError:
         return False
-    # The command's name is in parentheses and may contain any character.
-    return stat.rpartition(")")[2].split()[:1] == ["Z"]  # The state follows that name.

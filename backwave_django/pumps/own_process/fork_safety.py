@@ -17,12 +17,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from backwave_django.pumps.process_stat import read_process_stat
+
 #: The prefix of OpenTelemetry's thread names. Its SDK supports forks, and restarts these threads.
 _FORK_SAFE_THREAD_PREFIX: Final = "Otel"
 #: This thread of pyarrow's allocator only returns unused memory, so nothing waits for it.
 _FORK_SAFE_NATIVE_THREAD: Final = "jemalloc_bg_thd"
-#: Where a thread's flags are among the fields that follow its name in ``stat``; see proc(5).
-_STAT_FLAGS_INDEX: Final = 6
 _PF_EXITING: Final = 0x4
 
 
@@ -49,14 +49,12 @@ def _iter_native_threads() -> Iterator[str]:
     python_threads = {thread.native_id for thread in threading.enumerate()}
     for folder in Path("/proc/self/task").iterdir():
         with suppress(OSError):  # The thread has just ended.
-            # The name is in parentheses, and may contain any character.
-            start, _, fields = (folder / "stat").read_text(errors="replace").rpartition(")")
-            name = start.partition("(")[2]
+            thread = read_process_stat(folder)
             # A thread that was joined is still listed for a moment.
-            is_exiting = int(fields.split()[_STAT_FLAGS_INDEX]) & _PF_EXITING
+            is_exiting = thread.flags & _PF_EXITING
             is_native = int(folder.name) not in python_threads
-            if is_native and not is_exiting and name != _FORK_SAFE_NATIVE_THREAD:
-                yield f"native thread {name}"
+            if is_native and not is_exiting and thread.name != _FORK_SAFE_NATIVE_THREAD:
+                yield f"native thread {thread.name}"
 
 
 def _fork_as_trial() -> None:

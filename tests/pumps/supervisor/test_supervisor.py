@@ -42,6 +42,14 @@ def test_a_process_is_gone_once_it_has_ended_even_before_it_is_reaped():
     assert is_process_dead(child.pid)
 
 
+@pytest.mark.platform("linux")
+def test_a_process_whose_name_is_cut_inside_a_character_is_alive(tmp_path):
+    program = tmp_path / ("é" * 8)  # The kernel keeps 15 bytes.
+    program.symlink_to("/bin/sh")
+    with subprocess.Popen([program], stdin=subprocess.PIPE) as child:
+        assert not is_process_dead(child.pid)
+
+
 @pytest.mark.platform("posix")
 def test_own_pid_counts_as_an_earlier_process():
     assert is_process_dead(os.getpid())
