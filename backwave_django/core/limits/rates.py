@@ -59,7 +59,9 @@ _RATE_FORMAT_HINT: Final = (
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
-class Rate(Struct, frozen=True):
+# msgspec accepts a union of this class and ``UnreadableRate`` only if both have a tag. The events
+# of a job's process have such a union among their types.
+class Rate(Struct, frozen=True, tag=True):
     """A rate limit: ``number`` jobs may start per ``count`` units of time, even together.
 
     ``unit`` is ``second``, ``minute``, ``hour`` or ``day``. Raises ``InvalidOption`` outside of 1
@@ -179,7 +181,7 @@ def _build_integer_rate(number: Fraction, count: Fraction, unit: timedelta) -> R
     return Rate(int(starts), seconds // lengths[name], name)
 
 
-class UnreadableRate(Struct, frozen=True):
+class UnreadableRate(Struct, frozen=True, tag=True):
     """A stored rate that this code cannot read. Nothing starts under it."""
 
     text: str

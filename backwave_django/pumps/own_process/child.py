@@ -38,10 +38,11 @@ from backwave_django.pumps.attempts.setup import (
     load_middleware,
 )
 from backwave_django.pumps.forks import default_sigterm_in_forks
+from backwave_django.pumps.identity import VERSION
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.pumps.limitations import IS_LINUX
-from backwave_django.pumps.own_process.process import database_addresses
+from backwave_django.pumps.own_process.process import database_addresses, is_same_version
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.own_process.workers import ProcessWorker, flush_output
 from backwave_django.pumps.sessions.connections import (
@@ -92,14 +93,14 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         job_socket.set_inheritable(False)
         faulthandler.enable(trace)
         channel = Channel(job_socket)
-        channel.send(
-            ready=os.getpid(), databases=database_addresses(), can_be_reused=True, can_set_up=True
-        )
+        # Without ``can_set_up``, a pump of 1.8.1 would send a job at once, and count the refusal as
+        # that job's crash.
+        channel.send(ready=os.getpid(), version=VERSION, can_set_up=True)
         messages: list[dict[str, Any]] = []
         while not (messages or channel.closed):
             messages = channel.wait_for_messages()
-        if messages:
-            _serve_pump(channel, messages, trace=trace)
+        if messages and is_same_version(messages[0]):
+            _serve_pump(channel, messages[0], trace=trace)
         logging.shutdown()
         flush_output()
         telemetry.flush()
@@ -109,11 +110,10 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
     os._exit(0)
 
 
-def _serve_pump(channel: Channel, messages: list[dict[str, Any]], *, trace: int) -> None:
+def _serve_pump(channel: Channel, request: dict[str, Any], *, trace: int) -> None:
     """Set up this process as the pump's first message says, and run one job or those of a pool."""
-    request = messages[0]
-    pool_settings = request.get("join_pool")
-    group = get_config().group((pool_settings or request)["group"])
+    pool_settings = request["pool"]
+    group = get_config().group(request["group"])
     # This comes first, because the project's own setup may connect.
     close_connections()
     set_default_network_timeouts()
@@ -121,7 +121,7 @@ def _serve_pump(channel: Channel, messages: list[dict[str, Any]], *, trace: int)
         shrink_django_pools()
         close_connections_on_thread_exit()
     with default_sigterm_in_forks(), registry.worker_lifecycle(is_main=False):
-        if _needs_services_at_start(group, databases_of_worker=request.get("databases")):
+        if _needs_services_at_start(group, databases_of_worker=request["databases"]):
             services.build_registry()
             if pool_settings:
                 shrink_django_pools()  # It may have added a database.
@@ -132,12 +132,10 @@ def _serve_pump(channel: Channel, messages: list[dict[str, Any]], *, trace: int)
         if pool_settings:
             Context().run(worker.run_jobs_of_pool, pool_settings)
         else:
-            Context().run(worker.run_one_job, messages)
+            Context().run(worker.run_one_job)
 
 
-def _needs_services_at_start(
-    group: GroupSettings, *, databases_of_worker: dict[str, str] | None
-) -> bool:
+def _needs_services_at_start(group: GroupSettings, *, databases_of_worker: dict[str, str]) -> bool:
     """Return whether to call ``SERVICES`` now, rather than when a job first uses a service.
 
     In a group of threads, the project may not expect that function to run in further processes. It
@@ -145,7 +143,7 @@ def _needs_services_at_start(
     """
     if get_config().services is None:
         return False
-    return group.uses_processes or databases_of_worker not in (None, database_addresses())
+    return group.uses_processes or databases_of_worker != database_addresses()
 
 
 def _die_with_parent() -> None:

@@ -31,7 +31,7 @@ ATTEMPT_OPTION: Final = "--attempt-of"
 class Purpose(Enum):
     """Why a process is needed. Its value is the request to the fork server."""
 
-    #: The job's type asks for a new process. An older pump sends this for every process.
+    #: The job's type asks for a new process.
     OWN_PROCESS = b"c"
     #: The job's group runs its jobs in processes.
     GROUP_OF_PROCESSES = b"g"

@@ -62,7 +62,7 @@ class ProcessPool:
     ) -> None:
         self._group = group
         self._launcher = launcher
-        self._settings = {"group": group.name, "pump_id": pump_id, "max_memory": max_memory}
+        self._settings = {"pump_id": pump_id, "max_memory": max_memory}
         self._clock = clock
         self._lock = threading.Lock()
         #: The requests of the waiting jobs, oldest first. While there are any, no process is idle.

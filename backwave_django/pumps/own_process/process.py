@@ -21,6 +21,7 @@ from django.db import connections
 
 from backwave_django import telemetry
 from backwave_django.logs import SafeLogger, warn_once
+from backwave_django.pumps.identity import VERSION
 from backwave_django.pumps.own_process.protocol import Channel, wait_until_readable
 
 logger = SafeLogger("backwave.job")
@@ -70,14 +71,15 @@ class JobProcess:
         if report is None:
             return False
         self.pid = report["ready"]
-        self.is_reusable = pool_settings is not None and "can_be_reused" in report
+        if not is_same_version(report):
+            return False
+        self.is_reusable = pool_settings is not None
         databases = database_addresses()
-        if self.is_reusable or "can_set_up" in report:
-            request = {"join_pool": pool_settings} if self.is_reusable else {"set_up": True}
-            self.channel.send(**request, group=group, databases=databases)
-            if (joined := self._wait_for_message("joined", should_give_up)) is None:
-                return False
-            report |= joined
+        self.channel.send(
+            set_up=True, version=VERSION, group=group, databases=databases, pool=pool_settings
+        )
+        if (report := self._wait_for_message("joined", should_give_up)) is None:
+            return False
         if report["databases"] != databases:
             logger.error(
                 "a new process sees different DATABASES from this one, so it cannot run a job: "
@@ -85,7 +87,7 @@ class JobProcess:
             )
             return False
         if self.is_reusable:
-            _warn_of_missing_telemetry(report.get("telemetry", ()))
+            _warn_of_missing_telemetry(report["telemetry"])
         return True
 
     def _wait_for_message(
@@ -137,7 +139,7 @@ class JobProcess:
             return False
         for message in self._control.receive():
             self.exit_code = int(message["ended"])
-            self.pid = message.get("pid", self.pid)
+            self.pid = message["pid"]
         self._has_ended = self.exit_code is not None or self._control.closed
         if self._has_ended and self.exit_code is None and self.pid:
             kill_group(self.pid)
@@ -190,6 +192,17 @@ class JobProcess:
         self.kill()
         for file in (self._control_socket, self._job_socket, self.trace):
             file.close()
+
+
+def is_same_version(first_message: Mapping[str, object]) -> bool:
+    """Return whether the other side runs this version of Backwave. Logs an error if not."""
+    if first_message.get("version") == VERSION:
+        return True
+    logger.error(
+        "no process for jobs can start, because Backwave was replaced by another version while "
+        "its worker was running: restart the worker"
+    )
+    return False
 
 
 def _warn_of_missing_telemetry(libraries_of_process: Iterable[str]) -> None:

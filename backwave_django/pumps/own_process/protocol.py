@@ -3,17 +3,19 @@
 =======================  ===========================================================================
 The process sends        The pump answers
 =======================  ===========================================================================
-``ready``                ``join_pool`` if the process ``can_be_reused``, or ``set_up`` for a single
-                         job if it ``can_set_up``. An older process gets its ``job`` at once.
+``ready``                ``set_up``, for a single job or for a ``pool``.
 ``joined``               ``job``, whenever it has one.
 ``began``                Nothing. A pool's process sends this before any of the job's code.
 Progress and other news  ``lease``, ``stop``, ``cancel``, ``halt`` or ``permit``, as they arise.
 ``event``                In a pool, the next ``job``, or the end of the stream to make it exit.
 =======================  ===========================================================================
 
-After an upgrade or a rollback in place, the two sides can be different versions, so each ignores
-the keys that it does not know. A late message never reaches the next job: the process says which
-lease each of its messages is ``about``, and drops what the pump has sent before a ``job``.
+After an upgrade or a rollback in place, a new process would load other code than its pump runs. So
+the first message of each side has its ``version``, and the other side goes on only if that is its
+own. All later messages are thus free to change with any release.
+
+A late message never reaches the next job: the process says which lease each of its messages is
+``about``, and drops what the pump has sent before a ``job``.
 
 Messages hold plain fields, not pickles, so data that a job function writes there by mistake is
 never executed.
@@ -25,17 +27,15 @@ import json
 import selectors
 import socket
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, Final, get_args
-from uuid import UUID
 
-from msgspec import structs
+from msgspec import ValidationError, convert, structs
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
 
 _RECV_BUFFER_BYTES: Final = 65_536
 #: Windows lacks this flag, so there the socket itself must be non-blocking.
@@ -44,19 +44,6 @@ _DONT_WAIT: Final = getattr(socket, "MSG_DONTWAIT", 0)
 _Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
 _END_EVENT_CLASSES_BY_NAME: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in get_args(e.AttemptEnded) if isinstance(kind, type)
-}
-_DATETIME_FIELDS: Final = (
-    *("started_at", "finished_at", "due_at", "deadline", "unroutable_since", "scheduled_for"),
-    *("created_at", "expires_at", "retrying_since"),
-)
-#: How a field is read that JSON has no type for.
-_FIELD_DECODERS: Final[dict[str, Callable[[Any], object]]] = {
-    **dict.fromkeys(("lease_id", "job_id", "workflow"), UUID),
-    **dict.fromkeys(_DATETIME_FIELDS, datetime.fromisoformat),
-    **dict.fromkeys(("delay", "retry_after"), lambda seconds: timedelta(seconds=seconds)),
-    "holds": lambda holds: tuple((key, timedelta(seconds=seconds)) for key, seconds in holds),
-    "failure": lambda parts: Failure(*parts),
-    "reason": UnroutableReason,
 }
 
 
@@ -123,9 +110,9 @@ def wait_until_readable(*channels: Channel, seconds: float | None) -> list[objec
         return [key.fileobj for key, _events in selector.select(seconds)]
 
 
-def decode_leased_job(fields: Mapping[str, Any]) -> LeasedJob:
+def decode_leased_job(fields: list[Any]) -> LeasedJob:
     """Return the claimed job from the JSON fields that a pump has sent to the job's process."""
-    return LeasedJob(**_decode_fields(fields))
+    return convert(fields, LeasedJob, strict=False)
 
 
 def encode_end_event(event: e.AttemptEnded) -> dict[str, object]:
@@ -136,22 +123,11 @@ def encode_end_event(event: e.AttemptEnded) -> dict[str, object]:
 def decode_end_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:
     """Return the event that ``encode_end_event`` encoded as ``fields``, or ``None`` if invalid."""
     try:
-        values = dict(fields)
-        event: e.AttemptEnded = _END_EVENT_CLASSES_BY_NAME[values.pop("kind")](
-            **_decode_fields(values)
-        )
-    except (KeyError, TypeError, ValueError):
+        kind = _END_EVENT_CLASSES_BY_NAME[fields["kind"]]
+        event: e.AttemptEnded = convert(fields, kind, strict=False)
+    except (KeyError, ValidationError):
         return None
     return event
-
-
-def _decode_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
-    return {
-        name: _FIELD_DECODERS[name](value)
-        if name in _FIELD_DECODERS and value is not None
-        else value
-        for name, value in fields.items()
-    }
 
 
 def _to_json_value(value: object) -> object:

@@ -25,6 +25,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.permits import CallPermit, PermitAnswer
 from backwave_django.pumps.attempts.sampling import read_stacks, sample_if_due
 from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET
 from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job, encode_end_event
 from backwave_django.pumps.reporting.journal import JournalWriter
 from backwave_django.pumps.reporting.progress import ProgressBuffer
@@ -47,24 +48,22 @@ class AttemptLink:
         clock: SystemClock,
     ) -> None:
         self._channel = channel
-        self._send = partial(channel.send, about=request["job"]["lease_id"])
+        job = decode_leased_job(request["job"])
+        self._send = partial(channel.send, about=job.lease_id)
         self._progress = progress
         self._clock = clock
         self._receiving = threading.Lock()
         send = self._send
         self.assignment: Final = Assignment(
-            decode_leased_job(request["job"]),
+            job,
             thread=threading.current_thread(),
             pump_id=UUID(request["pump_id"]),
-            # "setbacks" is the protocol's name for the job's failure counts.
-            send_to_pump=lambda saved: send(setbacks=saved.failure_counts),
-            handed_over=request.get("handed_over"),
+            send_to_pump=lambda saved: send(failure_counts=saved.failure_counts),
+            handed_over=request["handed_over"],
+            journal=JournalWriter(trace, offset=JOURNAL_OFFSET),
             report_stage=send,
         )
-        # After an upgrade in place, the pump may be older than this process, and read no journal.
-        if offset := request.get("journal_offset"):
-            self.assignment.journal = JournalWriter(trace, offset=offset)
-        if request.get("needs_permit"):
+        if request["needs_permit"]:
             self.assignment.permit = CallPermit(self._ask_for_permit, self.assignment.signals)
 
     def exchange_messages(self) -> None:
@@ -75,8 +74,6 @@ class AttemptLink:
             self.apply(*self._channel.receive())
             for progress in self._progress.take():
                 self._send_progress(progress)
-            for _lease_id, log in self._progress.take_logs():  # for a pump that reads no journal
-                self._send(log=log)
             if sample := sample_if_due(self.assignment, now=self._clock.now(), owns_process=True):
                 self._send(stack=sample.frames)
 
@@ -136,8 +133,7 @@ class AttemptLink:
     def _send_progress(self, progress: Progress) -> None:
         self._send(
             about=progress.lease_id,  # A thread of an earlier job may have reported it.
-            progress=(progress.done, progress.total, progress.message),
-            data=progress.data,  # This is apart from the rest, because an older pump knows no data.
+            progress=(progress.done, progress.total, progress.message, progress.data),
         )
 
 

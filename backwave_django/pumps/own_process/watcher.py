@@ -18,7 +18,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import STILL_WAITING, Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.own_process.deaths import ProcessDeath
-from backwave_django.pumps.own_process.evidence import JOURNAL_OFFSET, RelayedEvidence
+from backwave_django.pumps.own_process.evidence import RelayedEvidence
 from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
 from backwave_django.pumps.own_process.protocol import decode_end_event
 from backwave_django.pumps.own_process.reloading import files_imported_by_pools, reloaded_files
@@ -112,15 +112,13 @@ class AttemptWatcher:
     def _send_job(self) -> bool:
         assignment = self._assignment
         return self._job_channel.send(
-            job=assignment.job._asdict(),
+            job=assignment.job,
             handed_over=assignment.reporter and assignment.reporter.hand_over(),
-            group=self._config.name,
             span=opentelemetry.current_traceparent() if opentelemetry.get_tracer() else None,
             pump_id=assignment.pump_id,
             needs_permit=assignment.permit is not None,
             session_poolers=list(verified_session_poolers),
             reloaded_files=dict(reloaded_files),
-            journal_offset=JOURNAL_OFFSET,
             now=self._clock.now(),
             mark=self._clock.monotonic(),
         )
@@ -235,11 +233,10 @@ class AttemptWatcher:
 
     def _pass_on_to_pump(self, message: dict[str, Any]) -> None:
         if "progress" in message:
-            self._progress.set_progress(
-                self._assignment.job.lease_id, *message["progress"], data=message.get("data")
-            )
-        elif "setbacks" in message:  # the protocol's name for the job's failure counts
-            self._assignment.set_failure_counts_if_given(FailureCounts(*message["setbacks"]))
+            *progress, data = message["progress"]
+            self._progress.set_progress(self._assignment.job.lease_id, *progress, data=data)
+        elif "failure_counts" in message:
+            self._assignment.set_failure_counts_if_given(FailureCounts(*message["failure_counts"]))
         elif "wants_permit" in message and self._assignment.permit:
             # The pump suspends the timeout while a job waits for a permit. If it heard of the start
             # only afterwards, it would count that wait.
@@ -250,8 +247,6 @@ class AttemptWatcher:
             files_imported_by_pools.update(message["imported"])
         elif "hint" in message:
             hub.publish(Hint(*message["hint"]))
-        elif "settle" in message:
-            hub.publish(Hint(None, jobs=0, settle=message["settle"]))
 
     def _on_wait_for_transaction(self, waited_until: datetime) -> None:
         """Note that an atomic job waits for its transaction, or has got it."""

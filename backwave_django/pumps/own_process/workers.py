@@ -34,7 +34,7 @@ from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import ProcessLog
 from backwave_django.pumps.own_process.memory_limit import lift_memory_limit_on_error, limit_memory
 from backwave_django.pumps.own_process.process import database_addresses
-from backwave_django.pumps.own_process.protocol import Channel
+from backwave_django.pumps.own_process.protocol import Channel, decode_leased_job
 from backwave_django.pumps.own_process.relay import AttemptLink, Relay
 from backwave_django.pumps.own_process.reloading import ImportTracker, reload_changed_files
 from backwave_django.pumps.plans import pump_info
@@ -82,18 +82,17 @@ class ProcessWorker:
         #: A fork sends no hints, as it may have inherited the channel's lock while it was held.
         self._pid = os.getpid()
 
-    def run_one_job(self, messages: list[dict[str, Any]]) -> None:
-        """Run the only job of a new process. An older pump has sent it among ``messages``."""
-        hub.subscribe(self._forward_settle_hint)
+    def run_one_job(self) -> None:
+        """Run the only job of a new process."""
+        hub.subscribe(self._forward_hint)
         attempts = self._set_up(
             SessionPools("new_session"), outer_middleware=[lift_memory_limit_on_error]
         )
         self._announce_readiness()
-        while not (messages := _drop_until_job(messages)):
+        while not (messages := _drop_until_job(self._channel.wait_for_messages())):
             if self._channel.closed:
                 return
-            messages = self._channel.wait_for_messages()
-        limit_memory(messages[0]["job"]["wire_name"])
+        limit_memory(decode_leased_job(messages[0]["job"]).wire_name)
         self._run_job(attempts, *messages)
 
     def run_jobs_of_pool(self, settings: dict[str, Any]) -> None:
@@ -130,11 +129,6 @@ class ProcessWorker:
         """Wake the pumps of the worker's process, as a job on one of its threads would."""
         if os.getpid() == self._pid:
             self._channel.try_send(hint=hint)  # Nobody reads between jobs, so it must not block.
-
-    def _forward_settle_hint(self, hint: Hint) -> None:
-        """Pass on a request for an early settle sweep, the only hint that older pumps know."""
-        if hint.settle and os.getpid() == self._pid:
-            self._channel.send(settle=hint.settle)
 
     def _set_up(
         self,
@@ -178,9 +172,9 @@ class ProcessWorker:
             sent_at=request["mark"],
             received_at=request["mark"],
         )
-        verified_session_poolers.update(request.get("session_poolers", ()))
-        reload_changed_files(request.get("reloaded_files", {}))
-        opentelemetry.attach_parent_span(request.get("span"))
+        verified_session_poolers.update(request["session_poolers"])
+        reload_changed_files(request["reloaded_files"])
+        opentelemetry.attach_parent_span(request["span"])
         link = AttemptLink(
             self._channel, request, trace=self._trace, progress=self._progress, clock=self._clock
         )

@@ -7,7 +7,7 @@ import pytest
 from django.core.management import call_command
 from django.db import connection
 
-from backwave_django.models import Job, Outcome
+from backwave_django.models import Job, Outcome, Pump
 from tests.support.paths import ROOT
 from tests.system.processes.faults.servers import fetch
 from tests.system.processes.processes import ProcessRunner
@@ -27,14 +27,9 @@ while count < 20 or not os.path.exists(sys.argv[1]):
     threading.Event().wait(0.03)
 print(count)
 """
-SLEEPER = """
-import os, time, backwave_django as backwave
+JOBS = """
+import backwave_django as backwave
 from keeper.settings import *
-
-@backwave.job("sleep", timeout=2, retry=backwave.Retry(max_attempts=1))
-def sleep(seconds):
-    time.sleep(seconds)
-    return os.getpid()
 
 @backwave.job("start", own_process=True)
 def start():
@@ -114,22 +109,26 @@ class Installation:
         self._link = folder / "backwave_django"
         first, self._second = (version / "backwave_django" for version in versions)
         self._link.symlink_to(first)
-        (folder / "sleeper.py").write_text(SLEEPER)
+        self._metadata = folder / "backwave_django-0.dist-info" / "METADATA"
+        self._metadata.parent.mkdir()
+        self._metadata.write_text("Name: backwave-django\nVersion: 1\n")
+        (folder / "own_jobs.py").write_text(JOBS)
         self._environ = {
             "PYTHONPATH": os.pathsep.join(map(str, (folder, HERE / "project"))),
-            "DJANGO_SETTINGS_MODULE": "sleeper",
+            "DJANGO_SETTINGS_MODULE": "own_jobs",
             "PYTHONSAFEPATH": "1",
         }
 
     def start(self, *command):
         return self._runner.start(sys.executable, "-m", "django", *command, environ=self._environ)
 
-    def enqueue(self, name, arguments="[]"):
-        assert self.start("backwave_enqueue", name, "--args", arguments).wait() == 0
+    def enqueue(self, name):
+        assert self.start("backwave_enqueue", name).wait() == 0
 
     def replace_package(self):
         self._link.unlink()
         self._link.symlink_to(self._second)
+        self._metadata.write_text("Name: backwave-django\nVersion: 2\n")
 
 
 @pytest.fixture(params=["upgrade", "rollback"])
@@ -140,6 +139,22 @@ def installation(request, runner, tmp_path):
     if request.param == "rollback":
         versions.reverse()
     return Installation(runner, tmp_path, versions=versions)
+
+
+@pytest.mark.cost("long")
+@pytest.mark.platform("posix")
+def test_job_waits_for_a_restart_rather_than_run_in_another_version(runner, installation):
+    worker = installation.start("runpumps")
+    runner.until(Pump.objects.exists)
+    installation.replace_package()
+    installation.enqueue("start")
+    assert runner.until(Outcome.objects.first).kind == "unroutable"
+    assert "restart the worker" in worker.log
+    assert Job.objects.values_list("state", "spent").get() == ("scheduled", 0)
+    worker.terminate()
+    worker.wait()
+    installation.start("runpumps")
+    runner.until(Job.objects.filter(state="succeeded").exists)
 
 
 @pytest.mark.cost("long")
