@@ -24,8 +24,6 @@ from hypothesis import settings as hypothesis_settings
 from pytest_django import DjangoDbBlocker
 
 from backwave_django.checks import declarations as declaration_checks
-from backwave_django.core.limits.keys import OLD_PUMPS_PATTERN
-from backwave_django.models import Limit
 from backwave_django.monitor import error_texts
 from testproject.devpostgres import PrivatePostgres
 from tests.support.declarations import Declarations
@@ -87,10 +85,6 @@ def django_db_setup(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -
 
     ``tests/system/processes/features/test_attempt_sessions.py`` checks that pumps close theirs.
     """
-    with django_db_blocker.unblock():
-        if Limit._meta.db_table in connection.introspection.table_names():
-            # A migration makes this row and a flush removes it, but tests run in any order.
-            Limit.objects.filter(pk=OLD_PUMPS_PATTERN).delete()
     yield
     # Without a test database, the connection leads to the database that DATABASE_URL names.
     name = connection.settings_dict["NAME"]

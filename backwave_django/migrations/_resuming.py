@@ -18,6 +18,8 @@ from backwave_django.migrations._tables import run_deferred_statements
 
 #: MySQL's errors for a table, a column and an index that exist already.
 _ALREADY_EXISTS: Final = frozenset({1050, 1060, 1061})
+#: Its errors for a column, an index or a check that is gone already.
+_ALREADY_DROPPED: Final = frozenset({1091, 3821})
 
 
 def make_resumable(migration: Migration) -> None:
@@ -41,6 +43,6 @@ def _skip_if_done(execute: Callable[..., object], *args: Any) -> object:
     try:
         return execute(*args)
     except DatabaseError as error:
-        if error.args and error.args[0] in _ALREADY_EXISTS:
+        if error.args and error.args[0] in _ALREADY_EXISTS | _ALREADY_DROPPED:
             return None
         raise

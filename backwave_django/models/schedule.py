@@ -9,12 +9,12 @@ from django.utils.translation import gettext_lazy as _
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import ScheduleRule
-from backwave_django.models.base import JSONDictField, PartiallyIndexedModel
+from backwave_django.models.base import JSONDictField
 
 _ARBITRARY_ANCHOR_TIME = datetime(2024, 1, 1, tzinfo=UTC)
 
 
-class Schedule(PartiallyIndexedModel):
+class Schedule(models.Model):
     """A cron expression or an interval, with the job that it enqueues.
 
     ``cursor`` is the instant up to which every scheduled time has been handled, and ``next_at`` is
@@ -76,15 +76,10 @@ class Schedule(PartiallyIndexedModel):
             ),
         ]
         indexes = [
-            models.Index(
-                name="backwave_schedule_next", fields=["next_at"], condition=Q(enabled=True)
-            ),
             models.Index(name="backwave_schedule_due", fields=["enabled", "next_at", "name"]),
             models.Index(name="backwave_schedule_shape", fields=["shape", "name"]),
             models.Index(name="backwave_schedule_owner", fields=["owner"]),
             models.Index(name="backwave_schedule_missed", fields=["missed_at"]),
-            models.Index(name="backwave_schedule_start", fields=["start_at"]),
-            models.Index(name="backwave_schedule_end", fields=["end_at"]),
         ]
 
     def __str__(self) -> str:

@@ -21,7 +21,6 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.buckets import allowed_starts, count_debt
 from backwave_django.core.limits.keys import (
     JOINED_KEYS_RANGE,
-    OLD_PUMPS_PATTERN,
     OPERATOR_SOURCE,
     PATTERN_SOURCE,
     UNLIMITED,
@@ -36,7 +35,7 @@ from backwave_django.core.limits.keys import (
     queue_key,
     resolve_limit,
 )
-from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict, parse_stored_rate
+from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.core.limits.windows import UnreadableWindow, parse_stored_window
 from backwave_django.core.strings import quote_for_shell, strip_invisible
 from backwave_django.jobs.declare.registry import declared_limits
@@ -158,7 +157,6 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
         *_list_keys_of_running_jobs(prefix),
         *_list_held_keys(prefix, clock=clock),
     }
-    keys.discard(OLD_PUMPS_PATTERN)
     # Only its view tells whether a key is in debt, so read those of all keys that may be.
     candidates = keys.union(_list_keys_with_used_tokens(prefix, clock=clock))
     views = read_limit_views(sorted(candidates, key=_limit_display_order), clock=clock)
@@ -224,21 +222,6 @@ def normalize_entered_limit_key(text: str, *, undo: bool = False) -> str:
             return text if jobs.exists() else strip_invisible(text)
     except StatementTimeout:
         raise InvalidOption("key", text, "remove the surrounding whitespace") from None
-
-
-def find_key_with_strict_rate() -> str | None:
-    """Return one key or pattern that has a strict rate, or ``None``.
-
-    The rate may be declared, or set by an operator.
-    """
-    declared = declared_limits()
-    for key, limit in declared.limits.by_key.items():
-        if is_strict(limit.rate):
-            return key
-    rows = Limit.objects.using(get_config().database).filter(
-        source__in=(OPERATOR_SOURCE, PATTERN_SOURCE)
-    )
-    return rows.filter(rate__endswith=" strict").values_list("key", flat=True).first()
 
 
 def find_queues_with_limits() -> set[str]:

@@ -42,8 +42,6 @@ NO_LIMIT_KEY: Final = _QUEUE_KEY_PREFIX
 _JOINED_KEYS_PREFIX: Final = "backwave.keys|"
 #: In each collation, all joined keys lie between these two strings.
 JOINED_KEYS_RANGE: Final = ("backwave.keys", "backwave.keyt")
-#: A migration limits this pattern to 0, so that pumps which cannot split keys leave these jobs.
-OLD_PUMPS_PATTERN: Final = f"{_JOINED_KEYS_PREFIX}*"
 
 #: The scope of a row: one key, or all keys that match a pattern.
 OPERATOR_SOURCE: Final = "operator"
@@ -53,7 +51,7 @@ PATTERN_SOURCE: Final = "pattern"
 class LimitSpec(NamedTuple):
     """A limit without its key: how many jobs may run (``number``), and at what rate they start.
 
-    ``None`` means no limit. Pickles and the recordings of halted pumps contain this class's name.
+    ``None`` means no limit. Pickles contain this class's name.
     """
 
     number: int | None = None
@@ -120,7 +118,7 @@ class LimitTable(Struct, frozen=True, dict=True):
 
     @cached_property
     def _patterns_longest_first(self) -> list[str]:
-        return sorted(filter(is_pattern, self.by_key.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
+        return sorted(filter(is_pattern, self.by_key), key=len)[::-1]
 
     def iter_matching_keys(self, key: str) -> Iterator[str]:
         """Yield ``key`` if it has a limit, and then the matching patterns, longest first."""

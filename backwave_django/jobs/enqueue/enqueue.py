@@ -295,7 +295,6 @@ class BoundOptions(Generic[P, R]):
             "id": new_id(),
             "wire_name": wire_name,
             "payload": payload,
-            # A payload with typed values gets a higher number, so that old pumps leave it alone.
             "payload_version": to_stored_version(job_type.version, payload),
             "tags": tags,
             "limit_key": limit_key,

@@ -23,6 +23,8 @@ from backwave_django.testing import Harness
 from keeper.store import VALUE
 
 DATA = Path(__file__).resolve().parents[2] / "data"
+#: A limit that no user has set. One migration makes it, and a later one deletes it.
+MARKER_KEY = "backwave.keys|*"
 CAUSES = (
     *("succeeded", "failed", "gave_up", "timed_out", "output_refused"),
     *("expired", "unroutable", "operator", "parent"),
@@ -44,7 +46,7 @@ def load(data):
     Path("schema.txt").write_text("".join(f"{line}\n" for line in sorted(describe_schema())))
     with transaction.atomic():
         # A migration makes this row, and the data of each later release has it too.
-        old.get_model("backwave", "Limit").objects.filter(pk="backwave.keys|*").delete()
+        old.get_model("backwave", "Limit").objects.filter(pk=MARKER_KEY).delete()
         for name, rows in data["rows"].items():
             for row in rows:
                 model = old.get_model("backwave", name)
@@ -74,6 +76,8 @@ def check_nothing_is_lost(data):
         fields = [f for f in model._meta.concrete_fields if rows and f.attname in rows[0]]
         now = list(model.objects.values(*(field.attname for field in fields)))
         for row in rows:
+            if name == "Limit" and row["key"] == MARKER_KEY:
+                continue
             assert {f.attname: f.to_python(row[f.attname]) for f in fields} in now, (name, row)
 
 
@@ -87,7 +91,7 @@ def check_api(handles):
     assert "no such order" in handles["failed"].history().attempts[0].failure.message
     assert handles["leased"].refresh().state == "leased"
     limits = dict(Limit.objects.exclude(source="code").values_list("key", "limit"))
-    assert limits == {"gateway": 1, "queue:mail": 3, "backwave.keys|*": 0}
+    assert limits == {"gateway": 1, "queue:mail": 3}
 
 
 def check_admin(handles):
