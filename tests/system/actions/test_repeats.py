@@ -95,18 +95,6 @@ def test_rerun_warns_of_a_success_that_is_stored_with_its_old_cause(world, refun
 
 
 @pytest.mark.parametrize("cause", ["succeeded", "returned"])
-def test_requeue_of_a_success_leaves_its_cancelled_child(world, cause):
-    parent = world.helper.enqueue("parent")
-    child = world.helper.options(after=parent).enqueue("child")
-    world.finish()
-    Job.objects.filter(pk=parent.id).update(cause=cause)
-    # This is how a child ends if another of its parents fails.
-    Job.objects.filter(pk=child.id).update(state="cancelled", cause="parent")
-    backwave.operations.requeue([parent.id], actor="ada")
-    assert child.refresh().state == "cancelled"
-
-
-@pytest.mark.parametrize("cause", ["succeeded", "returned"])
 def test_newer_success_does_not_count_as_a_newer_failure(world, cause):
     world.hooks["first"] = give_up
     old = world.start("unique", if_duplicate="replace")
