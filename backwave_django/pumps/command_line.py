@@ -52,6 +52,7 @@ class ReleaseCommand:
         if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
             python = Path(sys.exec_prefix, "bin", "python3")
         words = [str(python), *_list_interpreter_options(), "-m", "django", "runpumps"]
+        words.append("--skip-checks")  # A web server doesn't run them either.
         return cls(words, search_path=list(map(os.path.abspath, sys.path)))
 
     def build(self) -> Command:

@@ -66,6 +66,7 @@ from backwave_django.pumps.node.terminal import (
 from backwave_django.pumps.own_process.client import (
     create_own_process_runner,
 )
+from backwave_django.pumps.own_process.reseeding import RandomGenerators
 from backwave_django.pumps.plans import (
     NodePlan,
     adapt_plan_to_prefork,
@@ -140,6 +141,9 @@ class Command(BaseCommand):
         self._has_parent_shown_warnings = (
             options.get("child_of") is not None and not options["reload"]
         )
+        if options.get("forkserver_of") is not None:
+            # A job's process runs them later and silently, only for the modules that they import.
+            options |= {"runs_checks": not options["skip_checks"], "skip_checks": True}
         with telemetry.suppress_tracing():
             return super().execute(*args, **options)
 
@@ -168,7 +172,11 @@ class Command(BaseCommand):
         if (verbosity := options["verbosity"]) != 1 and self._is_run_from_command_line():
             logging.getLogger("backwave").setLevel(logging.DEBUG if verbosity else logging.WARNING)
         if options["forkserver_of"] is not None:
-            _run_forkserver_or_attempt(options["forkserver_of"], attempt=options["attempt_of"])
+            _run_forkserver_or_attempt(
+                options["forkserver_of"],
+                attempt=options["attempt_of"],
+                runs_checks=options["runs_checks"],
+            )
             return
         if self._is_run_from_command_line():
             save_terminal_modes()
@@ -284,8 +292,10 @@ class Command(BaseCommand):
         )
         store.close()
         prepare_for_forks()
+        generators = RandomGenerators()
 
         def run(descriptor: int) -> int:
+            generators.reseed()
             child_plan = replace(plan, finds_dead_pumps=False)  # Its supervisor does.
             try:
                 return self._run_as_child(child_plan, config, {**options, "child_of": descriptor})
@@ -417,16 +427,20 @@ def _start_max_time_timer(
     stack.enter_context(stopping_after(parse_duration(max_time), runner.drain))
 
 
-def _run_forkserver_or_attempt(descriptor: int, *, attempt: Sequence[int] | None) -> None:
+def _run_forkserver_or_attempt(
+    descriptor: int, *, attempt: Sequence[int] | None, runs_checks: bool
+) -> None:
     """Run as the server that forks ``own_process`` attempts, or as one such ``attempt``."""
     # Windows lacks modules that these need.
     from backwave_django.pumps.own_process import child, forkserver  # noqa: PLC0415
 
     _log_to_stderr()
+    if os.environ.get("CELERY_SKIP_CHECKS"):  # The processes of a Celery worker obey this too.
+        runs_checks = False
     if attempt is None:
-        forkserver.serve(descriptor)
+        forkserver.serve(descriptor, runs_checks=runs_checks)
     else:
-        child.load_project()
+        child.load_project(runs_checks=runs_checks)
         child.run_and_exit(socket.socket(fileno=attempt[0]), trace=attempt[1])
 
 

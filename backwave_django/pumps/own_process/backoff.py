@@ -2,13 +2,21 @@
 
 from typing import Final
 
+from backwave_django.conf import GroupSettings
 from backwave_django.pumps.clock import Clock
 
-#: How long a job waits for the next try. Then it goes back to its queue, where a healthy worker can
-#: take it. Without any wait, a broken worker would race through the backlog and postpone it all.
-MAX_WAIT_FOR_RETRY_SECONDS: Final = 5.0
+_MAX_WAIT_FOR_RETRY_SECONDS: Final = 5.0
 _FIRST_DELAY_SECONDS: Final = 1.0
 _MAX_DELAY_SECONDS: Final = 60.0
+
+
+def max_wait_for_retry_seconds(group: GroupSettings) -> float:
+    """Return how long a job waits for the next try, before it goes back to its queue.
+
+    Without any wait, a broken group of processes would race through the backlog and postpone it
+    all. But in a group of threads, a waiting job would keep its slot from jobs that can run.
+    """
+    return _MAX_WAIT_FOR_RETRY_SECONDS if group.uses_processes else 0.0
 
 
 class StartBackoff:

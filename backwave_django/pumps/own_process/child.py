@@ -57,7 +57,7 @@ logger = SafeLogger("backwave.job")
 _PR_SET_PDEATHSIG: Final = 1
 
 
-def load_project() -> None:
+def load_project(*, runs_checks: bool) -> None:
     """Import the same modules as a pump's process, so that the same receivers are connected."""
     # A supervisor may signal every process of a service; the pump decides what ends here. Not
     # SIG_IGN, which the programs that job functions start would inherit.
@@ -65,8 +65,9 @@ def load_project() -> None:
         signal.signal(signum, lambda *_: None)
     install_job_log_capture()
     import_urlconf()
-    with suppress(Exception):  # The pump has reported their results, or was set to skip them.
-        checks.run_checks()
+    if runs_checks:
+        with suppress(Exception):  # The worker has reported their results.
+            checks.run_checks()
     load_middleware(get_config().middleware)
     if registry.source is not None:
         registry.source.run_worker_init()

@@ -27,7 +27,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
-from backwave_django.pumps.own_process.backoff import MAX_WAIT_FOR_RETRY_SECONDS, StartBackoff
+from backwave_django.pumps.own_process.backoff import StartBackoff, max_wait_for_retry_seconds
 from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher, Purpose
 from backwave_django.pumps.own_process.pool import ProcessPool
 from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
@@ -243,7 +243,7 @@ class PumpProcesses:
 
     def _wait_for_next_try(self, signals: AttemptSignals) -> bool:
         """Wait briefly if new processes have failed to start. Return whether to try again now."""
-        give_up_at = self._clock.monotonic() + MAX_WAIT_FOR_RETRY_SECONDS
+        give_up_at = self._clock.monotonic() + max_wait_for_retry_seconds(self._group)
         while self._backoff.is_waiting:
             if _must_stop(signals) or self._clock.monotonic() >= give_up_at:
                 return False

@@ -26,6 +26,14 @@ _FORK_SAFE_NATIVE_THREAD: Final = "jemalloc_bg_thd"
 _PF_EXITING: Final = 0x4
 
 
+def list_obstacles(*, excluded_fd: int) -> list[str]:
+    """Return the threads and open files that make a fork unsafe. This may fork once, as a trial."""
+    # Threads come first, because one may open a connection and then end.
+    found = [*list_unsafe_python_threads(), *list_unsafe_files(excluded_fd=excluded_fd)]
+    # Beside a Python thread, even the trial could hang in a library's handler for forks.
+    return found or list_unsafe_native_threads()
+
+
 def list_unsafe_python_threads() -> list[str]:
     """Return the Python threads that a fork would lack."""
     # The first thread is the main one.

@@ -2,10 +2,7 @@
 
 The server forks where that is safe; see ``fork_safety``. If importing the project leaves a
 connection or a thread behind, each child is a new interpreter instead, which takes longer to start.
-
-A library's native threads are the exception, because many of them do no harm. A job type that asks
-for a new process is still forked then: an import would take each of its jobs from milliseconds to
-seconds, and its authors see at once if it hangs. All other jobs may have only ever run on threads.
+That includes native threads, although many do no harm: nothing tells them apart from the others.
 
 Only the fork server kills and reaps its children, so that no signal hits another process. When the
 pump's process ends, all children end too.
@@ -32,7 +29,7 @@ from django.db import connections
 from django.db.models import QuerySet
 
 from backwave_django.conf import get_config
-from backwave_django.logs import SafeLogger, warn_once
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.command_line import ReleaseCommand
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process import fork_safety
@@ -40,6 +37,7 @@ from backwave_django.pumps.own_process.child import load_project, preload_store,
 from backwave_django.pumps.own_process.launcher import ATTEMPT_OPTION, Purpose
 from backwave_django.pumps.own_process.process import ABORT_REQUEST, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
+from backwave_django.pumps.own_process.reseeding import RandomGenerators
 from backwave_django.pumps.own_process.workers import flush_output
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
@@ -53,21 +51,17 @@ _IMPORT_NOTICE: Final = (
     "slowly, needs more memory, and runs whatever code is on the disk by then. To avoid that, open "
     "connections, and import the libraries that start threads, when they are first used"
 )
-_HANG_WARNING: Final = (
-    "jobs that ask for their own process may hang, because that process is a fork, and lacks the "
-    "threads that a library has started when the project was imported: %s. To avoid that, "
-    'import the library and load its models when they are first used, or in BACKWAVE["SERVICES"]'
-)
 
 
-def serve(descriptor: int) -> None:
+def serve(descriptor: int, *, runs_checks: bool) -> None:
     """Start a job's process for each request on socket ``descriptor``, until it is closed."""
     os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
-    load_project()
+    load_project(runs_checks=runs_checks)
     prepare_for_forks()
     policy = _ForkPolicy(request_fd=descriptor)
+    generators = RandomGenerators()
     gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.
-    _ForkServer(socket.socket(fileno=descriptor), policy).serve()
+    _ForkServer(socket.socket(fileno=descriptor), policy, generators).serve()
     # If the project has started a thread that never ends, the interpreter would wait for it.
     deadline = threading.Timer(_EXIT_TIMEOUT_SECONDS, os._exit, [0])
     deadline.daemon = True
@@ -108,34 +102,30 @@ class _ForkPolicy:
     """Decides which processes are forked, and logs once why others are not."""
 
     def __init__(self, *, request_fd: int) -> None:
-        self._unsafe_files = self._native_threads = list[str]()
-        if IS_LINUX:
-            self._unsafe_files = fork_safety.list_unsafe_files(excluded_fd=request_fd)
-            self._native_threads = fork_safety.list_unsafe_native_threads()
+        self._obstacles = fork_safety.list_obstacles(excluded_fd=request_fd) if IS_LINUX else []
         self._logged_level = logging.NOTSET
 
     def allows_fork(self, purpose: bytes) -> bool:
         if not IS_LINUX:
             return False
-        # A library may start a Python thread later, for example after the first fork.
-        obstacles = [*fork_safety.list_unsafe_python_threads(), *self._unsafe_files]
-        if purpose == Purpose.OWN_PROCESS.value and not obstacles:
-            if self._native_threads:
-                warn_once(_HANG_WARNING, ", ".join(self._native_threads))
-            return True
-        obstacles += self._native_threads
-        # A group of processes pays for each import with memory, for as long as it runs.
-        level = logging.WARNING if purpose == Purpose.GROUP_OF_PROCESSES.value else logging.INFO
-        if obstacles and level > self._logged_level:
+        # A library may start a Python thread later, for example after the first fork. A thread
+        # keeps counting after its end, because it may have left a connection behind.
+        self._obstacles = self._obstacles or fork_safety.list_unsafe_python_threads()
+        # A project that asks for processes pays for an import again and again.
+        level = logging.INFO if purpose == Purpose.PRECAUTION.value else logging.WARNING
+        if self._obstacles and level > self._logged_level:
             self._logged_level = level
-            logger.log(level, _IMPORT_NOTICE, ", ".join(obstacles))
-        return not obstacles
+            logger.log(level, _IMPORT_NOTICE, ", ".join(self._obstacles))
+        return not self._obstacles
 
 
 class _ForkServer:
-    def __init__(self, requests: socket.socket, policy: _ForkPolicy) -> None:
+    def __init__(
+        self, requests: socket.socket, policy: _ForkPolicy, generators: RandomGenerators
+    ) -> None:
         self._requests = requests
         self._policy = policy
+        self._generators = generators
         self._release = ReleaseCommand.of_runpumps()
         self._projects_sigchld_handler = signal.getsignal(signal.SIGCHLD)
         self._children: dict[int, socket.socket] = {}
@@ -217,9 +207,7 @@ class _ForkServer:
                 *self._children.values(),
             ):
                 inherited.close()
-            # Python gives its own generator a new seed in a fork. NumPy does not.
-            if "numpy.random" in sys.modules:
-                sys.modules["numpy.random"].seed()
+            self._generators.reseed()
             run_and_exit(job_socket, trace=trace)
         finally:
             os._exit(1)

@@ -157,7 +157,7 @@ class ProcessLauncher:
         request_socket, server_socket = socket.socketpair()
         with server_socket:
             self._fork_server = subprocess.Popen(  # noqa: S603 - our own command line
-                [*command.words, "--skip-checks", FORKSERVER_OPTION, str(server_socket.fileno())],
+                [*command.words, FORKSERVER_OPTION, str(server_socket.fileno())],
                 env=command.environ,
                 cwd=release.working_directory,
                 pass_fds=(server_socket.fileno(),),

@@ -25,7 +25,7 @@ from backwave_django.conf import GroupSettings
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.logs import SafeLogger, warn_once
 from backwave_django.pumps.clock import Clock
-from backwave_django.pumps.own_process.backoff import MAX_WAIT_FOR_RETRY_SECONDS, StartBackoff
+from backwave_django.pumps.own_process.backoff import StartBackoff, max_wait_for_retry_seconds
 from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher, Purpose
 from backwave_django.pumps.own_process.process import JobProcess
 
@@ -235,8 +235,7 @@ class ProcessPool:
         """Answer the jobs that have waited long enough for the next try, if nothing else can."""
         if self._processes or self._starting:
             return
-        # The jobs in a group of threads need not wait, because they can run on a thread instead.
-        max_wait = MAX_WAIT_FOR_RETRY_SECONDS if self._group.uses_processes else 0.0
+        max_wait = max_wait_for_retry_seconds(self._group)
         while self._requests and self._clock.monotonic() - self._requests[0].since >= max_wait:
             self._requests.popleft().answer.set_result(None)
 

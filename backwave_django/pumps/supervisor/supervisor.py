@@ -305,7 +305,8 @@ class Supervisor:
         logger.error("process %d (pid %d) died with exit code %d", slot.number, child.pid, code)
         if child.announced_exit_code == EXIT_HALTED:  # it has tried often enough
             self._exit_codes.append(EXIT_HALTED)
-            self._begin_graceful_shutdown()
+            if not self._plan.stop.when_idle:  # Under ``--drain``, the others end by themselves.
+                self._begin_graceful_shutdown()
             return
         # In a pool, a job may kill its process, so the child is replaced at once and without limit.
         if self._plan.prefork is not None and child.has_reported:

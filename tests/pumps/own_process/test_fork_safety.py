@@ -13,7 +13,7 @@ SLOW = pytest.mark.cost("slow")
 REPORT = """
 import json
 from backwave_django.pumps.own_process import fork_safety
-found = [*fork_safety.list_unsafe_files(excluded_fd=0), *fork_safety.list_unsafe_native_threads()]
+found = fork_safety.list_obstacles(excluded_fd=0)
 print(json.dumps(found))
 """
 

@@ -25,3 +25,4 @@ def test_job_succeeds_after_the_import_has_used_a_library(
     environ = {"FIELD_APPS": jobs.__package__, "SCIENCE_LIBRARY": library, "OMP_NUM_THREADS": "2"}
     start_pool(POOL_TYPE=pool_type, environ=environ)
     assert finish(handle).output == {"cities": 2, "is_fork": is_fork}
+    assert finish(jobs.count_apart.enqueue()).output == {"cities": 2, "is_fork": is_fork}

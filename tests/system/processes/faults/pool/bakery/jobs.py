@@ -1,6 +1,7 @@
 """The bakery's jobs."""
 
 import os
+import random  # noqa: TID251
 import signal
 import subprocess
 import sys
@@ -15,12 +16,18 @@ from tests.system.processes.app import ledger
 from tests.system.processes.app.jobs import ONCE
 from tests.system.processes.faults.pausing import sleep_for
 from tests.system.processes.faults.pool.bakery import startup
+from tests.system.processes.faults.pool.jobs import wait_for
 
 if "BAKERY_FOLDER" in os.environ:  # The tests import this module too, to enqueue its jobs.
     startup.on_import()
 
 IMPORTED_IN = os.getpid()
 LEAK = []
+GENERATORS = [random.Random()]  # noqa: S311 - as a project has it
+if "BAKERY_NUMPY" in os.environ:
+    import numpy.random
+
+    GENERATORS += [numpy.random.default_rng(), numpy.random.RandomState()]
 
 
 def describe_process():
@@ -71,6 +78,17 @@ def look_with_service():
     return look()
 
 
+@backwave.job("bakery.draw", retry=ONCE, timeout=60, timeout_mode="kill")
+def draw():
+    spawned = [each.spawn(1)[0] for each in GENERATORS if hasattr(each, "spawn")]
+    return [describe_process(), *(each.random() for each in (*GENERATORS, *spawned))]
+
+
+@backwave.job("bakery.was_checked", retry=ONCE, own_process=True)
+def was_checked():
+    return bool(startup.CHECKED)
+
+
 @backwave.job("bakery.change_signals")
 def change_signals():
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
@@ -85,6 +103,12 @@ def order():
 @backwave.job("bakery.order_strictly", limit=backwave.Limit("dairy", rate="2/second", strict=True))
 def order_strictly():
     order()
+
+
+@backwave.job("bakery.await_gate", at_most_once=True)
+def await_gate(gate):
+    order()
+    wait_for(gate)
 
 
 @backwave.job("bakery.print_and_hang", retry=ONCE, timeout=1, timeout_mode="kill")

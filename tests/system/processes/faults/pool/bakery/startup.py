@@ -9,17 +9,20 @@ import os
 import signal
 import socket
 import sys
+import threading
 from contextvars import ContextVar
 from functools import cache
 from pathlib import Path
 
 import sentry_sdk
+from django.core import checks
 from django.db import connections
 from django.utils import timezone, translation
 
 from tests.system.processes.faults.pausing import sleep_for
 
 BRANCH = ContextVar("branch", default="none")
+CHECKED = []
 CLIENTS = []
 MODEL_THREAD = "bakery-model"
 
@@ -52,6 +55,26 @@ def on_import():
         load_model()
     if port := os.environ.get("BAKERY_CACHE_PORT"):
         CLIENTS.append(socket.create_connection(("127.0.0.1", int(port))))
+    if port := os.environ.get("BAKERY_WARM_UP_PORT"):
+        threading.Thread(target=warm_up, args=[int(port)], daemon=True).start()
+    checks.register(note_check)
+
+
+def warm_up(port):
+    """Open a shared connection and end, but only once the fork server has begun to serve."""
+    main_thread = threading.main_thread().ident
+    while "--forkserver-of" in sys.argv and not is_selecting(main_thread):
+        sleep_for(0.01)
+    CLIENTS.append(socket.create_connection(("127.0.0.1", port)))
+
+
+def is_selecting(thread):
+    return sys._current_frames()[thread].f_code.co_name == "select"
+
+
+def note_check(**_):
+    CHECKED.append(True)
+    return []
 
 
 def note_ended_program(*_):

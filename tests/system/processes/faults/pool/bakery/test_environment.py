@@ -74,32 +74,62 @@ def test_services_that_a_job_is_the_first_to_use_leave_its_context_alone(start_b
 
 
 @pytest.mark.parametrize("pool_type", ["threads", pytest.param("processes", marks=LONG)])
-def test_beside_native_threads_only_a_type_that_asks_for_a_process_is_forked(
-    start_bakery, finish, pool_type
-):
-    declared = [jobs.look_apart.enqueue() for _ in range(2)]
-    lost, lost_with_hard_limit = jobs.look.enqueue(), jobs.look_strictly.enqueue()
-    Job.objects.filter(pk__in=[lost.id, lost_with_hard_limit.id]).update(lost=1)
+def test_beside_native_threads_no_job_is_forked(start_bakery, finish, pool_type):
+    handles = [job.enqueue() for job in (jobs.look, jobs.look_apart, jobs.look_strictly)]
+    Job.objects.filter(pk=handles[0].id).update(lost=1)
     worker = start_bakery("import", POOL_TYPE=pool_type)
-    assert [finish(handle).output["process"] for handle in declared] == ["fork", "fork"]
-    assert (finish(lost).output["process"], lost.output["has_model"]) == ("import", True)
-    # In a group of processes, this type has only ever run in the pool.
-    expected = "fork" if pool_type == "threads" else "import"
-    assert finish(lost_with_hard_limit).output["process"] == expected
-    (warning,) = [line for line in worker.log.splitlines() if "may hang" in line]
-    assert all(word in warning for word in ("WARNING", startup.MODEL_THREAD, "SERVICES"))
+    seen = [finish(handle).output for handle in handles]
+    assert [(each["process"], each["has_model"]) for each in seen] == [("import", True)] * 3
+    warnings = [line for line in worker.log.splitlines() if " WARNING " in line]
+    assert sum(startup.MODEL_THREAD in line for line in warnings) == 1
+
+
+def test_no_job_is_forked_after_a_thread_of_the_import_has_ended(start_bakery, finish):
+    with socket.create_server(("127.0.0.1", 0)) as api:
+        start_bakery("thread", environ={"BAKERY_WARM_UP_PORT": str(api.getsockname()[1])})
+        kinds = [finish(jobs.look_apart.enqueue()).output["process"] for _ in range(2)]
+    assert kinds == ["import", "import"]
+
+
+def test_each_fork_draws_its_own_random_numbers(start_bakery, finish):
+    handles = jobs.draw.enqueue_many([()] * 3)
+    start_bakery("thread", environ={"BAKERY_NUMPY": "1"})
+    kinds, *numbers = zip(*(finish(handle).output for handle in handles), strict=True)
+    assert set(kinds) == {"fork"}
+    assert [len(set(of_one_generator)) for of_one_generator in numbers] == [3] * 4
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [
+        ("thread", ("--skip-checks",)),
+        pytest.param("thread", (), marks=LONG),
+        pytest.param("import", ("--skip-checks",), marks=LONG),
+        pytest.param("import", (), marks=LONG),
+        pytest.param("fork", ("--skip-checks", "--processes", "2"), marks=LONG),
+    ],
+)
+def test_job_process_runs_the_checks_only_if_its_worker_has(start_bakery, finish, kind, options):
+    start_bakery(kind, *options)
+    assert finish(jobs.was_checked.enqueue()).output is (not options)
 
 
 @LONG
-@pytest.mark.parametrize(("kind", "level"), [("fork", "WARNING"), ("thread", "INFO")])
-def test_log_names_the_peer_of_a_connection_that_prevents_forks(start_bakery, finish, kind, level):
+def test_job_process_obeys_celerys_variable_to_skip_the_checks(start_bakery, finish):
+    start_bakery("thread", environ={"CELERY_SKIP_CHECKS": "1"})
+    assert finish(jobs.was_checked.enqueue()).output is False
+
+
+@LONG
+@pytest.mark.parametrize("kind", ["fork", "thread"])
+def test_log_names_the_peer_of_a_connection_that_prevents_forks(start_bakery, finish, kind):
     with socket.create_server(("127.0.0.1", 0)) as cache:
         port = cache.getsockname()[1]
         worker = start_bakery(kind, environ={"BAKERY_CACHE_PORT": str(port)})
         for _ in range(2):
             assert finish(jobs.look_apart.enqueue()).output["process"] == "import"
     (notice,) = [line for line in worker.log.splitlines() if "imports the project again" in line]
-    assert level in notice
+    assert "WARNING" in notice
     assert f"connection to 127.0.0.1:{port}" in notice
 
 

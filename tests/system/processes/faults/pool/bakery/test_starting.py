@@ -169,6 +169,32 @@ def test_drain_fails_if_no_process_starts(*, start_bakery, tmp_path, kind, job, 
     assert set(Job.objects.values_list("state", "spent")) == {("scheduled", 0)}
 
 
+@LONG
+def test_child_whose_processes_cannot_start_lets_the_others_of_a_drain_finish(
+    runner, ledger, start_bakery, tmp_path
+):
+    (tmp_path / "break-import").touch()
+    running = jobs.await_gate.enqueue(str(runner.gate))
+    jobs.look_apart.enqueue()
+    worker = start_bakery("thread", "--drain", "--processes", "2", SHUTDOWN_TIMEOUT=1)
+    runner.until(lambda: ledger.entries() and "exit code 3" in worker.log)
+    sleep_for(3)  # A shutdown would have given up the running job by now.
+    runner.open_gate()
+    assert worker.wait() == 3
+    assert running.refresh().state == "succeeded"
+
+
+@LONG
+def test_jobs_without_a_process_give_their_slots_to_jobs_on_threads(start_bakery, finish, tmp_path):
+    (tmp_path / "break-import").touch()
+    jobs.look_apart.enqueue_many([()] * 10)
+    ordinary = jobs.look.enqueue()
+    start_bakery("thread")
+    assert finish(ordinary).state == "succeeded"
+    # A job that kept its slot during the backoff would have made a try of its own.
+    assert len(list(tmp_path.glob("*.import"))) <= 3
+
+
 def test_drain_succeeds_although_a_further_process_is_still_starting(
     runner, ledger, start_bakery, tmp_path
 ):

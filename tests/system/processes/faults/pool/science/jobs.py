@@ -40,3 +40,8 @@ if "SCIENCE_LIBRARY" in os.environ:
 @backwave.job("science.count", retry=ONCE)
 def count():
     return {"cities": count_cities(), "is_fork": os.getpid() != IMPORTED_IN}
+
+
+@backwave.job("science.count_apart", retry=ONCE, own_process=True)
+def count_apart():
+    return count()
