@@ -105,7 +105,7 @@ def test_data_on_mysql_opens_whole_and_unfinished_jobs_end(release, tmp_path, da
 
 
 @pytest.mark.cost("slow")
-@pytest.mark.database(each=True)
+@pytest.mark.database("sqlite", "postgresql", "mysql")
 def test_jobs_of_the_celery_bridge_and_of_old_limits_open_and_run(tmp_path, request):
     with ExitStack() as stack:
         url = None
