@@ -7,7 +7,7 @@ headers. Only subclasses of ``Exception`` and ``Enum``, and what
 
 An exception that quotes a secret argument is stored under ``encrypted``. Masking it would not do,
 because the replay might then take another branch. Beside it is a copy without the values that quote
-the secret, which older releases raise with a warning.
+the secret, because the stored format always has the plain fields.
 """
 
 import sys
