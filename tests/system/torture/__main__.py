@@ -54,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
         "--pool-type",
         choices=["threads", "processes"],
         default="threads",
-        help="of all pumps; processes are also killed at random (default: threads)",
+        help="of this release's pumps; processes are also killed at random (default: threads)",
     )
     options = parser.parse_args(arguments)
     if options.pooler and (options.database, options.other_release) != ("postgresql", "none"):
@@ -145,8 +145,9 @@ def _prepare_other_release(release: str, directory: Path) -> Any:
         return None
     _print_line(f"half of the pumps are of {release}")
     children = importlib.import_module("tests.system.torture.actors.children")
-    code = unpack(release, directory=directory)
-    return partial(children.exec_runpumps, path=(code, ROOT), environ=dict(os.environ))
+    code, environ = unpack(release, directory=directory), dict(os.environ)
+    environ.pop(POOL_TYPE_VARIABLE, None)  # The audit knows its jobs by the pids of its pumps.
+    return partial(children.exec_runpumps, path=(code, ROOT), environ=environ)
 
 
 def _print_report(report: Any, vendor: str, directory: Path) -> None:
