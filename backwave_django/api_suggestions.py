@@ -21,11 +21,11 @@ _ATTEMPT_OPTION_NAMES: Final = "max_attempts retries max_retries"
 _COMMON_OPTION_SUGGESTIONS: Final[SuggestionTable] = {
     "queue_name routing_key cluster": "pass queue=",
     "time_limit soft_time_limit job_timeout": "pass timeout=",
-    "queueing_lock": "pass unique=",
+    "queueing_lock": 'pass unique= with if_duplicate="allow"',
     "lock": 'pass unique= with if_duplicate="wait"',
     "at_front": "pass priority=",
     "meta headers description group shadow": "pass tags=",
-    "rate_limit": 'declare limit=backwave.Limit("key", rate="10/second")',
+    "rate_limit": 'declare limit=backwave.Limit("key", rate="10/second", strict=True)',
     "hook link_error on_success on_failure on_stopped": "declare a job with @backwave.on_outcome",
     "ignore_result result_ttl failure_ttl save": 'set BACKWAVE["RETENTION"]',
     "backend broker connection serializer": "remove it: jobs are stored in your database",
@@ -257,6 +257,11 @@ def find_meant_parameters(value: object, parameters: Collection[str]) -> list[st
         # Find the names in placeholders: ``{name}``, ``%(name)s``, ``<name>`` and ``$name``.
         names = re.findall(r"(?:\{\s*|%\(|<|\$)(\w+)", value)
     return [name for name in dict.fromkeys(names) if name in parameters]
+
+
+def has_placeholder(text: str) -> bool:
+    """Return whether ``text`` has an unfilled ``{}``, ``{order.id}``, ``%s`` or ``%(id)d``."""
+    return bool(re.search(r"\{[\w.]*\}|%(\(\w+\))?[sd]\b", text))
 
 
 def find_parameters_meant_by_tag(tag: str, value: object, parameters: Collection[str]) -> list[str]:

@@ -145,8 +145,9 @@ def _quick_passwords() -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def _accepted_risks() -> Iterator[None]:
-    """Silence the warnings about the tests' own servers, which trade durability for speed."""
-    with override_settings(SILENCED_SYSTEM_CHECKS=["backwave.W090", "backwave.W091"]):
+    """Accept that the tests' servers trade durability for speed, and their queues lack groups."""
+    accepted = ["backwave.W001", "backwave.W090", "backwave.W091"]
+    with override_settings(SILENCED_SYSTEM_CHECKS=accepted):
         yield
 
 

@@ -5,10 +5,8 @@ from backwave_django.api_suggestions import find_meant_parameters, spell_key_sou
 from backwave_django.core.errors import UnknownJobType
 
 
-@api_suggestions.suggest_on_attribute_error({"delay defer": "use enqueue()"}, private=["old"])
+@api_suggestions.suggest_on_attribute_error({"delay defer": "use enqueue()"})
 class Thing:
-    _old = 1
-
     @property
     def broken(self):
         raise AttributeError("its own error")
@@ -26,10 +24,6 @@ def test_missing_attribute_stays_an_attribute_error(name, text):
     with pytest.raises(AttributeError) as caught:
         getattr(Thing(), name)
     assert str(caught.value) == text
-
-
-def test_name_that_became_private_still_works():
-    assert Thing().old == 1
 
 
 @pytest.mark.parametrize(

@@ -153,4 +153,4 @@ def _convert_rate_limit(task: Any, key: str) -> Limit | None:
         return None
     # In lowest terms, because Celery spreads the starts evenly: "10/m" is one in 6 seconds.
     starts = Fraction(per_second).limit_denominator(366 * _SECONDS_PER_DAY)
-    return Limit(key, rate=f"{starts.numerator}/{starts.denominator} seconds")
+    return Limit(key, rate=f"{starts.numerator}/{starts.denominator} seconds", strict=False)

@@ -3,20 +3,18 @@
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from django.apps import apps
 from django.core import checks
 from django.db import connections
 from django.utils.module_loading import import_string
-from msgspec.structs import replace
 
 from backwave_django import conf
 from backwave_django.api_suggestions import (
     find_meant_parameters,
     find_parameters_meant_by_tag,
-    spell_key_function,
+    has_placeholder,
     spell_key_source,
 )
 from backwave_django.checks.settings import (
@@ -27,7 +25,6 @@ from backwave_django.checks.settings import (
 )
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
-from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SUPPORTS_OWN_PROCESS
@@ -36,8 +33,6 @@ from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SU
 READ_COMMITTED = 2
 #: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
 _MAX_RECOMMENDED_THREADS: Final = 200
-#: A placeholder that was never filled in, such as ``{}``, ``{order.id}``, ``%s`` or ``%(id)d``.
-_PLACEHOLDER_PATTERN: Final = re.compile(r"\{[\w.]*\}|%(\(\w+\))?[sd]\b")
 
 
 @register_check
@@ -71,7 +66,7 @@ def check_process_pool_support(config: conf.Config) -> CheckMessages:
 def check_likely_job_type_mistakes() -> CheckMessages:
     """Warn about job types with a likely mistake.
 
-    An example is an unformatted ``{}`` in a unique key.
+    An example is an unformatted ``{}`` in a limit's key.
     """
     for job_type in registry.all():
         for problem, hint in _find_likely_mistakes(job_type):
@@ -92,20 +87,9 @@ def _find_likely_mistakes(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
         # A job name that is also the name of a queue was probably meant to choose that queue.
         if name != job_type.queue and name in get_config().queues:
             yield f"runs in queue {job_type.queue!r}.", f'To choose a queue, pass queue="{name}".'
-    yield from _find_literal_unique_key(job_type)
     yield from _find_literal_limit_keys(job_type)
     yield from _find_literal_tags_and_queue(job_type)
     yield from _find_primary_key_as_subject(job_type)
-
-
-def _find_literal_unique_key(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
-    key = job_type.unique and job_type.unique.key
-    problem = f"has the same key for all jobs: {key!r}."
-    if meant := find_meant_parameters(key, job_type.parameters.names):
-        function = spell_key_function(meant, prefix=f"{job_type.wire_name}:")
-        yield problem, f"For a key per {' and '.join(meant)}, pass unique={function}."
-    elif isinstance(key, str) and _PLACEHOLDER_PATTERN.search(key):
-        yield problem, "Pass a function as unique=."
 
 
 def _find_literal_limit_keys(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
@@ -121,7 +105,7 @@ def _find_literal_limit_keys(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
             hint = f"For a limit per {' and '.join(meant)}, pass {spelling}."
             shared = f'Limit("{limit.key}", ..., by=None)'
             yield problem, f"If all jobs should share it, pass {shared}. {hint}"
-        elif _PLACEHOLDER_PATTERN.search(limit.key):
+        elif has_placeholder(limit.key):
             yield problem, "End the key with *, and pass by=."
 
 
@@ -164,33 +148,6 @@ def check_declared_schedules() -> CheckMessages:
             hint="Fix the arguments of @backwave.schedule or backwave.add_schedule.",
             id="backwave.E033",
         )
-
-
-@checks.register(CHECK_TAG, deploy=True)
-def check_rare_schedules_that_skip_runs(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Point out daily or rarer schedules that would lose a run to a short outage by default."""
-    try:
-        specs = schedules.specs_with_default_catch_up()
-    except UsageError:  # check_declared_schedules reports it.
-        return []
-    return [
-        checks.Info(
-            f"Schedule {spec.name!r} runs daily or less often, and skips a run if no worker is "
-            "running for 5 minutes.",
-            hint='Pass catch_up="coalesce" to run it late, or catch_up="skip" to confirm this.',
-            id="backwave.I003",
-        )
-        for spec in specs
-        if _runs_at_most_daily(spec.rule)
-    ]
-
-
-def _runs_at_most_daily(rule: ScheduleRule) -> bool:
-    """Count the runs of a whole year, because those of a cron expression can be uneven."""
-    since = datetime(2025, 1, 1, tzinfo=UTC)
-    days = 365
-    timetable = replace(rule, start_at=None, end_at=None).timetable(anchor=since)
-    return timetable.count(since=since, before=since + timedelta(days), maximum=days + 1) <= days
 
 
 @register_config_check

@@ -37,7 +37,7 @@ def check_email_backend_settings(config: conf.Config) -> CheckMessages:
             )
         effective_queue = queue or config.mail.queue or registry.get(MAIL_TYPE).queue
         if effective_queue not in config.queues:
-            yield checks.Warning(
+            yield checks.Error(
                 f"{setting_name} puts email in queue {effective_queue!r}, but no group serves it.",
                 hint=f'Add "{effective_queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
                 id="backwave.W022",

@@ -124,29 +124,37 @@ def check_no_wildcards_in_queues(config: conf.Config) -> CheckMessages:
 @register_config_check
 def check_unserved_queues(config: conf.Config) -> CheckMessages:
     """Report the queues in use that no group serves, because their jobs would never run."""
-    unserved_job_types = [
-        job_type for job_type in registry.all() if job_type.queue not in config.queues
-    ]
+    unserved = [job_type for job_type in registry.all() if job_type.queue not in config.queues]
+    own = [job_type for job_type in unserved if not job_type.wire_name.startswith("celery:")]
+    own_queues = {job_type.queue for job_type in own}
     # The registry has a source of further job types only if Celery uses Backwave as its broker.
-    celery_queues = registry.source.queues() if registry.source else set()
-    queues = sorted(
-        celery_queues.union(job_type.queue for job_type in unserved_job_types) - config.queues
-    )
-    if not queues:
-        return
+    named_queues = registry.source.queues() if registry.source else set()
+    queues = sorted(named_queues.union(job_type.queue for job_type in unserved) - config.queues)
+    hint = _suggest_serving(queues, config)
+    if own:
+        # The ID has a W so that projects which have silenced it go on working.
+        yield checks.Error(
+            _describe_unserved_queues(sorted(own_queues), [each.wire_name for each in own]),
+            hint=hint,
+            id="backwave.W001",
+        )
+    # Celery's settings often name queues that no task is ever sent to.
+    if celery_queues := [queue for queue in queues if queue not in own_queues]:
+        tasks = [job_type.wire_name for job_type in unserved if job_type.queue in celery_queues]
+        yield checks.Warning(
+            _describe_unserved_queues(celery_queues, tasks or ["Celery"]),
+            hint=hint,
+            id="backwave.W044",
+        )
+
+
+def _suggest_serving(queues: list[str], config: conf.Config) -> str:
     group = config.groups.get("default") or next(iter(config.groups.values()))
     # With weights, no queue starves. A group that has a strict order keeps it.
     weights = dict.fromkeys([*group.queues, *queues], 1) | dict(group.weights or {})
     has_strict_order = group.weights is None and len(group.queues) > 1
-    value = list(weights) if has_strict_order else weights
-    value_json = json.dumps(value, ensure_ascii=False)
-    yield checks.Warning(
-        _format_unserved_queues_warning(
-            queues, [job_type.wire_name for job_type in unserved_job_types] or ["Celery"]
-        ),
-        hint=f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {value_json}.',
-        id="backwave.W001" if unserved_job_types else "backwave.W044",
-    )
+    value = json.dumps(list(weights) if has_strict_order else weights, ensure_ascii=False)
+    return f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {value}.'
 
 
 @register_config_check
@@ -245,7 +253,7 @@ def check_secret_encryption_setup(config: conf.Config) -> CheckMessages:
             )
 
 
-def _format_unserved_queues_warning(queues: Sequence[str], names: Sequence[str]) -> str:
+def _describe_unserved_queues(queues: Sequence[str], names: Sequence[str]) -> str:
     subject = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
     verb = "use" if names[1:] else "uses"
     noun, pronoun = ("queues", "them") if queues[1:] else ("queue", "it")

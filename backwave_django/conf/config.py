@@ -251,8 +251,8 @@ class Config(StoreSettings, JobDefaults):
         meaning=(
             "[Limits](../how-to/write/limits.md#limit-a-queue) by queue: a concurrency limit, a "
             'rate limit or both, as in `{"mail": 20, "crawl": {"LIMIT": 5, "RATE": '
-            '"10/second"}}`. `"STRICT": True` makes a rate '
-            "[strict](../how-to/write/limits.md#choose-a-rate). An operator's limit takes "
+            '"10/second", "STRICT": True}}`. A rate needs '
+            "[`STRICT`](../how-to/write/limits.md#choose-a-rate). An operator's limit takes "
             "precedence."
         ),
     )

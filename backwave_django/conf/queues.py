@@ -8,7 +8,7 @@ from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT, MAX_QUEUE_CHARS
 from backwave_django.core.durations import MIN_POSITIVE_DURATION
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import UNLIMITED, LimitSpec
-from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.rates import STRICT_CHOICE_HINT, Rate
 from backwave_django.core.limits.windows import Window
 from backwave_django.core.settings.validators import (
     dict_validator,
@@ -45,6 +45,8 @@ def _parse_rate(limit: Mapping[str, object], name: str) -> Rate | None:
         rate = Rate.parse(limit["RATE"], strict=bool(strict))
     except InvalidOption as error:
         raise InvalidOption(f'{name}["RATE"]', limit["RATE"], error.hint) from None
+    if strict is None and not rate.strict:
+        raise InvalidOption(strict_name, None, f'add it to each "RATE". {STRICT_CHOICE_HINT}')
     if rate.strict and strict is False:
         raise InvalidOption(strict_name, strict, 'remove it, or the word "strict" from "RATE"')
     return rate
@@ -83,5 +85,5 @@ windows: Final = dict_validator(
 limits: Final = dict_validator(
     _parse_queue_limit,
     named=_parse_queue_name,
-    example='{"mail": 20, "crawl": {"LIMIT": 5, "RATE": "10/second"}}',
+    example='{"mail": 20, "crawl": {"LIMIT": 5, "RATE": "10/second", "STRICT": True}}',
 )

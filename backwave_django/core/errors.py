@@ -8,6 +8,7 @@
     │   ├── PayloadTooLarge        (ValueError) arguments, output or tags that are too large
     │   ├── WrongArguments         (TypeError) arguments that the job function does not take
     │   ├── InvalidOption          (ValueError) a wrong delay, priority, queue, tag, ...
+    │   │   ├── KeyOfOtherJobType  a unique key that a job of another type has
     │   │   └── InvalidOptionType  (TypeError) a wrong type in a retry policy
     │   ├── InvalidDeclaration     (TypeError) a decorator on something that cannot be a job
     │   ├── DuplicateWireName      (ValueError) two job types with the same job name
@@ -132,6 +133,10 @@ class InvalidOption(UsageError, ValueError):
 
 class InvalidOptionType(InvalidOption, TypeError):
     """An option does not exist, or has a value of the wrong type."""
+
+
+class KeyOfOtherJobType(InvalidOption):
+    """An enqueue would drop or replace a job, because two job types have the same unique key."""
 
 
 class InvalidDeclaration(UsageError, TypeError):
@@ -356,7 +361,7 @@ class StoreUnavailable(StoreError):
     """A database error that a retry may fix. Nothing changed, or the response was lost.
 
     >>> try:
-    ...     handle = add.options(unique="sum 1").enqueue(1, 2)
+    ...     handle = add.options(unique="sum 1", if_duplicate="allow").enqueue(1, 2)
     ... except backwave.StoreUnavailable:
     ...     print("Try again. The unique key prevents a second job.")
     """

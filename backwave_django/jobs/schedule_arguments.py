@@ -56,7 +56,7 @@ def build_schedule_spec(
     timezone: str = "UTC",
     start_at: ScheduleDate | None = None,
     end_at: ScheduleDate | None = None,
-    catch_up: str = CatchUp.SKIP,
+    catch_up: str | None = None,
     no_overlap: bool = False,
 ) -> ScheduleSpec:
     """Return a schedule that runs ``call``.
@@ -64,11 +64,10 @@ def build_schedule_spec(
     Raises ``WrongArguments`` and ``InvalidOption``.
     """
     rule = add_dates(parse_schedule_rule(cron, every, timezone), start_at=start_at, end_at=end_at)
-    name_and_catch_up = validate_name_and_catch_up(name, catch_up)
     return call.schedule_spec(
-        name_and_catch_up[0],
+        validate_schedule_name(name),
         rule=rule,
-        catch_up=name_and_catch_up[1] or CatchUp.SKIP,
+        catch_up=validate_catch_up(catch_up),
         no_overlap=no_overlap,
     )
 
@@ -114,11 +113,13 @@ def get_timezone_name(timezone: object) -> str | None:
     raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
 
 
-def validate_name_and_catch_up(name: object, catch_up: object) -> tuple[str | None, CatchUp | None]:
-    """Return the name and the catch-up policy, each ``None`` if unset. Raises ``InvalidOption``."""
-    if name is not None:
-        check_key("name", name, max_chars=MAX_SCHEDULE_CHARS)
+def validate_schedule_name(name: object) -> str | None:
+    """Return the name of a schedule, or ``None`` if it is unset. Raises ``InvalidOption``."""
+    return None if name is None else check_key("name", name, max_chars=MAX_SCHEDULE_CHARS)
+
+
+def validate_catch_up(catch_up: object) -> CatchUp:
+    """Return the policy for missed runs. ``None`` gives the default. Raises ``InvalidOption``."""
     if catch_up not in (*CatchUp, None):
         raise InvalidOption("catch_up", catch_up, "must be 'skip' or 'coalesce'")
-    policy = None if catch_up is None else CatchUp(str(catch_up))
-    return (None if name is None else str(name)), policy
+    return CatchUp.COALESCE if catch_up is None else CatchUp(str(catch_up))

@@ -36,7 +36,8 @@ from backwave_django.jobs.schedule_arguments import (
     VALIDATION_ANCHOR,
     get_timezone_name,
     parse_schedule_rule,
-    validate_name_and_catch_up,
+    validate_catch_up,
+    validate_schedule_name,
 )
 from backwave_django.jobs.schedule_options import mark_inherited_options
 from backwave_django.jobs.tags import causing_observers
@@ -66,8 +67,7 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     timezone: str | None
     start_at: ScheduleDate | None
     end_at: ScheduleDate | None
-    #: ``None`` if the declaration leaves it unset.
-    catch_up: CatchUp | None
+    catch_up: CatchUp
     no_overlap: bool
     call: Signature
 
@@ -86,7 +86,7 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
         return self.call.schedule_spec(
             self.name,
             rule=add_dates(rule, start_at=self.start_at, end_at=self.end_at),
-            catch_up=self.catch_up or CatchUp.SKIP,
+            catch_up=self.catch_up,
             no_overlap=self.no_overlap,
             include_carried_values=include_carried_values,
         )
@@ -115,11 +115,6 @@ class ScheduleRegistry:
         return any(
             (declared.name or declared.call.wire_name) == name for declared in self._declared
         )
-
-    def specs_with_default_catch_up(self) -> list[ScheduleSpec]:
-        """Return the schedules that leave ``catch_up`` unset. Raises as ``specs`` does."""
-        registry.load()
-        return [declared.spec() for declared in tuple(self._declared) if declared.catch_up is None]
 
     def specs(self) -> tuple[ScheduleSpec, ...]:
         """Return the schedules to store, sorted by name. Call this when Django is ready.
@@ -169,8 +164,8 @@ def schedule(
       ``datetime``, a ``date`` or a string such as ``"2027-01-08 09:00"``. With a start, an interval
       of whole days keeps its local time when the clocks change.
     * ``name`` is the name of the schedule. The default is the name of the job type.
-    * ``catch_up`` controls runs that were missed while no pump was running: ``"skip"``, the
-      default, drops them, and ``"coalesce"`` enqueues one job for all of them.
+    * ``catch_up`` controls runs that were missed while no pump was running: ``"coalesce"``, the
+      default, enqueues one job for all of them, and ``"skip"`` drops a run that is 5 minutes late.
     * ``no_overlap=True`` skips a run if an earlier job of the schedule is unfinished.
 
     A schedule that has ended continues if you give it a later end. If you declare a retired
@@ -187,7 +182,8 @@ def schedule(
     """
     # Wrong arguments raise here, before there is a job type.
     parse_schedule_rule(cron, every, timezone)
-    validate_name_and_catch_up(name, catch_up)
+    validate_schedule_name(name)
+    validate_catch_up(catch_up)
     options: dict[str, Any] = {"every": every, "timezone": timezone, "catch_up": catch_up}
     options |= {"start_at": start_at, "end_at": end_at}
 
@@ -251,7 +247,7 @@ def save_schedule(
     timezone: str | tzinfo | None = None,
     start_at: ScheduleDate | None = None,
     end_at: ScheduleDate | None = None,
-    catch_up: CatchUp | CatchUpName = CatchUp.SKIP,
+    catch_up: CatchUp | CatchUpName = CatchUp.COALESCE,
     no_overlap: bool = False,
 ) -> None:
     """Create or change a schedule now, in the current transaction.
@@ -356,19 +352,18 @@ def build_declared_schedule(
 
     Raises ``InvalidOption``.
     """
-    name_and_catch_up = validate_name_and_catch_up(name, catch_up)
     call = job if isinstance(job, Signature) else _signature_without_arguments(job)
     call.check_schedulable()
     if timezone is None and cron is None:
         # An interval takes the time zone of its start, if that is a ``ZoneInfo``.
         timezone = getattr(getattr(start_at, "tzinfo", None), "key", None)
     return DeclaredSchedule(
-        name=name_and_catch_up[0],
+        name=validate_schedule_name(name),
         rule=parse_schedule_rule(cron, every, timezone),
         timezone=get_timezone_name(timezone),
         start_at=start_at,
         end_at=end_at,
-        catch_up=name_and_catch_up[1],
+        catch_up=validate_catch_up(catch_up),
         no_overlap=no_overlap,
         call=call,
     )

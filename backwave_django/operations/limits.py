@@ -146,8 +146,8 @@ def _explain_inherited_strict_rate(key: str) -> str | None:
     for name in declared.iter_matching_keys(key):
         if is_strict(declared.by_key[name].rate):
             if parse_queue_key(key) is None:
-                return f"the code declares a strict rate for {name}: remove strict=True there"
-            return 'BACKWAVE["LIMITS"] declares a strict rate: remove "STRICT" there'
+                return f"the code declares a strict rate for {name}: pass strict=False there"
+            return 'BACKWAVE["LIMITS"] declares a strict rate: set "STRICT": False there'
     rows = Limit.objects.using(get_config().database).filter(source=PATTERN_SOURCE).exclude(pk=key)
     patterns = LimitTable(
         {row.key: LimitSpec(row.limit, parse_stored_rate(row.rate)) for row in rows}

@@ -35,7 +35,7 @@ _KINDS = ("plain", "limited", "spending")
 def run_child(kind: str, *, enqueue: int) -> None:
     """Declare the job type, and then either enqueue so many jobs or run a worker."""
     django.setup()
-    ledger, tokens = Ledger(), backwave.Limit("bench.tokens", rate="1000000/second")
+    ledger, tokens = Ledger(), backwave.Limit("bench.tokens", rate="1000000/second", strict=False)
 
     @backwave.job("bench.ask", queue="bench", limit=None if kind == "plain" else tokens)
     def ask(number: int, ctx: backwave.JobContext = backwave.context()) -> None:

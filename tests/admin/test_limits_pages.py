@@ -43,7 +43,7 @@ def shut():
 
 def test_queue_page_shows_limit_rate_and_window(login_with, settings):
     settings.BACKWAVE = {
-        "LIMITS": {"open": {"LIMIT": 20, "RATE": "9/day"}},
+        "LIMITS": {"open": {"LIMIT": 20, "RATE": "9/day", "STRICT": False}},
         "WINDOWS": {"open": "always"},
     }
     LimitFactory.create(key="queue:mail", limit=7, rate="1/minute")
@@ -141,7 +141,7 @@ def test_new_key_gets_a_limit(login_with):
 
 
 def test_form_shows_what_operators_chose_and_names_what_is_declared(login_with, settings):
-    settings.BACKWAVE = {"LIMITS": {"mail": {"LIMIT": 20, "RATE": "9/second"}}}
+    settings.BACKWAVE = {"LIMITS": {"mail": {"LIMIT": 20, "RATE": "9/second", "STRICT": False}}}
     LimitFactory.create(key="queue:mail", limit=3)
     client = login_with(*OPERATOR)
     text = checked_html(client.get(LIMIT))

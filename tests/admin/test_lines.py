@@ -47,7 +47,9 @@ def line(harness, order, delivered):
 
     harness.fail_next(deliver)
     jobs = deliver.options(about=order, deadline=5).enqueue_many([(n,) for n in range(12)])
-    deliver.options(unique="hook:2", delay=1, deadline=5, queue="unserved").enqueue(99)
+    deliver.options(
+        unique="hook:2", if_duplicate="allow_after_failure", delay=1, deadline=5, queue="unserved"
+    ).enqueue(99)
     backwave.operations.pause("unserved", actor="maria")
     harness.run_until_idle()
     return jobs
@@ -79,7 +81,7 @@ def test_job_shows_its_position_and_links_to_the_first(admin_client, line):
 def test_workflow_step_is_in_line_behind_a_job_that_is_being_cancelled(admin_client, harness):
     pages = []
 
-    @backwave.job("lines.step", unique="step")
+    @backwave.job("lines.step", unique="step", if_duplicate="allow_after_failure")
     def step():
         if not pages:
             first.cancel(actor="maria")

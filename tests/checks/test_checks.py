@@ -88,7 +88,9 @@ def test_wrong_setting_is_an_error_with_its_id_and_what_is_valid():
 
 
 def test_limit_of_a_queue_that_cannot_be_is_an_error():
-    with override_settings(BACKWAVE={"LIMITS": {"mail": {"LIMIT": 5, "RATE": "0/second"}}}):
+    with override_settings(
+        BACKWAVE={"LIMITS": {"mail": {"LIMIT": 5, "RATE": "0/second", "STRICT": False}}}
+    ):
         (found,) = run_checks(tags=["backwave"])
     assert found == Error(
         'BACKWAVE["LIMITS"]["mail"]["RATE"] is \'0/second\'.',
@@ -126,7 +128,7 @@ def test_path_that_leads_nowhere_is_an_error(values, identifier, words):
     assert words in found.msg
 
 
-def test_job_type_whose_queue_no_group_serves_is_a_warning(job_types):
+def test_job_type_whose_queue_no_group_serves_is_an_error(job_types):
     def body() -> None: ...
 
     for name in ("a", "b", "c", "d"):
@@ -134,7 +136,7 @@ def test_job_type_whose_queue_no_group_serves_is_a_warning(job_types):
     with override_settings(BACKWAVE={}):
         found = check_unserved_queues()
     assert found == [
-        django_checks.Warning(
+        django_checks.Error(
             "shop.a, shop.b, shop.c and 1 more use queue 'bulk', but no group serves it.",
             hint='In BACKWAVE["GROUPS"]["default"], set "QUEUES": {"default": 1, "bulk": 1}.',
             id="backwave.W001",
@@ -150,7 +152,7 @@ def test_job_type_whose_queue_no_group_serves_is_a_warning(job_types):
         (["mail", "default"], '["mail", "default", "q0", '),
     ],
 )
-def test_many_queues_get_one_warning_whose_setting_serves_them(job_types, settings, given, start):
+def test_many_queues_get_one_error_whose_setting_serves_them(job_types, settings, given, start):
     def body() -> None: ...
 
     for number in range(39):

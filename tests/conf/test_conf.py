@@ -125,8 +125,8 @@ def test_limits_and_windows_are_kept_by_queue_and_in_one_spelling():
     limits = {
         "mail": 20,
         "none": 0,
-        "crawl": {"LIMIT": 5, "RATE": "10 / 1 seconds"},
-        "sms": {"RATE": "100/minute"},
+        "crawl": {"LIMIT": 5, "RATE": "10 / 1 seconds", "STRICT": False},
+        "sms": {"RATE": "100/minute", "STRICT": False},
     }
     config = read({"LIMITS": limits, "WINDOWS": {"sms": "mon 8:00-12:00 UTC"}})
     assert config.limits == {
@@ -210,7 +210,11 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"LIMITS": {"mail": True}}, "E037", '["LIMITS"]["mail"] is True. Set an integer'),
         ({"LIMITS": {"mail": {}}}, "E037", 'a dict of "LIMIT", "RATE" or both'),
         ({"LIMITS": {"mail": {"LIMIT": 1.5}}}, "E037", '["mail"]["LIMIT"] is 1.5. Set an integer'),
-        ({"LIMITS": {"mail": {"RATE": "fast"}}}, "E037", "is 'fast'. Use a count and a period"),
+        (
+            {"LIMITS": {"mail": {"RATE": "fast", "STRICT": False}}},
+            "E037",
+            "is 'fast'. Use a count and a period",
+        ),
         ({"LIMITS": {"mail": {"LIMIT": 5, "STRICT": True}}}, "E037", 'Add a "RATE"'),
         ({"LIMITS": {"mail": {"RATE": "1/s", "STRICT": 2}}}, "E037", "True or False"),
         ({"LIMITS": {"mail": {"RATE": "1/s strict", "STRICT": False}}}, "E037", "Remove it"),

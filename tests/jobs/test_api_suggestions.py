@@ -219,13 +219,11 @@ def test_answers_of_backwaves_own_calls_can_be_remembered(harness, call):
 def test_a_check_names_declarations_that_only_seem_right(monkeypatch):
     monkeypatch.setattr(registry, "_by_name", {})
     backwave.job("mail")(lambda: None)
-    backwave.job("reports", queue="reports", unique="report")(lambda: None)
-    backwave.job("slips.sync", unique="sync:{customer_id}")(lambda: None)
-    assert {each.hint for each in check_likely_job_type_mistakes()} == {
-        'To choose a queue, pass queue="mail".',
-        "Pass a function as unique=.",
-    }
-    assert len(check_likely_job_type_mistakes()) == 2
+    backwave.job("reports", queue="reports", unique="report", if_duplicate="allow_after_failure")(
+        lambda: None
+    )
+    (warning,) = check_likely_job_type_mistakes()
+    assert warning.hint == 'To choose a queue, pass queue="mail".'
 
 
 def test_celerys_operator_for_chains_gets_its_advice():

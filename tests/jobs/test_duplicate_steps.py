@@ -36,7 +36,7 @@ def harness():
 
 
 def order(*, fails):
-    account = step.options(unique="account")
+    account = step.options(unique="account", if_duplicate="allow_after_failure")
     account.enqueue("first order")
     with backwave.workflow("order") as flow:
         valid = flow.add(step.options(priority=-9).s("validate", fails=fails), name="validate")
@@ -86,9 +86,9 @@ def test_no_step_starts_before_those_that_it_comes_after(seed):
     ran.clear()
     with Harness() as harness:
         for key, state in sorted(holders.items(), key=lambda pair: pair[1]):
-            step.options(unique=key, priority=50 - 100 * (key == "a")).enqueue(
-                key, fails=state == "failed"
-            )
+            step.options(
+                unique=key, if_duplicate="allow_after_failure", priority=50 - 100 * (key == "a")
+            ).enqueue(key, fails=state == "failed")
             if state != "waits":
                 harness.run_until_idle()
         parents = [

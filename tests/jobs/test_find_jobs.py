@@ -92,7 +92,10 @@ def test_invalid_page_is_refused(db, option):
 
 
 def test_unique_key_selects_a_job_in_code_the_admin_and_commands(send, admin_client):
-    wanted, other = (send.options(unique=key).enqueue("") for key in ("remind:4", "remind:42"))
+    wanted, other = (
+        send.options(unique=key, if_duplicate="allow_after_failure").enqueue("")
+        for key in ("remind:4", "remind:42")
+    )
     assert backwave.find_jobs(unique_key=" remind:4") == [wanted]
     page = admin_client.get(reverse("admin:backwave_job_changelist"), {"unique_key": "remind:4"})
     assert [job.pk for job in page.context["cl"].result_list] == [wanted.id]
@@ -136,7 +139,7 @@ def test_dictionary_of_tags_is_refused_with_the_right_spelling():
 
 
 def test_enum_member_as_a_unique_key_says_how_to_find_it(send, caplog):
-    handle = send.options(unique=Plan.FREE).enqueue("")
+    handle = send.options(unique=Plan.FREE, if_duplicate="allow_after_failure").enqueue("")
     assert "find_jobs(unique_key=Plan.FREE)" in caplog.text
     assert backwave.find_jobs(unique_key=Plan.FREE) == [handle]
     assert backwave.find_jobs(unique_key="Plan.FREE") == [handle]

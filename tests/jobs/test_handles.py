@@ -123,7 +123,9 @@ def test_it_explains_why_the_job_stands_where_it_stands():
 
 @pytest.mark.django_db
 def test_it_explains_which_job_replaced_it():
-    first = send.options(unique="tests.handle.explain").enqueue(1)
+    first = send.options(unique="tests.handle.explain", if_duplicate="allow_after_failure").enqueue(
+        1
+    )
     second = send.options(unique="tests.handle.explain", if_duplicate="replace").enqueue(2)
     ended, duplicate = first.explain()
     assert ended.text == "A newer job with the same unique key replaced this one."

@@ -88,6 +88,17 @@ def test_new_end_does_not_skip_the_run_that_is_due(harness):
     assert harness.run_until_idle() == 1
 
 
+@pytest.mark.parametrize("create", [decorate, backwave.add_schedule, backwave.save_schedule])
+def test_run_that_a_short_outage_has_covered_is_made_up_for_by_default(harness, create):
+    create("nightly", "0 2 * * *", timezone="UTC", job=note)
+    sync_schedules(default_store(), now=NOW)
+    harness.schedules = False
+    harness.advance(hours=2, minutes=10)
+    harness.schedules = True
+    harness.advance(hours=1)
+    assert runs == ["Fri 10-01 04:00"]
+
+
 def test_runs_that_were_missed_before_the_end_are_made_up_for_once(harness):
     dates = {"start_at": "2027-10-02 09:00", "end_at": "2027-10-04", "timezone": ZURICH}
     backwave.save_schedule("a", every="1 day", catch_up="coalesce", job=note, **dates)

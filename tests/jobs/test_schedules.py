@@ -84,6 +84,7 @@ def test_a_call_with_arguments_can_be_scheduled():
         payload_version=3,
         tags=only().tags,
         limit_key="disk",
+        catch_up=CatchUp.COALESCE,
     )
     assert cleanup.decode(only().payload, 3).kwargs == {"days": 30, "dry_run": True}
     assert only().tags == '{"team":"ops"}'
@@ -158,8 +159,8 @@ def test_invalid_schedule_is_refused_at_declaration(declaration, option, hint):
     [
         {"delay": QUARTER},
         {"deadline": QUARTER},
-        {"unique": "k"},
-        {"due_at": None, "unique": "k"},
+        {"unique": "k", "if_duplicate": "allow"},
+        {"due_at": None, "unique": "k", "if_duplicate": "allow"},
     ],
 )
 def test_options_for_one_job_only_are_refused(option):

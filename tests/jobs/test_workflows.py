@@ -140,9 +140,13 @@ def test_a_step_may_wait_for_a_job_outside(harness):
 
 
 def test_a_step_whose_unique_key_is_held_stands_for_the_holder(harness):
-    holder = work.options(unique="flow:1").enqueue("there before")
+    holder = work.options(unique="flow:1", if_duplicate="allow_after_failure").enqueue(
+        "there before"
+    )
     with backwave.workflow("checkout") as flow:
-        step = flow.add(work.options(unique="flow:1"), "not again")
+        step = flow.add(
+            work.options(unique="flow:1", if_duplicate="allow_after_failure"), "not again"
+        )
         flow.add(work, "last", after=step)
     assert (step.id, step.created) == (holder.id, False)
     harness.run_until_idle()

@@ -45,10 +45,14 @@ def everything_stored():
 
 @pytest.mark.django_db
 def test_nothing_about_a_customer_is_left_in_any_table():
-    about = charge.options(tags={"customer": ANN}, unique=f"charge:{ANN}")
+    about = charge.options(
+        tags={"customer": ANN}, unique=f"charge:{ANN}", if_duplicate="allow_after_failure"
+    )
     with Harness(now=timezone.now() - timedelta(hours=1), raises=False) as harness:
         failed = about.enqueue(ANN)
-        about.options(unique=f"reply:{ANN}").enqueue(f"Re: {ANN}")
+        about.options(unique=f"reply:{ANN}", if_duplicate="allow_after_failure").enqueue(
+            f"Re: {ANN}"
+        )
         harness.advance(minutes=5)
         about.enqueue(ANN)
     assert everything_stored().count(ANN) >= 10

@@ -139,7 +139,7 @@ def test_limit_and_rate_are_set_both_or_none():
 
 
 def test_lifted_limit_and_rate_of_a_queue_return_to_those_of_the_settings(settings):
-    settings.BACKWAVE = {"LIMITS": {"mail": {"LIMIT": 20, "RATE": "9/second"}}}
+    settings.BACKWAVE = {"LIMITS": {"mail": {"LIMIT": 20, "RATE": "9/second", "STRICT": False}}}
     out = run("backwave_limit", "--queue=mail", 3, "--reason=x")
     assert out == (
         "Changed the limit of queue mail. Concurrency limit: 3. Set by an operator. "

@@ -203,7 +203,7 @@ def test_status_shows_limits_rates_and_windows(live_pump, clock, settings):
     window = f"{opens:%H}:00-{opens.hour + 1:02}:00 UTC"
     later = clock + timedelta(minutes=1)
     settings.BACKWAVE = {
-        "LIMITS": {"a": {"LIMIT": 9, "RATE": "1/minute"}, "b": 4},
+        "LIMITS": {"a": {"LIMIT": 9, "RATE": "1/minute", "STRICT": False}, "b": 4},
         "WINDOWS": {"b": window},
     }
     LimitFactory.create(key="queue:a", limit=7)

@@ -99,7 +99,7 @@ def test_job_under_a_used_up_rate_says_when_the_next_may_start():
 
 
 def test_limit_and_rate_of_a_queue_say_whether_settings_or_an_operator_set_them(settings):
-    settings.BACKWAVE = {"LIMITS": {"default": {"LIMIT": 9, "RATE": "1/minute"}}}
+    settings.BACKWAVE = {"LIMITS": {"default": {"LIMIT": 9, "RATE": "1/minute", "STRICT": False}}}
     LimitFactory.create(key="queue:default", limit=1)
     BucketFactory.create(key="queue:default", full_at=T0 + MINUTE)
     holder = LeaseFactory.create().job_id
@@ -120,7 +120,7 @@ def test_limit_and_rate_of_a_queue_say_whether_settings_or_an_operator_set_them(
 
 def test_view_of_a_queue_has_what_holds_and_who_set_it(settings):
     settings.BACKWAVE = {
-        "LIMITS": {"a": {"LIMIT": 9, "RATE": "2/minute"}, "b": 4},
+        "LIMITS": {"a": {"LIMIT": 9, "RATE": "2/minute", "STRICT": False}, "b": 4},
         "WINDOWS": {"b": "always"},
     }
     LimitFactory.create(key="queue:a", limit=0)
@@ -206,7 +206,7 @@ def test_known_limits_are_queues_patterns_and_keys_from_everywhere(settings):
 
 
 def test_next_instant_is_an_opening_or_a_start_only_where_a_job_waits_for_it(settings):
-    settings.BACKWAVE = {"LIMITS": {"slow": {"RATE": "1/minute"}}}
+    settings.BACKWAVE = {"LIMITS": {"slow": {"RATE": "1/minute", "STRICT": False}}}
     QueueFactory.create(name="mail", window=soon_closed())
     LimitFactory.create(key="a", limit=None, rate="1/second")
     BucketFactory.create(key="queue:slow", full_at=T0 + 2 * MINUTE)

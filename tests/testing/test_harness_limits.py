@@ -22,7 +22,9 @@ OPERATOR = Actor(name="ops", reason="vendor asks")
 def report() -> None: ...
 
 
-@backwave.job("testing.call", limit=backwave.Limit("testing-gateway", rate="10/second"))
+@backwave.job(
+    "testing.call", limit=backwave.Limit("testing-gateway", rate="10/second", strict=False)
+)
 def call() -> None: ...
 
 
@@ -32,7 +34,7 @@ def per_tenant(tenant: str, **_options: bool) -> str:
 
 @backwave.job(
     "testing.import",
-    limit=backwave.Limit("testing:*", 50, rate="100/minute", by=per_tenant),
+    limit=backwave.Limit("testing:*", 50, rate="100/minute", by=per_tenant, strict=False),
     retry=backwave.Retry(max_attempts=2, initial=timedelta(0), jitter=0.0),
 )
 def import_rows(tenant: str, fails: bool = False) -> None:  # noqa: FBT001, FBT002 - a body's arguments
@@ -109,7 +111,9 @@ def test_window_of_the_settings_holds_in_the_harness(db):
         assert starts() == [timedelta(days=4, hours=15).total_seconds()]
 
 
-@override_settings(BACKWAVE={"LIMITS": {"harness-reports": {"LIMIT": 9, "RATE": "2/hour"}}})
+@override_settings(
+    BACKWAVE={"LIMITS": {"harness-reports": {"LIMIT": 9, "RATE": "2/hour", "STRICT": False}}}
+)
 def test_limit_of_the_settings_holds_in_the_harness(db):
     with Harness(now=T0) as harness:
         handles = report.enqueue_many([()] * 4)

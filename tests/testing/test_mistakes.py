@@ -20,7 +20,7 @@ from backwave_django.models import Outcome
 from backwave_django.testing import Harness
 
 CONTEXT = backwave.context()
-TOKENS = backwave.Limit("mistakes", rate="20,000/hour")
+TOKENS = backwave.Limit("mistakes", rate="20,000/hour", strict=False)
 
 pytestmark = pytest.mark.django_db
 
@@ -152,8 +152,10 @@ def test_mock_of_the_mail_backend_is_called_as_without_a_harness(autospec):
 @pytest.mark.parametrize("atomic", [False, True])
 def test_keyed_children_on_commit_are_no_mistake(atomic):
     def body(ctx=CONTEXT):
-        bill.options(unique="first").on_commit(1)
-        transaction.on_commit(lambda: bill.options(unique="second").enqueue(1))
+        bill.options(unique="first", if_duplicate="allow_after_failure").on_commit(1)
+        transaction.on_commit(
+            lambda: bill.options(unique="second", if_duplicate="allow_after_failure").enqueue(1)
+        )
         if not atomic:
             ctx.snooze("rest", 1)
 
@@ -213,17 +215,6 @@ def test_output_after_a_wait(is_meant):
         assert handle.output is None
 
 
-@pytest.mark.parametrize("place", ["decorator", "options", "chain"])
-def test_key_that_has_succeeded(is_meant, place):
-    options = {"unique": "sync"} | ({"if_duplicate": "allow_after_failure"} if is_meant else {})
-    sync = declare(lambda _pk: None, **options) if place == "decorator" else bill.options(**options)
-    call = backwave.chain(sync.s(1), bill.s(3)) if place == "chain" else sync.s(1)
-    with failing_with("has succeeded with the same unique key", unless=is_meant) as harness:
-        call.enqueue()
-        harness.advance(days=3)
-        call.enqueue()
-
-
 def test_superseding_another_type(is_meant):
     with failing_with("has superseded a job of mistakes.bill", unless=is_meant):
         for _ in range(2):
@@ -231,12 +222,6 @@ def test_superseding_another_type(is_meant):
         if is_meant:
             older.cancel(actor="shop")
         declare(lambda: None, unique="order:1", if_duplicate="supersede").enqueue()
-
-
-def test_key_of_another_type(is_meant):
-    with failing_with("a job of mistakes.bill has its unique key", unless=is_meant):
-        bill.options(unique="one").enqueue(1)
-        declare(lambda: None, unique="one", if_duplicate="allow" if is_meant else None).enqueue()
 
 
 @pytest.mark.parametrize(
@@ -264,7 +249,9 @@ def test_effect_before_a_wait(is_meant, effect, message):
 
 def test_async_enqueue_before_a_wait_needs_a_unique_key(is_meant):
     async def body(ctx=CONTEXT):
-        await bill.options(unique="child" if is_meant else None).aenqueue(1)
+        await bill.options(
+            **({"unique": "child", "if_duplicate": "reject"} if is_meant else {})
+        ).aenqueue(1)
         await ctx.asnooze("rest", 1)
 
     with failing_with("without a unique key", unless=is_meant):

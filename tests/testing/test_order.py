@@ -38,7 +38,7 @@ def harness(db):
 
 
 def test_key_of_the_job_type_applies_unless_an_option_sets_one(harness):
-    with temporary_job_type(note, unique=by_key) as job:
+    with temporary_job_type(note, unique=by_key, if_duplicate="allow_after_failure") as job:
         handles = [job.enqueue("a"), job.enqueue(key="a"), *job.enqueue_many([("a",), (None,)] * 2)]
         assert [handle.created for handle in handles] == [True, False, False, True, False, True]
         assert job.options(unique="b").enqueue("a").created
@@ -135,7 +135,7 @@ def test_options_that_contradict_a_line_are_refused(harness):
 
 
 def test_schedules_and_observers_refuse_a_job_type_with_a_key():
-    with temporary_job_type(note, unique="k") as job:
+    with temporary_job_type(note, unique="k", if_duplicate="allow_after_failure") as job:
         with pytest.raises(InvalidOption, match="unique"):
             backwave.add_schedule("keyed", job=job.s("a"), every=60)
         with pytest.raises(InvalidDeclaration, match="remove unique="):

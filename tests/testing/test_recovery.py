@@ -24,7 +24,9 @@ charged: list[int] = []
 down: list[bool] = []
 
 
-@backwave.job("recovery.charge", unique=lambda order: f"charge:{order}")
+@backwave.job(
+    "recovery.charge", unique=lambda order: f"charge:{order}", if_duplicate="allow_after_failure"
+)
 def charge(order: int) -> None:
     if down:
         raise backwave.GiveUp("down")

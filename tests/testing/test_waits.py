@@ -259,13 +259,19 @@ def in_a_transaction():
         (lambda: ctx().gather("a", square.s(1)), InvalidOption, "must be calls"),
         (lambda: ctx().gather("a", [square]), InvalidOption, "must be calls"),
         (lambda: ctx().gather("a", [ordered.s()]), InvalidOption, "a step cannot"),
-        (lambda: ctx().gather("a", [square.options(unique="me").s(1)]), InvalidOption, "key"),
+        (
+            lambda: ctx().gather(
+                "a", [square.options(unique="me", if_duplicate="allow_after_failure").s(1)]
+            ),
+            InvalidOption,
+            "key",
+        ),
         (lambda: ctx().gather("a", repeat(square.s(1))), InvalidOption, "at most 10,000"),
     ],
 )
 def test_bad_input_is_named_and_enqueues_nothing(harness, body, error, text):
     with temporary_job_type(lambda: body()) as job:  # noqa: PLW0108
-        job.options(unique="me").enqueue()
+        job.options(unique="me", if_duplicate="allow_after_failure").enqueue()
         with pytest.raises(error, match=text):
             harness.run_until_idle()
     assert Job.objects.count() == 1

@@ -225,7 +225,7 @@ def permission_list() -> str:
 
 def check_list() -> str:
     """Return a list of the system checks with their messages."""
-    from backwave_django.checks.settings import _format_unserved_queues_warning  # noqa: PLC0415 - after setup
+    from backwave_django.checks.settings import _describe_unserved_queues  # noqa: PLC0415 - after setup
 
     messages = {}
     for path in (ROOT / "backwave_django").rglob("*.py"):
@@ -238,7 +238,7 @@ def check_list() -> str:
                     messages[check_id] = _string_literal(node.args[0])
     messages |= {f"backwave.{key}": meaning for key, meaning in CHECK_MEANINGS.items()}
     for check_id, user in (("backwave.W001", "…"), ("backwave.W044", "Celery")):
-        messages[check_id] = _format_unserved_queues_warning(["…"], [user]).replace("'…'", "…")
+        messages[check_id] = _describe_unserved_queues(["…"], [user]).replace("'…'", "…")
     return "\n".join(f"- `{key}`: {messages[key]}" for key in sorted(messages))
 
 

@@ -84,8 +84,8 @@ class ScheduleForm(ActionForm):
     catch_up = forms.ChoiceField(
         label=gettext_lazy("Missed runs"),
         choices=[
-            ("skip", gettext_lazy("skip them")),
             ("coalesce", gettext_lazy("make up for them with one job")),
+            ("skip", gettext_lazy("skip them")),
         ],
     )
     no_overlap = forms.BooleanField(

@@ -91,7 +91,7 @@ class NewJob(Struct, frozen=True, kw_only=True):
     - ``share``: the share in which the job takes its turn, or empty.
     - ``about``: what the job is about, for people.
     - ``debounce``: needs ``IfDuplicate.WAIT``.
-    - ``is_policy_implied``: the caller gave a unique key, but no ``if_duplicate``. Not stored.
+    - ``is_copy``: an operator repeats a stored job, and is told if its key is taken. Not stored.
     """
 
     id: UUID
@@ -119,7 +119,7 @@ class NewJob(Struct, frozen=True, kw_only=True):
     share: str = ""
     about: str | None = None
     debounce: Debounce | None = None
-    is_policy_implied: bool = False
+    is_copy: bool = False
 
     def __post_init__(self) -> None:
         if self.share and self.limit_key is None:

@@ -53,6 +53,12 @@ _RATE_PATTERN: Final = rf"""(?aix)
 _AMBIGUOUS_NUMBER_PATTERN: Final = r"[1-9]\d{0,2}\.\d{3}"
 #: A fraction is scaled to integers, which may raise the burst by at most this factor.
 _MAX_BURST_FACTOR: Final = 10
+#: No default would do: an average exceeds a vendor's limit, and a strict rate overspends a budget.
+STRICT_CHOICE_HINT: Final = (
+    "With True, the rate is never exceeded in any period, which suits a vendor's limit. With "
+    "False, it holds on average, and twice as many jobs can start after a quiet period. A budget "
+    "for ctx.spend needs False"
+)
 _RATE_FORMAT_HINT: Final = (
     'use a count and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
 )

@@ -60,8 +60,11 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
       ``Order(pk=order_id)``, or a string. You can then find the job by that row or string. The
       name of a parameter stands for its value as a string, which names no row.
     * ``unique`` deduplicates jobs by a unique key: a function of the arguments that returns a
-      string or ``None``, or one fixed string for all jobs. With ``if_duplicate="wait"``, jobs with
-      the same key run in order. With ``"supersede"``, a new job cancels the older ones.
+      string or ``None``, or one fixed string for all jobs.
+    * ``if_duplicate`` says what an enqueue does if its key is taken. ``unique`` needs it, unless
+      there is ``debounce``. ``"allow"`` drops the new job while the other is unfinished,
+      ``"allow_after_failure"`` also after a success, and ``"reject"`` after any end. With
+      ``"wait"``, the jobs run in order. With ``"supersede"``, a new job cancels the older ones.
     * ``debounce`` turns a burst of enqueues under one key into one job with the last arguments. The
       job is due this long after the last enqueue, and at most ``max_wait`` after the first.
     * ``secret`` names the parameters whose arguments are stored encrypted, with ``SECRET_KEYS``.

@@ -323,9 +323,8 @@ class JobType(Generic[P, R]):
         * ``queue`` and ``priority``: replace the job type's values. ``tags`` are added to its tags.
         * ``retry``, ``max_attempts`` and ``timeout``: override the job type and the worker group.
           ``max_attempts`` does not change the retry delays.
-        * ``unique``: a key that deduplicates jobs. By default, nothing is enqueued while a job with
-          this key is unfinished or has succeeded. ``if_duplicate`` changes that: with ``"wait"``,
-          jobs with the same key run in order, and with ``"supersede"``, only the newest runs.
+        * ``unique``: a key that deduplicates jobs. It needs ``if_duplicate``, unless the job type
+          has a key of its own, whose policy then applies. See ``backwave.job``.
         * ``about``: the row that the job is about, such as an order, or a string
         * ``after``: jobs that must finish first. With ``after_mode="on_any"`` they may also fail.
 
@@ -651,6 +650,22 @@ def _validate_declaration(declaration: Declaration, job_function: JobFunction) -
         if source is not None:
             job_function.parameters.check_key_source(option, source)
     unique_key = declaration.unique and declaration.unique.key
+    _check_fixed_unique_key(unique_key, job_function)
     possible_callbacks = (unique_key, declaration.tags, *(source for _, source in key_sources))
     for callback in filter(callable, possible_callbacks):
         job_function.parameters.check_callback_signature(callback)
+
+
+def _check_fixed_unique_key(key: object, job_function: JobFunction) -> None:
+    """Refuse a fixed key that was probably meant to stand for a value among the arguments."""
+    if not isinstance(key, str):
+        return
+    meant = api_suggestions.find_meant_parameters(key, job_function.parameters.names)
+    if meant or api_suggestions.has_placeholder(key):
+        names = meant or job_function.parameters.ordered[:1] or ["pk"]
+        function = api_suggestions.spell_key_function(names, prefix=f"{job_function.label}:")
+        raise InvalidDeclaration(
+            f"{job_function.label}: unique={key!r} would be the same key for all jobs. For a key "
+            f"per {' and '.join(names)}, pass unique={function}. For one shared key, pass "
+            f"unique=lambda: {key!r}."
+        )

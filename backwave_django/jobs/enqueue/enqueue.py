@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from backwave_django import api_suggestions, telemetry
 from backwave_django.conf import get_config
-from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
+from backwave_django.core.errors import InvalidOption, KeyOfOtherJobType, UsageError, WrongArguments
 from backwave_django.core.lifecycle.job import EnqueueResult, NewJob, to_stored_version
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.about import (
@@ -50,7 +50,9 @@ from backwave_django.jobs.tags import (
     validate_tags,
 )
 from backwave_django.jobs.validators import key_value_to_string
-from backwave_django.logs import warn_once
+from backwave_django.logs import SafeLogger, warn_once
+
+logger = SafeLogger("backwave.job")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -178,7 +180,8 @@ class BoundOptions(Generic[P, R]):
         A queue has no maximum length, so this never blocks or fails because a queue is full.
 
         Raises ``WrongArguments``, ``UnserializableValue``, ``PayloadTooLarge``, ``UnknownParent``
-        or ``StoreError``, in which case nothing has been written.
+        or ``StoreError``, and ``InvalidOption`` if a job of another type has the unique key. In
+        each case, nothing has been written.
         """
         (enqueued,) = _insert_jobs([self.new_job(args, kwargs)])
         return set_enqueued(JobHandle(enqueued.id), enqueued)
@@ -229,8 +232,13 @@ class BoundOptions(Generic[P, R]):
             # A parent that was also enqueued on commit may have turned out to be a duplicate. Its
             # handle then has another ID by now, and the old one would raise ``UnknownParent``.
             parents = self._options.parents()
-            (enqueued,) = _insert_jobs([replace(job, parents=parents)])
-            set_enqueued(handle, enqueued)
+            try:
+                (enqueued,) = _insert_jobs([replace(job, parents=parents)])
+            except KeyOfOtherJobType:
+                # The commit has happened, and an exception would skip the remaining callbacks.
+                logger.exception("%s could not be enqueued after the commit", job.wire_name)
+            else:
+                set_enqueued(handle, enqueued)
 
         # Tell the running job's context now. ``_insert_jobs`` does that too, but in a ``TestCase``,
         # commit callbacks run only after the attempt has ended.
@@ -317,7 +325,6 @@ class BoundOptions(Generic[P, R]):
             own_timeout_seconds=options.timeout.total_seconds() if options.timeout else None,
             unique_key=options.unique or _compute_unique_key(job_type, args, kwargs),
             if_duplicate=options.resolve_if_duplicate(rule),
-            is_policy_implied=options.is_policy_implied(rule),
             debounce=None if rule is None else rule.debounce,
             parents=options.parents() if options.after else (),
         )

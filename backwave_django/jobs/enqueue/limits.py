@@ -19,7 +19,7 @@ from backwave_django.core.limits.keys import (
     join_keys,
     parse_queue_key,
 )
-from backwave_django.core.limits.rates import Rate, is_strict
+from backwave_django.core.limits.rates import STRICT_CHOICE_HINT, Rate, is_strict
 from backwave_django.jobs.runtime.parameters import JobParameters
 from backwave_django.jobs.validators import check_key, key_value_to_string
 
@@ -33,9 +33,9 @@ class Limit:
 
     ``number`` is how many may run at the same time. ``rate`` is how many may start per period,
     including retries, such as ``"10/second"`` or ``"100/5 minutes"``. Pass a number, a rate or
-    both. After a quiet period, a rate allows up to twice as many starts in the next one. With
-    ``strict=True``, it is never exceeded in any period. To count tokens or other units against a
-    rate, call ``ctx.spend``.
+    both. A rate needs ``strict``. With ``True``, it is never exceeded in any period. With
+    ``False``, it holds on average, and allows up to twice as many starts after a quiet period. To
+    count tokens or other units against a rate, pass ``False``, and call ``ctx.spend``.
 
     A key that ends with ``*`` creates a per-tenant, per-customer or per-host limit:
     ``Limit("tenant:*", 2, by="tenant_id")``. ``by`` is the name of one of the job's parameters, or
@@ -50,10 +50,10 @@ class Limit:
     A waiting job uses none of its limits. Jobs in different queues can share a key, and each start
     also counts against its queue's rate.
 
-    Under a backlog, a normal rate spaces its starts evenly. A strict rate reaches about 95% of its
-    number, may start all those jobs at once, and holds even through crashes.
+    Under a backlog, an average rate spaces its starts evenly. A strict rate reaches about 95% of
+    its number, may start all those jobs at once, and holds even through crashes.
 
-    >>> @backwave.job("ping", limit=backwave.Limit("api", rate="2/minute"))
+    >>> @backwave.job("ping", limit=backwave.Limit("api", rate="2/minute", strict=False))
     ... def ping(): ...
     >>> handles = ping.enqueue_many([()] * 5)
     >>> harness.run_until_idle()
@@ -66,7 +66,7 @@ class Limit:
     by: str | Callable[..., str | int | UUID | None] | None = field(
         default=_NOT_GIVEN, kw_only=True
     )
-    strict: bool = field(default=False, kw_only=True)
+    strict: bool | None = field(default=None, kw_only=True)
     # The number and the parsed rate. Elsewhere this is a ``limit``, but the name here is public.
     cap: LimitSpec = field(init=False, repr=False, compare=False)
     #: Whether the declaration says, with ``by=None``, that all jobs share the key.
@@ -89,13 +89,19 @@ class Limit:
         ):
             hint = f"must be an integer from 1 to {MAX_CONCURRENCY_LIMIT:,}"
             raise InvalidOption("limit", self.number, hint)
-        if type(self.strict) is not bool:
+        rate = self._parse_rate()
+        object.__setattr__(self, "strict", is_strict(rate))
+        object.__setattr__(self, "cap", LimitSpec(self.number, rate))
+
+    def _parse_rate(self) -> Rate | None:
+        if self.strict is not None and type(self.strict) is not bool:
             raise InvalidOption("strict", self.strict, "must be True or False")
         if self.strict and self.rate is None:
             raise InvalidOption("strict", self.strict, "applies only to a rate: pass rate= too")
-        rate = None if self.rate is None else Rate.parse(self.rate, strict=self.strict)
-        object.__setattr__(self, "strict", is_strict(rate))
-        object.__setattr__(self, "cap", LimitSpec(self.number, rate))
+        rate = None if self.rate is None else Rate.parse(self.rate, strict=bool(self.strict))
+        if rate is not None and self.strict is None and not rate.strict:
+            raise InvalidOption("strict", None, f"is required with a rate. {STRICT_CHOICE_HINT}")
+        return rate
 
     @property
     def numbers(self) -> str:

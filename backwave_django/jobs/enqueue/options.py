@@ -68,8 +68,6 @@ class UniquenessOptions(Struct, frozen=True):
     key: str | Callable[..., str | None]
     if_duplicate: IfDuplicate
     debounce: Debounce | None = None
-    #: Whether ``if_duplicate`` is the default only because the declaration names no policy.
-    is_policy_implied: bool = False
 
 
 class Options(Struct, frozen=True, kw_only=True):
@@ -117,7 +115,7 @@ class Options(Struct, frozen=True, kw_only=True):
         merged = replace(self, **changes)
         if "tags" in changes:
             merged = replace(merged, tags={**self.tags, **merged.tags})
-        _reject_ineffective_options(merged, values, rule)
+        _check_combination(merged, values, rule)
         if merged.after and (policy := merged.resolve_if_duplicate(rule)) in LINE_POLICIES:
             hint = (
                 f"cannot be combined with debounce or if_duplicate='{policy}': "
@@ -129,14 +127,10 @@ class Options(Struct, frozen=True, kw_only=True):
     def resolve_if_duplicate(self, rule: UniquenessOptions | None) -> IfDuplicate:
         """Return the ``if_duplicate`` policy that applies.
 
-        A policy in these options overrides the job type's.
+        A policy in these options overrides the job type's. A job without a key ignores its policy.
         """
         default = IfDuplicate.ALLOW_AFTER_FAILURE if rule is None else rule.if_duplicate
         return self.if_duplicate or default
-
-    def is_policy_implied(self, rule: UniquenessOptions | None) -> bool:
-        """Return whether a unique key has the default policy only because none was stated."""
-        return not self.if_duplicate and (rule.is_policy_implied if rule else bool(self.unique))
 
     def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
         """Return the ID of each parent with ``after_mode``, which says whether it must succeed.
@@ -189,6 +183,13 @@ NO_OPTIONS: Final = Options()
 _ENUM_KEY_WARNING: Final = (
     "the unique key %r is not the value of its enum member, so look for its jobs with "
     "find_jobs(unique_key=%s); pass str() of the member if you want this"
+)
+# No default would do: a receipt must not be sent again, but an index must be updated again.
+_POLICY_REQUIRED_HINT: Final = (
+    'is required with unique=. Pass "allow_after_failure" for work that should succeed once, such '
+    'as a receipt; "allow" for work that may be repeated once it has finished, such as a reindex; '
+    '"reject" for work that must not be repeated even after a failure, such as a payout; or '
+    '"wait" to run all jobs with the key in order'
 )
 _DEBOUNCE_CONFLICT_HINT: Final = "cannot be combined with debounce: remove one of them"
 _CHECK_PRIORITY_RANGE: Final = integer_validator(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
@@ -248,9 +249,7 @@ def build_unique_rule(
         raise InvalidOption("unique", unique, hint)
     key = unique if callable(unique) else validate_unique_key(unique)
     if debounce is None:
-        on_duplicate = IfDuplicate.ALLOW_AFTER_FAILURE if if_duplicate is None else if_duplicate
-        policy = check_enum_member(IfDuplicate, on_duplicate, "if_duplicate")
-        return UniquenessOptions(key, policy, is_policy_implied=if_duplicate is None)
+        return UniquenessOptions(key, _require_policy(if_duplicate))
     if if_duplicate is not None:
         raise InvalidOption("if_duplicate", if_duplicate, _DEBOUNCE_CONFLICT_HINT)
     quiet_period = as_duration(debounce, option="debounce", minimum=MIN_POSITIVE_DURATION)
@@ -258,6 +257,12 @@ def build_unique_rule(
         None if max_wait is None else as_duration(max_wait, option="max_wait", minimum=quiet_period)
     )
     return UniquenessOptions(key, IfDuplicate.WAIT, Debounce(quiet_period, max_delay))
+
+
+def _require_policy(if_duplicate: object) -> IfDuplicate:
+    if if_duplicate is None:
+        raise InvalidOption("if_duplicate", None, _POLICY_REQUIRED_HINT)
+    return check_enum_member(IfDuplicate, if_duplicate, "if_duplicate")
 
 
 def _as_names(value: object) -> list[str]:
@@ -301,7 +306,7 @@ _FIELD_AND_CHECK_BY_OPTION: Final[dict[str, tuple[str, Callable[[Any], Any]]]] =
 }
 
 
-def _reject_ineffective_options(
+def _check_combination(
     options: Options, values: Mapping[str, object], rule: UniquenessOptions | None
 ) -> None:
     if rule is not None and rule.debounce is not None:
@@ -309,5 +314,7 @@ def _reject_ineffective_options(
             raise InvalidOption(name, values[name], _DEBOUNCE_CONFLICT_HINT)
     if "if_duplicate" in values and options.unique is None and rule is None:
         raise InvalidOption("if_duplicate", values["if_duplicate"], "needs unique=: pass both")
+    if options.unique is not None and rule is None:
+        _require_policy(options.if_duplicate)
     if "after_mode" in values and not options.after and "after" not in values:
         raise InvalidOption("after_mode", values["after_mode"], "needs after=: pass both")

@@ -116,7 +116,7 @@ def _get_retry_of_queue(queue: str) -> Retry:
 def job_of(task: Task[P, R]) -> JobType[P, R]:
     """Return the ``JobType`` of a Django task, which has Backwave's options and methods.
 
-    For example: ``job_of(charge).options(unique="charge:42").enqueue(42)``. Raises
+    For example: ``job_of(charge).options(deadline="1 hour").enqueue(42)``. Raises
     ``InvalidOption`` for a task that ``using()`` has changed. Pass such options to ``options()``
     instead.
 

@@ -6,6 +6,7 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from backwave_django.core.errors import InvalidOption, UsageError, ValueDoesNotFit
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.documents import read_json
@@ -96,6 +97,8 @@ class Command(DatabaseCommand):
         overrides = {name: options[name] for name in option_names if options[name] is not None}
         try:
             job_type = registry.get(registry.stored_name(strip_invisible(options["wire_name"])))
+            if "unique" in overrides and job_type.unique is None:
+                overrides["if_duplicate"] = IfDuplicate.ALLOW_AFTER_FAILURE
             arguments, notes = convert_json_arguments(
                 job_type, options["arguments"], plain=find_plain_parameters(job_type)
             )

@@ -18,7 +18,7 @@ from django.db import ProgrammingError
 
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.store.enqueue.unique_keys import Holder, warn_of_surprising_duplicate
+from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import build_keyed_job_row, non_null_columns
 from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL, parameter_sql
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
@@ -148,7 +148,7 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
     if created_at is None and job_id == job.id:
         return None  # This very job was stored before, so it is not another's duplicate.
     if created_at is None and not job.debounce:
-        warn_of_surprising_duplicate(job, Holder(job_id, state, wire_name))
+        check_holders_job_type(job, wire_name)
     return EnqueueResult(job_id, created_at is not None, state, created_at)
 
 

@@ -28,22 +28,13 @@ from msgspec import Struct, field
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.logs import current_job_context, warn_of_mistake, warn_once
+from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import insert_with_keys_and_parents
 from backwave_django.store.line_gaps import SELECT_LINE_POSITIONS
 from backwave_django.store.report.dependents import cancel_locked_jobs, record_cancelled_outcomes
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow
 from backwave_django.store.sql.steps import chunked_statement
-
-_OTHER_TYPE_WARNING: Final = (
-    "%s was not enqueued, because a job of %s has its unique key; all job types share their "
-    "keys, so begin each key with the name of its job type, or state if_duplicate if you want this"
-)
-_SUCCEEDED_WARNING: Final = (
-    "%s was not enqueued, because job %s has succeeded with the same unique key: pass "
-    'if_duplicate="allow" to run it again, or if_duplicate="allow_after_failure" if you want this'
-)
 
 
 class _UnfinishedHolderRow(NamedTuple):
@@ -224,8 +215,8 @@ def _deduplicate_and_insert(
     # too.
     holders = {job: late.get(holder.id, holder) for job, holder in plan.duplicates.items()} | late
     for job in jobs:
-        if job.id in holders:
-            warn_of_surprising_duplicate(job, holders[job.id])
+        if job.id in late:
+            check_holders_job_type(job, late[job.id].wire_name)
     return UniqueKeyResolution(
         holders={job: holder.id for job, holder in holders.items()},
         replaced=replaced,
@@ -242,13 +233,19 @@ def _plan_batch(
     stopping: Mapping[str, UUID],
     awaited: Collection[UUID],
 ) -> _Plan:
-    """Decide about each job in turn. No job that one of the batch has ``awaited`` is replaced."""
+    """Decide about each job in turn. No job that one of the batch has ``awaited`` is replaced.
+
+    Raises ``KeyOfOtherJobType``, also for a stopping holder, whose success could still make the new
+    job a duplicate.
+    """
     plan = _Plan([], {}, {}, set())
     protected = set(awaited)
     for job in jobs:
         key = str(job.unique_key)
         policy = job.if_duplicate
         holder = plan.winners.get(key) or live.get(key)
+        if met := holder or ended.get((key, policy)):
+            check_holders_job_type(job, met.wire_name)
         # If the key is free, or a stopping job gives it up, only an ended job can still block it.
         if holder is None or (holder.id == stopping.get(key) and policy is not IfDuplicate.REJECT):
             holder = ended.get((key, policy))
@@ -263,20 +260,6 @@ def _plan_batch(
             if job.id in protected:
                 protected.add(holder.id)
     return plan
-
-
-def warn_of_surprising_duplicate(job: NewJob, holder: Holder) -> None:
-    """Warn if the caller is unlikely to expect that ``holder`` makes ``job`` a duplicate."""
-    if job.wire_name != holder.wire_name:
-        warn = warn_of_mistake if job.is_policy_implied else warn_once
-        warn(_OTHER_TYPE_WARNING, job.wire_name, holder.wire_name)
-    elif job.is_policy_implied and holder.state is JobState.SUCCEEDED:
-        # A retry or a replay finds the job that it has enqueued itself, which is the key's purpose.
-        ctx = current_job_context.get()
-        # A token above 1 means that the running job has run before. IDs grow with time, so a
-        # greater ID means that the holder was enqueued after the running job.
-        if not (ctx and ctx.lease_token > 1 and holder.id > ctx.job_id):
-            warn_of_mistake(_SUCCEEDED_WARNING, job.wire_name, holder.id)
 
 
 def _read_holders_and_lock_replaceable(

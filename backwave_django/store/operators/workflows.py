@@ -382,6 +382,7 @@ def build_job_copies(
             parents=tuple((ids.get(e.parent, e.parent), e.mode) for e in edges.get(job_id, ())),
             inherited=frozenset(inherited.get(job_id, ())),
             workflow=workflow,
+            is_copy=True,
         )
         for job_id, copy_id in ids.items()
     ]

@@ -45,7 +45,7 @@ BLOCKED = backwave.job("bench.blocked", queue="bench", limit=backwave.Limit("ben
 )
 #: Limits that never bind. Ten customers make ten lanes.
 _VENDOR = backwave.Limit("bench.vendor", 10_000)
-_QUOTA = backwave.Limit("bench.quota", rate="1000000/second")
+_QUOTA = backwave.Limit("bench.quota", rate="1000000/second", strict=False)
 _CUSTOMER = backwave.Limit("bench.customer:*", 10_000, by=lambda number: number % 10)
 ONE_LIMIT = backwave.job("bench.one_limit", queue="bench", limit=_CUSTOMER)(bodies.orm)
 THREE_LIMITS = backwave.job(
@@ -127,7 +127,7 @@ def debounced(key: str) -> None:
 
 
 KEYED_CALLS: dict[str, Callable[[str], object]] = {
-    "unique": lambda key: NOOP.options(unique=key).enqueue(0),
+    "unique": lambda key: NOOP.options(unique=key, if_duplicate="allow_after_failure").enqueue(0),
     "debounce": debounced.enqueue,
     "supersede": lambda key: NOOP.options(unique=key, if_duplicate="supersede").enqueue(0),
     "line": lambda key: NOOP.options(unique=key, if_duplicate="wait").enqueue(0),

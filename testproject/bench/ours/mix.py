@@ -22,6 +22,7 @@ UNIQUE = backwave.job(
     queue="bench",
     # The keys are scattered, as those with an email address or a customer's ID are.
     unique=lambda number: f"invoice:{number * 7_919 % CUSTOMERS}:{number}",
+    if_duplicate="allow_after_failure",
 )(bodies.noop)
 
 

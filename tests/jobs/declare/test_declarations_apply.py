@@ -43,7 +43,9 @@ def test_job_types_of_a_factory_must_agree_on_a_limit():
 
 def test_schedule_refuses_a_unique_key():
     with pytest.raises(backwave.InvalidOption, match="no_overlap=True"):
-        backwave.schedule(every=60)(make("sync.eu", unique="sync"))
+        backwave.schedule(every=60)(
+            make("sync.eu", unique="sync", if_duplicate="allow_after_failure")
+        )
 
 
 def test_mistyped_option_names_the_right_one():
@@ -51,14 +53,6 @@ def test_mistyped_option_names_the_right_one():
         make("sync.eu", timout=3)
     with pytest.raises(TypeError, match=r"pass retry=backwave.Retry\(max_attempts"):
         make("sync.eu", max_attempts=3)
-
-
-@pytest.mark.django_db
-def test_key_of_another_job_type_is_logged_once(caplog):
-    charge, ship = make("keys.charge", unique="order:1"), make("keys.ship", unique="order:1")
-    assert [job.enqueue().created for job in (charge, charge, ship, ship)] == [True] + [False] * 3
-    (line,) = caplog.messages
-    assert line.startswith("keys.ship was not enqueued, because a job of keys.charge has its")
 
 
 @pytest.mark.django_db

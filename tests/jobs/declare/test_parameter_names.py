@@ -48,11 +48,14 @@ def follow(spelling):
     return eval(f"declare('guess.fixed', {spelling})", globals() | {"Limit": backwave.Limit})  # noqa: S307 - our own hint
 
 
-@pytest.mark.parametrize("guess", GUESSES)
-def test_unique_keeps_its_meaning_and_the_check_spells_the_function(db, guess):
-    assert stored(declare(unique=guess), "unique_key") == {guess}
-    (hint,) = hints()
-    assert len(stored(follow(re.search(r"pass (.*)\.$", hint)[1]), "unique_key")) == 3
+@pytest.mark.parametrize("guess", [*GUESSES, "sync:{}", "sync:%s"])
+def test_unique_is_refused_with_the_spellings_of_both_meanings(db, guess):
+    with pytest.raises(backwave.InvalidDeclaration) as caught:
+        declare(unique=guess, if_duplicate="allow")
+    separate, shared = re.findall(r"pass (unique=.*?)\.(?: For|$)", str(caught.value))
+    assert len(stored(follow(f"{separate}, if_duplicate='allow'"), "unique_key")) == 3
+    Job.objects.all().delete()
+    assert stored(follow(f"{shared}, if_duplicate='allow'"), "unique_key") == {guess}
 
 
 @pytest.mark.parametrize("guess", GUESSES)
@@ -69,7 +72,6 @@ def test_limit_keeps_its_meaning_and_the_check_spells_the_pattern(db, guess):
         ({"tags": {"customer": "customer_id"}}, "options(tags={'customer': customer_id})"),
         ({"tags": {"customer": "{customer_id}"}}, "options(tags={'customer': customer_id})"),
         ({"queue": "region"}, "options(queue=region)"),
-        ({"unique": "sync:%s"}, "Pass a function"),
         ({"limit": backwave.Limit("customer:{}", 1)}, "pass by="),
     ],
 )
@@ -80,8 +82,18 @@ def test_check_names_other_literal_guesses(options, advice):
 
 
 def test_fixed_strings_get_no_warning(caplog):
-    job = declare(unique="sync:region", limit=backwave.Limit("crm", 1), tags={"region": "eu"})
-    job.options(unique='{"region": 1}', about="customer:7", tags={"customer_id": 7})
+    job = declare(
+        unique="sync:region",
+        if_duplicate="allow_after_failure",
+        limit=backwave.Limit("crm", 1),
+        tags={"region": "eu"},
+    )
+    job.options(
+        unique='{"region": 1}',
+        if_duplicate="allow_after_failure",
+        about="customer:7",
+        tags={"customer_id": 7},
+    )
     assert (hints(), caplog.messages) == ([], [])
 
 
@@ -119,7 +131,9 @@ def test_other_refused_guesses_get_their_spelling(options, spelling):
 def test_guess_in_the_options_of_an_enqueue_is_logged_once(caplog, guess):
     job = declare()
     for _ in range(2):
-        job.options(unique=guess, about=guess, tags={"customer": guess})
+        job.options(
+            unique=guess, if_duplicate="allow_after_failure", about=guess, tags={"customer": guess}
+        )
     assert [line.rpartition(" as in ")[2] for line in caplog.messages] == [
         'unique=f"guess.sync:{customer_id}"',
         "about=str(customer_id)",
@@ -151,7 +165,7 @@ def test_spelling_of_a_limit_keeps_its_prefix():
 
 @pytest.mark.parametrize("key", ["sync:{customer.pk}", "sync:{pk}"])
 def test_unique_key_that_lacks_its_f_prefix_is_logged(caplog, key):
-    declare().options(unique=key)
+    declare().options(unique=key, if_duplicate="allow_after_failure")
     (message,) = caplog.messages
     assert "f-string" in message
 

@@ -59,7 +59,7 @@ def claimed():
 
 
 def test_enqueue_returns_the_unfinished_holder_of_a_unique_key():
-    keyed = send.options(unique="related:42")
+    keyed = send.options(unique="related:42", if_duplicate="allow_after_failure")
     first, second = keyed.enqueue(1), keyed.enqueue(2)
     assert (first.created, second.created) == (True, False)
     assert first == second
@@ -69,12 +69,12 @@ def test_enqueue_returns_the_unfinished_holder_of_a_unique_key():
 def test_a_key_is_free_again_after_a_rollback():
     def fail():
         with transaction.atomic():
-            send.options(unique="related:42").enqueue(1)
+            send.options(unique="related:42", if_duplicate="allow_after_failure").enqueue(1)
             raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         fail()
-    assert send.options(unique="related:42").enqueue(2).created
+    assert send.options(unique="related:42", if_duplicate="allow_after_failure").enqueue(2).created
 
 
 @pytest.mark.parametrize(
@@ -97,16 +97,16 @@ def test_a_job_that_ended_under_the_key_counts_by_policy(policy, ending, created
 
 
 def test_replacing_cancels_a_holder_that_never_began():
-    first = send.options(unique="related:42").enqueue(1)
+    first = send.options(unique="related:42", if_duplicate="allow_after_failure").enqueue(1)
     second = send.options(unique="related:42", if_duplicate="replace").enqueue(2)
     assert second.created
     assert (first.refresh().state, first.cause) == (JobState.CANCELLED, Cause.SUPERSEDED)
 
 
 def test_a_key_met_at_the_commit_turns_the_handle_to_its_holder(transactional_db):
-    holder = send.options(unique="related:42").enqueue(1)
+    holder = send.options(unique="related:42", if_duplicate="allow_after_failure").enqueue(1)
     with transaction.atomic():
-        handle = send.options(unique="related:42").on_commit(2)
+        handle = send.options(unique="related:42", if_duplicate="allow_after_failure").on_commit(2)
         assert handle != holder
     assert handle == holder
     assert not handle.created
@@ -201,9 +201,9 @@ def test_enqueues_under_new_keys_do_not_wait():
 def test_a_job_after_a_duplicate_that_is_enqueued_on_commit_waits_for_the_holder(
     django_capture_on_commit_callbacks,
 ):
-    holder = send.options(unique="send:1").enqueue(1)
+    holder = send.options(unique="send:1", if_duplicate="allow_after_failure").enqueue(1)
     with django_capture_on_commit_callbacks(execute=True):
-        duplicate = send.options(unique="send:1").on_commit(1)
+        duplicate = send.options(unique="send:1", if_duplicate="allow_after_failure").on_commit(1)
         later = send.options(after=duplicate)
         first = later.on_commit(2)
     assert duplicate.id == holder.id

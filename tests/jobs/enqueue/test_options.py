@@ -159,18 +159,22 @@ def test_plain_queue_names_are_taken(value):
 
 @pytest.mark.parametrize("value", ["", "a" * 256, "a\0b", "\ud800", 42])
 def test_a_unique_key_is_a_text_that_can_be_stored(value):
-    assert refusal(unique=value).startswith("unique=")
+    assert refusal(unique=value, if_duplicate="allow_after_failure").startswith("unique=")
 
 
 def test_duplicate_policies_go_by_name():
     assert options(unique="k", if_duplicate="replace").if_duplicate is IfDuplicate.REPLACE
-    assert options(unique="k").resolve_if_duplicate(None) is IfDuplicate.ALLOW_AFTER_FAILURE
     assert "'replace'" in refusal(unique="k", if_duplicate="replaced")
 
 
 def test_a_policy_without_a_key_would_do_nothing_and_is_refused():
     assert "needs unique=" in refusal(if_duplicate="reject")
-    assert options(unique="k").merged_with({"if_duplicate": "reject"}).unique == "k"
+    assert (
+        options(unique="k", if_duplicate="allow_after_failure")
+        .merged_with({"if_duplicate": "reject"})
+        .unique
+        == "k"
+    )
 
 
 def test_parents_are_handles_or_ids():

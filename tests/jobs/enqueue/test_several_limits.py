@@ -26,7 +26,7 @@ from tests.system.docs.conftest import project  # noqa: F401 - It forgets the jo
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("project")]
 
 VENDOR = Limit("several.vendor", 3)
-SHOP = Limit("several.shop:*", rate="100/second", by=lambda shop: shop)
+SHOP = Limit("several.shop:*", rate="100/second", by=lambda shop: shop, strict=False)
 
 
 @pytest.fixture
@@ -107,8 +107,8 @@ def test_stored_job_whose_new_keys_are_too_long_counts_under_the_patterns(harnes
 
 
 def test_stored_jobs_use_no_rate_to_get_a_new_limit(settings):
-    settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "3/hour"}}}
-    limits = [SHOP, Limit("several.quota", rate="3/hour")]
+    settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "3/hour", "STRICT": False}}}
+    limits = [SHOP, Limit("several.quota", rate="3/hour", strict=False)]
     with Harness() as harness:
         declare(limits).enqueue_many([(shop,) for shop in range(5)])
         declare([*limits, VENDOR])
@@ -119,7 +119,10 @@ def test_stored_jobs_use_no_rate_to_get_a_new_limit(settings):
 
 
 def test_saved_schedule_follows_the_limits_of_a_deploy(harness):
-    hourly, daily = Limit("several.hourly", rate="1/hour"), Limit("several.daily", rate="1/day")
+    hourly, daily = (
+        Limit("several.hourly", rate="1/hour", strict=False),
+        Limit("several.daily", rate="1/day", strict=False),
+    )
     backwave.save_schedule("bill", every="1 hour", job=declare([hourly, daily]).s(7))
     declare([hourly, SHOP])
     backwave.job("several.other", limit=daily)(lambda: None)
@@ -144,7 +147,7 @@ def test_saved_schedule_follows_the_queue_and_priority_of_a_deploy(harness, own,
 
 
 def shop_by(by):
-    return Limit(SHOP.key, rate="100/second", by=by)
+    return Limit(SHOP.key, rate="100/second", by=by, strict=False)
 
 
 @pytest.mark.parametrize(
@@ -172,7 +175,10 @@ def test_each_run_of_a_saved_schedule_gets_current_keys(harness, before, after, 
     ("after", "warning"),
     [
         ({"share": lambda shop: shop / 0}, "computing them raised ZeroDivisionError"),
-        ({"share": "shop", "unique": lambda shop: f"s{shop}"}, "ignore its unique="),
+        (
+            {"share": "shop", "unique": lambda shop: f"s{shop}", "if_duplicate": "allow"},
+            "ignore its unique=",
+        ),
     ],
 )
 def test_saved_schedule_that_cannot_follow_its_type_runs_and_warns(harness, caplog, after, warning):

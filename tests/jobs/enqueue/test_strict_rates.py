@@ -4,6 +4,7 @@ from io import StringIO
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.core.management.base import SystemCheckError
 from django.urls import reverse
 from django.utils import timezone
 
@@ -32,6 +33,7 @@ def rate_of(key):
 @pytest.mark.parametrize(
     ("options", "hint"),
     [
+        ({"rate": "5/second"}, "is required with a rate. With True.*ctx.spend needs False"),
         ({"number": 5, "strict": True}, "applies only to a rate"),
         ({"rate": "1/s", "strict": "no"}, "must be True or False"),
         ({"rate": "2.5/s", "strict": True}, "counts whole starts"),
@@ -42,10 +44,16 @@ def test_bad_strict_limit_is_refused(options, hint):
         Limit("vendor", **options)
 
 
+def test_rate_of_a_queue_must_say_whether_it_is_strict(settings):
+    settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "5/second"}}}
+    with pytest.raises(SystemCheckError, match=r'"STRICT"\].*\s+HINT: Add it.*With True'):
+        call_command("check")
+
+
 def test_job_types_must_agree_on_strictness():
     declare(Limit("vendor", rate="9/day", strict=True), "strict.other")
     with pytest.raises(backwave.InvalidDeclaration, match=r"with 9/day strict by .* 9/day by"):
-        declare(Limit("vendor", rate="9/day"))
+        declare(Limit("vendor", rate="9/day", strict=False))
 
 
 def test_operators_rate_stays_strict_until_they_say_otherwise():
@@ -80,7 +88,7 @@ def test_bad_strict_change_is_refused(arguments, hint):
         ("--key=shop:*", "shop:7", "the code declares a strict rate for shop:"),
         ("--key=shop:7", "shop:7", "the code declares a strict rate for shop:"),
         ("--key=zone:7", "zone:7", r"the pattern zone:\* makes this rate strict"),
-        ("--queue=default", "queue:default", 'remove "STRICT" there'),
+        ("--queue=default", "queue:default", 'set "STRICT": False there'),
     ],
 )
 def test_rate_that_overrides_a_strict_one_is_strict(settings, target, key, hint):

@@ -31,7 +31,11 @@ def with_connection(function):
 
 
 def test_each_receipt_has_its_own_key():
-    job = backwave.job("names.receipt", unique=lambda order_id: f"receipt:{order_id}")(receipt)
+    job = backwave.job(
+        "names.receipt",
+        unique=lambda order_id: f"receipt:{order_id}",
+        if_duplicate="allow_after_failure",
+    )(receipt)
     assert [job.enqueue(customer_id=7, order_id=n).created for n in (1, 2, 3)] == [True] * 3
 
 
@@ -102,7 +106,7 @@ def test_other_names_go_by_position(function, expected):
 )
 def test_contradiction_is_refused_at_the_declaration(function, message):
     with pytest.raises(backwave.InvalidDeclaration, match=message):
-        backwave.job("names.receipt", unique=function)(receipt)
+        backwave.job("names.receipt", unique=function, if_duplicate="allow_after_failure")(receipt)
 
 
 def test_decorator_sees_the_positions():
@@ -145,7 +149,9 @@ def test_option_of_a_shifted_call_needs_names(settings):
     def charge(connection, order_id, card):
         return [connection, order_id, card]
 
-    keyed = backwave.job("names.keyed", unique=lambda order_id: f"o{order_id}")
+    keyed = backwave.job(
+        "names.keyed", unique=lambda order_id: f"o{order_id}", if_duplicate="allow_after_failure"
+    )
     hidden = backwave.job("names.hidden", secret="card")
     for declare, error in ((keyed, backwave.InvalidDeclaration), (hidden, backwave.WrongArguments)):
         job = declare(with_connection(charge))
@@ -185,7 +191,11 @@ def test_shifted_call_that_happens_to_fit_needs_names_too(settings):
         (with_tenant(lambda order_id, a=0, b=0, express=False: order_id), ("eu", 7)),
     ]
     for number, (function, first) in enumerate(shifted):
-        keyed = backwave.job(f"names.keyed{number}", unique=lambda order_id: f"o{order_id}")
+        keyed = backwave.job(
+            f"names.keyed{number}",
+            unique=lambda order_id: f"o{order_id}",
+            if_duplicate="allow_after_failure",
+        )
         hidden = backwave.job(f"names.hidden{number}", secret="order_id")
         for job in (keyed(function), hidden(function)):
             with pytest.raises(backwave.BackwaveError, match="by name"):
@@ -222,7 +232,9 @@ def test_wrapper_that_keeps_the_positions_needs_no_names():
 
         return wrapper
 
-    job = backwave.job("names.kept", unique=lambda order_id: f"o{order_id}")
+    job = backwave.job(
+        "names.kept", unique=lambda order_id: f"o{order_id}", if_duplicate="allow_after_failure"
+    )
     job(named(unpacking(receipt))).enqueue(7, 1)
     assert Job.objects.get().unique_key == "o1"
 
@@ -281,5 +293,7 @@ def adding_without_wraps(function):
     ],
 )
 def test_names_that_the_signature_lacks_get_their_arguments(body, key, args, expected):
-    backwave.job("names.unseen", unique=key)(body).enqueue(*args)
+    backwave.job("names.unseen", unique=key, if_duplicate="allow_after_failure")(body).enqueue(
+        *args
+    )
     assert Job.objects.get().unique_key == expected

@@ -70,7 +70,10 @@ def test_job_options_go_below_the_decorator_of_tasks():
 
 def test_a_task_runs_with_the_options_of_a_single_job(harness):
     job = backwave.job_of(declared.charge)
-    first, second = (job.options(unique="charge:42").enqueue(42) for _ in range(2))
+    first, second = (
+        job.options(unique="charge:42", if_duplicate="allow_after_failure").enqueue(42)
+        for _ in range(2)
+    )
     assert (first == second, second.created) == (True, False)
     harness.run_until_idle()
     assert first.refresh().output == [42, 1, {"team": "billing"}]

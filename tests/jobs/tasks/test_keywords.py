@@ -46,7 +46,9 @@ def test_max_attempts_and_timeout_apply_to_each_copy_of_the_task(db, task, funct
 
 def test_keywords_add_to_job_options(db, task, function):
     function = backwave.job_options("keywords.sync", timeout=5)(function)
-    declared = task(unique=lambda customer_id: f"sync:{customer_id}")(function)
+    declared = task(
+        unique=lambda customer_id: f"sync:{customer_id}", if_duplicate="allow_after_failure"
+    )(function)
     assert len({declared.enqueue(customer_id).id for customer_id in (1, 1, 2)}) == 2
     job_type = backwave.job_of(declared)
     assert (job_type.wire_name, job_type.timeout) == ("keywords.sync", timedelta(seconds=5))

@@ -64,7 +64,11 @@ def test_annotated_classes_need_no_setup(harness):
 
 
 def test_steps_events_and_parts_of_an_async_job(harness):
-    @backwave.job("tests.typed.agent", unique=lambda complaint: complaint.customer)
+    @backwave.job(
+        "tests.typed.agent",
+        unique=lambda complaint: complaint.customer,
+        if_duplicate="allow_after_failure",
+    )
     async def agent(complaint, ctx=backwave.context()):
         async def ask():
             return [complaint]

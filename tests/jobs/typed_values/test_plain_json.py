@@ -189,7 +189,7 @@ def test_command_passes_a_date_once_the_code_has(harness, annotation, given, val
 
 def test_only_readable_jobs_of_the_code_and_the_current_version_count(report):
     first = report.enqueue(*TYPED).wait(1)
-    plain = report.options(unique="one").enqueue(*PLAIN)
+    plain = report.options(unique="one", if_duplicate="allow_after_failure").enqueue(*PLAIN)
     first.rerun(actor="ada")
     Job.objects.filter(pk=report.enqueue(*TYPED).id).update(payload="{")
     enqueue_json(report, "--unique=one")

@@ -85,7 +85,8 @@ def run(*arguments):
 def functions_in_options(case):
     limit = "limit=backwave.Limit('to:*', 1, by=read)"
     case.enqueue(
-        f"about=read, share=read, unique=read, tags=lambda event: dict(a=read(event)), {limit}"
+        "unique=read, if_duplicate='allow', "
+        f"about=read, share=read, tags=lambda event: dict(a=read(event)), {limit}"
     )
     stored = Job.objects.values_list("about", "share", "unique_key", "tags", "limit_key").get()
     assert stored == (WORD, WORD, WORD, {"a": WORD}, f"to:{WORD}")

@@ -28,7 +28,7 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
 on_servers = pytest.mark.database("postgresql", "mysql")
 
-TOKENS = backwave.Limit("tokens:*", rate="24/day", by="customer")
+TOKENS = backwave.Limit("tokens:*", rate="24/day", by="customer", strict=False)
 
 
 class Callers:

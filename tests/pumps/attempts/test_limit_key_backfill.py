@@ -20,7 +20,7 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 from tests.system.conformance.subjects import locked_row
 
 VENDOR = backwave.Limit("refiled", 1)
-HOURLY = backwave.Limit("refiled", rate="1/hour")
+HOURLY = backwave.Limit("refiled", rate="1/hour", strict=False)
 gate = threading.Event()
 started = []
 tenant = ContextVar("tenant", default=None)
@@ -156,7 +156,7 @@ def test_each_job_gets_its_own_key_and_a_failing_one_spoils_no_other(caplog):
 
     with Harness() as harness:
         deploy().enqueue_many([(name,) for name in ["a", "b", "free", "private"] * 5])
-        deploy(limit=backwave.Limit("refiled:*", rate="1/hour", by=by))
+        deploy(limit=backwave.Limit("refiled:*", rate="1/hour", by=by, strict=False))
         harness.run_until_idle()
     assert sorted(started) == ["a", "b", *["free"] * 5, "private"]
     assert set(keys()) == {"refiled:a", "refiled:b", None, "refiled:*"}
@@ -194,7 +194,7 @@ def test_job_with_the_key_of_its_limit_is_claimed_once():
 
 @pytest.mark.django_db(transaction=True)
 def test_workers_give_back_the_tokens_of_jobs_that_they_refile():
-    quota = backwave.Limit("refiled.quota", rate="8/day")
+    quota = backwave.Limit("refiled.quota", rate="8/day", strict=False)
     each = backwave.Limit("refiled:*", 1, by=lambda customer: customer)
     deploy(limit=[quota, each]).enqueue_many([(n,) for n in range(6)])
     deploy(limit=[quota, each, VENDOR])
@@ -205,7 +205,9 @@ def test_workers_give_back_the_tokens_of_jobs_that_they_refile():
 @pytest.mark.django_db
 @pytest.mark.parametrize(("suffix", "by"), [("", None), (":*", "customer")])
 def test_two_deploys_do_not_undo_each_others_keys(suffix, by):
-    old, new = (backwave.Limit(name + suffix, rate="1/hour", by=by) for name in ("old", "new"))
+    old, new = (
+        backwave.Limit(name + suffix, rate="1/hour", by=by, strict=False) for name in ("old", "new")
+    )
     with Harness() as harness:
         deploy(limit=old).enqueue_many([(1,)] * 30)
         default_store().register(pump_info(lease_duration=DAY), now=harness.now)

@@ -16,7 +16,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.pumps.spending import wait_for_idle_writer  # noqa: F401 - a fixture
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-TOKENS = backwave.Limit("tokens:*", rate="24/day", by="customer")
+TOKENS = backwave.Limit("tokens:*", rate="24/day", by="customer", strict=False)
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_number_that_counts_nothing_is_refused(amount):
 @pytest.mark.parametrize("declared", ["100,000/minute", None])
 @pytest.mark.parametrize("rate", ["100000/minute strict", "1/hour", "1/366 days"])
 def test_operators_rate_counts_the_tokens_and_refuses_no_call(harness, declared, rate):
-    ask = declare(limit=backwave.Limit("tokens", 9, rate=declared))
+    ask = declare(limit=backwave.Limit("tokens", 9, rate=declared, strict=False))
     backwave.operations.set_limit("tokens", rate=rate, actor="maria")
     assert ask.enqueue("a", 10**7).wait(1).state == "succeeded"
     ask.enqueue("a", 0)

@@ -11,12 +11,13 @@ import os, socket, sys, django
 django.setup()
 sys.argv = [django.__file__]
 from backwave_django.pumps.own_process.forkserver import _ForkPolicy, _ForkServer
+from backwave_django.pumps.own_process.reseeding import RandomGenerators
 policy = _ForkPolicy(request_fd=0)
 requests, theirs = socket.socketpair()
 (talk, far_talk), (life, far_life) = socket.socketpair(), socket.socketpair()
 socket.send_fds(requests, [b"c"], [far_talk.fileno(), far_life.fileno(), 2])
 talk.close()
-server = _ForkServer(theirs, policy)
+server = _ForkServer(theirs, policy, RandomGenerators())
 server._handle_start_request()
 os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
 life.close()

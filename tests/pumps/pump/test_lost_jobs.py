@@ -26,17 +26,20 @@ def test_late_end_of_a_lost_job_does_not_free_its_limit_again():
 def test_duplicates_do_not_pile_up_behind_a_lost_job():
     # https://github.com/rails/solid_queue/issues/804
     with Harness() as harness:
-        first = any_job.options(unique="one").enqueue(0)
+        first = any_job.options(unique="one", if_duplicate="allow_after_failure").enqueue(0)
         harness.crash_pump()
-        assert any_job.options(unique="one").enqueue(0).id == first.id
+        assert (
+            any_job.options(unique="one", if_duplicate="allow_after_failure").enqueue(0).id
+            == first.id
+        )
 
 
 def test_unique_key_does_not_outlive_its_job():
     # https://github.com/taskforcesh/bullmq/issues/4311
     with Harness() as harness:
-        any_job.options(unique="one").enqueue(0)
+        any_job.options(unique="one", if_duplicate="allow_after_failure").enqueue(0)
         harness.crash_pump()
         Job.objects.all()._raw_delete("default")
-        second = any_job.options(unique="one").enqueue(0)
+        second = any_job.options(unique="one", if_duplicate="allow_after_failure").enqueue(0)
         harness.advance(minutes=2)
         assert second.refresh().state == "succeeded"

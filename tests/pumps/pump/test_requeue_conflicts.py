@@ -21,7 +21,7 @@ def fine(number: int) -> int:
 
 def test_requeue_of_many_jobs_passes_over_those_whose_key_is_taken():
     with Harness(raises=False) as harness:
-        fine.options(unique="one", delay=60).enqueue(0)
+        fine.options(unique="one", if_duplicate="allow_after_failure", delay=60).enqueue(0)
         same = f.JobFactory.create_batch(4, state="dead_lettered", unique_key="one")
         others = f.JobFactory.create_batch(16, state="dead_lettered")
         ids = [job.pk for job in (*same, *others)]

@@ -25,7 +25,7 @@ def acknowledge():
 WRITES = {
     "plain": charge.enqueue,
     "many": lambda: charge.enqueue_many([(), ()]),
-    "unique": lambda: charge.options(unique="key").enqueue(),
+    "unique": lambda: charge.options(unique="key", if_duplicate="allow_after_failure").enqueue(),
     "chain": lambda: backwave.chain(charge.s(), charge.s()).enqueue(),
     "mail": lambda: EmailBackend().send_messages([EmailMessage(to=["ada@example.com"])]),
     "pause": lambda: operations.pause_job_type(charge, actor="ada"),

@@ -15,8 +15,8 @@ def debounced():
     pass
 
 
-def keyed(**options):
-    return lambda: any_job.options(unique="key", **options).enqueue(0)
+def keyed(if_duplicate="allow_after_failure", **options):
+    return lambda: any_job.options(unique="key", if_duplicate=if_duplicate, **options).enqueue(0)
 
 
 def chain():

@@ -272,7 +272,7 @@ def test_a_lost_connection_fails_only_one_enqueue(store, build):
 def test_the_harness_notices_that_a_broken_transaction_has_lost_an_enqueue():
     @backwave.job("tests.store.breaks")
     def breaks():
-        breaks.options(unique="key", delay=3600).enqueue()
+        breaks.options(unique="key", if_duplicate="allow_after_failure", delay=3600).enqueue()
         Job.objects.update(run=-1)
 
     with transaction.atomic(), Harness() as harness:

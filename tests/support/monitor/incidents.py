@@ -153,7 +153,9 @@ class FaultScenarios(Scenario):
         return ExpectedAlert("unclaimed", self.name)
 
     def queue_with_an_unused_limit_stands_still(self):
-        self.settings["LIMITS"][self.name] = self.rng.choice([5, {"RATE": "10/minute"}])
+        self.settings["LIMITS"][self.name] = self.rng.choice(
+            [5, {"RATE": "10/minute", "STRICT": False}]
+        )
         return self.rng.choice(
             [self.idle_pumps_take_nothing, self.queue_starves_behind_short_jobs]
         )()
@@ -256,7 +258,7 @@ class HarmlessScenarios(Scenario):
         self._add_due_jobs_and_maybe_pumps()
 
     def rate_is_used_up(self):
-        self.settings["LIMITS"][self.name] = {"RATE": "1/day"}
+        self.settings["LIMITS"][self.name] = {"RATE": "1/day", "STRICT": False}
         f.BucketFactory(key=f"queue:{self.name}", full_at=self.now + HOUR)
         self._add_due_jobs_and_maybe_pumps()
 
@@ -299,7 +301,7 @@ class HarmlessScenarios(Scenario):
         self.add_due_jobs(limit_key=self.name)
 
     def slow_rate_has_just_got_a_token(self):
-        self.settings["LIMITS"][self.name] = {"RATE": "1/day"}
+        self.settings["LIMITS"][self.name] = {"RATE": "1/day", "STRICT": False}
         self.add_pumps()
         self.add_due_jobs()
 

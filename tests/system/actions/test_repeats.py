@@ -20,7 +20,9 @@ class Order:
 
 @pytest.fixture
 def refund(world):
-    @backwave.job("actions.refund", unique="key", at_most_once=True)
+    @backwave.job(
+        "actions.refund", unique="key", if_duplicate="allow_after_failure", at_most_once=True
+    )
     def refund():
         ctx = backwave.current()
         ctx.wait_for("paid", timeout=100 * HOUR)
@@ -166,7 +168,10 @@ def test_rerun_gets_oversized_arguments_but_not_the_delivery_notes_of_an_email(w
 def batch(world):
     @backwave.job("actions.batch")
     def batch(key=None):
-        backwave.current().gather("parts", [world.helper.options(unique=key).s("part")])
+        backwave.current().gather(
+            "parts",
+            [world.helper.options(unique=key, if_duplicate="allow_after_failure").s("part")],
+        )
 
     return batch
 

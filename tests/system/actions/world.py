@@ -12,7 +12,7 @@ HOUR = 3600
 WAYS = ("handle", "command", "admin")
 OPTIONS_BY_KIND = {
     "plain": {},
-    "unique": {"unique": "key"},
+    "unique": {"unique": "key", "if_duplicate": "allow_after_failure"},
     "line": {"unique": "key", "if_duplicate": "wait"},
     "debounced": {"unique": "key", "debounce": HOUR},
     "workflow": {},

@@ -415,8 +415,15 @@ def test_async_function_in_remember_is_named(start):
 
 
 def test_cancelling_with_parts_spares_the_jobs_of_others(start):
-    theirs = part.options(unique="theirs", delay=DAY).enqueue(fails=False)
-    calls = [part.options(unique=key, delay=DAY).s(fails=False) for key in ("theirs", "ours", None)]
+    theirs = part.options(unique="theirs", if_duplicate="allow_after_failure", delay=DAY).enqueue(
+        fails=False
+    )
+    calls = [
+        part.options(unique=key, if_duplicate=key and "allow_after_failure", delay=DAY).s(
+            fails=False
+        )
+        for key in ("theirs", "ours", None)
+    ]
     handle = start(lambda: ctx().gather("parts", calls))
     handle.cancel(with_parts=True, actor="ada")
     assert [job.pk for job in Job.objects.exclude(state="cancelled")] == [theirs.id]

@@ -162,7 +162,11 @@ def shared_cases(prefix):
             {"retry": ONCE},
             needs_pump=True,
         ),
-        "unique": unique_key_case(f"{prefix}one", lambda observed: observed.job is None),
+        "unique": unique_key_case(
+            f"{prefix}one",
+            lambda observed: observed.job is None,
+            if_duplicate="allow_after_failure",
+        ),
         "if_duplicate": unique_key_case(
             f"{prefix}last",
             lambda observed: observed.rival.cause == "superseded",

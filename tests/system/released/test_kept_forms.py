@@ -65,7 +65,9 @@ def test_deploy_check_points_one_attempt_to_at_most_once():
 def test_preflight_names_limits_that_gain_a_rate():
     Limit.objects.create(key="rated:*", limit=5, source="pattern")
     recorder = MigrationRecorder(connection)
-    with temporary_job_type(lambda: None, limit=backwave.Limit("rated:a", rate="1/hour")):
+    with temporary_job_type(
+        lambda: None, limit=backwave.Limit("rated:a", rate="1/hour", strict=False)
+    ):
         assert "rated:*" not in output_of("backwave_preflight")
         recorder.record_unapplied("backwave", "0011_one_kind_of_limit")
         try:

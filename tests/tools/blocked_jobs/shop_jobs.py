@@ -5,8 +5,8 @@ import backwave_django as backwave
 LIMITS = [
     backwave.Limit("customer:*", 2, by=lambda number: number),
     backwave.Limit("mail:*", 2, by=lambda number: number),
-    backwave.Limit("daily:*", rate="1/day", by=lambda number: number),
-    backwave.Limit("quota", rate="1/day"),
+    backwave.Limit("daily:*", rate="1/day", by=lambda number: number, strict=False),
+    backwave.Limit("quota", rate="1/day", strict=False),
     backwave.Limit("vendor", 1),
 ]
 

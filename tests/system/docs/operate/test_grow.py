@@ -19,7 +19,7 @@ from django.db import transaction
 from sharded.jobs import book
 
 for name in (os.environ["SHARD"], "same key"):
-    book.options(unique="order").enqueue(name)
+    book.options(unique="order", if_duplicate="reject").enqueue(name)
 with transaction.atomic():
     book.enqueue("rolled back")
     transaction.set_rollback(True)

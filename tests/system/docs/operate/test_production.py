@@ -20,6 +20,13 @@ from django.test import Client
 
 print(Client(SERVER_NAME="shop.example.com").get("/backwave/health").status_code)
 """
+JOBS = """# orders/jobs.py
+import backwave_django as backwave
+
+@backwave.schedule("0 2 * * *")
+@backwave.job
+def send_invoices(): ...
+"""
 ENQUEUE_JOB = "from orders.jobs import send_invoices; send_invoices.enqueue()"
 TASKS = f"""# orders/tasks.py
 from {"django.tasks" if django.VERSION >= (6, 0) else "django_tasks"} import task
@@ -55,7 +62,7 @@ def test_new_project_deploys(postgres_server, tmp_path, mail):
         return run(line, place=tmp_path, environ=environ)
 
     shell("python -m django startproject shop . && python -m django startapp orders")
-    code = (GUIDE.block("views.health"), GUIDE.block("send_invoices"), TASKS)
+    code = (GUIDE.block("views.health"), JOBS, TASKS)
     for block in (GUIDE.block("import environ"), GUIDE.block("django.VERSION"), *code):
         write(block, tmp_path)
     values = GUIDE.block("SECRET_KEY", "ini")

@@ -358,7 +358,7 @@ def next_in_line(path: str, ctx: backwave.JobContext = _CONTEXT) -> None:
 
 
 _VENDOR = backwave.Limit("ground.vendor", 5)
-_RATE = backwave.Limit("ground.rate", rate="20/second")
+_RATE = backwave.Limit("ground.rate", rate="20/second", strict=False)
 _CUSTOMER = backwave.Limit("ground.customer:*", 2, by=lambda customer: customer)
 _SHOP = backwave.Limit("ground.shop:*", 1, by=lambda shop: shop)
 

@@ -15,7 +15,8 @@ from tests.system.processes.app.jobs import noop
 for using, how in (("default", "enqueue"), ("default", "on_commit"), ("jobs", "enqueue")):
     for rollback in (True, False):
         with transaction.atomic(using=using):
-            getattr(noop.options(unique=f"{using} {how} {rollback}"), how)()
+            keyed = noop.options(unique=f"{using} {how} {rollback}", if_duplicate="reject")
+            getattr(keyed, how)()
             transaction.set_rollback(rollback, using=using)
 """
 VISIT = """

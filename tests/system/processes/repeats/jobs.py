@@ -79,7 +79,7 @@ def in_chunk(name, ctx=CONTEXT):
 
 @declare(effects=1)
 def unique_child(name):
-    child.options(unique=name).enqueue(name)
+    child.options(unique=name, if_duplicate="allow_after_failure").enqueue(name)
 
 
 @declare(effects=1)
@@ -97,7 +97,12 @@ async def plain_async(name):
     await sync_to_async(act)(name)
 
 
-@declare(effects=2, retry=backwave.Retry(max_attempts=1), unique="repeats")
+@declare(
+    effects=2,
+    retry=backwave.Retry(max_attempts=1),
+    unique="repeats",
+    if_duplicate="allow_after_failure",
+)
 def first_attempt_only(name, ctx=CONTEXT):
     if ctx.attempt == 1:
         act(name)

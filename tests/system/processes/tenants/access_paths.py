@@ -239,15 +239,19 @@ def enqueue_all(harness):
         "later": child.options(delay=3600).enqueue(SECRET).id,
         "waiting": waiting.enqueue().id,
         "gathering": gathering.enqueue().id,
-        "repeat": reset.options(unique="again").enqueue(SECRET).id,
-        "outdated": reset.options(unique="index").enqueue(SECRET).id,
+        "repeat": reset.options(unique="again", if_duplicate="allow_after_failure")
+        .enqueue(SECRET)
+        .id,
+        "outdated": reset.options(unique="index", if_duplicate="allow_after_failure")
+        .enqueue(SECRET)
+        .id,
         "failed": failed.id,
         "parent": Job.objects.get(workflow=failed.id, state="scheduled").pk,
         "live": backwave.chain(child.options(delay=3600).s("x")).enqueue().id,
     }
     harness.run_until_idle()
-    tasks.plain.options(unique="again").enqueue("again").wait(5)
-    reset.options(unique="index").enqueue(SECRET).wait(5)
+    tasks.plain.options(unique="again", if_duplicate="allow_after_failure").enqueue("again").wait(5)
+    reset.options(unique="index", if_duplicate="allow_after_failure").enqueue(SECRET).wait(5)
     Job.objects.filter(unique_key="index").update(if_duplicate="debounce")
     backwave.save_schedule("yearly", "0 0 1 1 *", job=child.s("x"), no_overlap=True)
     of_schedule = Job.objects.filter(pk__in=[ids["outdated"], ids["later"]])
@@ -334,9 +338,16 @@ def recovering(_tenants):
         jobs = {}
         for name in ("acme", "globex"):
             with schema_context(name):
-                jobs[name] = reset.options(unique="charge:1").enqueue(name).wait(5).id
+                jobs[name] = (
+                    reset.options(unique="charge:1", if_duplicate="allow_after_failure")
+                    .enqueue(name)
+                    .wait(5)
+                    .id
+                )
         with schema_context("globex"):
-            child.options(unique="charge:1").enqueue("paid").wait(5)
+            child.options(unique="charge:1", if_duplicate="allow_after_failure").enqueue(
+                "paid"
+            ).wait(5)
         observed = []
         for days in (1, 8):
             harness.advance(days=days)

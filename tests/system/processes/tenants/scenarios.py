@@ -212,7 +212,7 @@ def colliding(tenants):
         ):
             with pytest.raises(backwave.InvalidOption, match="another tenant's job"):
                 enqueue()
-        child.options(unique="globex:receipt:1").enqueue("own")
+        child.options(unique="globex:receipt:1", if_duplicate="allow_after_failure").enqueue("own")
         gathering = gather_receipt.enqueue()
     assert waiting.history().arguments == {"name": "three"}
     assert plain.enqueue("public").id == first.id

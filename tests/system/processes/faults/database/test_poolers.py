@@ -54,7 +54,7 @@ from django.db import transaction
 from tests.system.processes.app.jobs import noop
 
 with transaction.atomic():
-    first = noop.options(unique="of the site").enqueue()
+    first = noop.options(unique="of the site", if_duplicate="reject").enqueue()
     second = noop.options(after=first).enqueue()
 second.wait(60)
 later = noop.options(delay=3600).enqueue()
@@ -114,7 +114,7 @@ def test_all_works_through_a_pooler_with_hints_past_it(
     until(lambda: any(name.startswith("backwave:hints") for name in count_sessions()))
     parent = field_jobs.until.enqueue(str(runner.gate))
     child = field_jobs.noop.options(after=parent).enqueue()
-    limited = field_jobs.noop.options(unique="only").enqueue()
+    limited = field_jobs.noop.options(unique="only", if_duplicate="allow_after_failure").enqueue()
     jobs.work.enqueue_many([(0.01,)] * 150)
     until(lambda: limited.refresh().state == "succeeded")
     runner.open_gate()
@@ -167,7 +167,7 @@ def test_the_site_inherits_nothing_from_pumps(
     process = runner.start_pump_and_wait(environ=environ, **SETUPS[setup], LEASE_DURATION=60)
     assert session_states(pooler) == set()
     jobs.work.enqueue_many([(0,)] * 20)
-    field_jobs.noop.options(unique="only").enqueue()
+    field_jobs.noop.options(unique="only", if_duplicate="allow_after_failure").enqueue()
     field_jobs.apart.enqueue()
     until(lambda: Job.objects.filter(state="succeeded").count() == 22)
     if setup != "as advised":

@@ -30,7 +30,11 @@ def test_each_kind_of_hang_ends_as_an_ordinary_timeout(runner):
     ways = ("socket", "C", "programs", "polite")
     handles = [jobs.hard.options(timeout=3).enqueue(way) for way in ways]
     handles += [jobs.hard_async.options(timeout=3).enqueue(way) for way in ("await", "blocking")]
-    handles.append(jobs.hard.options(timeout=3, unique="exclusive").enqueue("C"))
+    handles.append(
+        jobs.hard.options(
+            timeout=3, unique="exclusive", if_duplicate="allow_after_failure"
+        ).enqueue("C")
+    )
     handles.append(jobs.hard_atomic.options(timeout=3).enqueue())
     worker = runner.runpumps(POOL_SIZE=8)
     runner.until(lambda: Job.objects.filter(cause="timed_out").count() == len(handles))

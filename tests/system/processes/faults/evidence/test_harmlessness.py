@@ -53,7 +53,9 @@ def test_atomic_job_may_log_a_character_that_the_database_lacks(runner, latin1_e
 def test_characters_that_the_database_lacks_are_escaped(runner, latin1_environ):
     slow = jobs.in_euros.enqueue(12)
     hung = jobs.in_euros.options(timeout=1).enqueue(8)
-    exclusive = jobs.in_euros.options(timeout=1, unique="a").enqueue(8)
+    exclusive = jobs.in_euros.options(
+        timeout=1, unique="a", if_duplicate="allow_after_failure"
+    ).enqueue(8)
     worker = runner.start_pump(environ=latin1_environ, LEASE_DURATION=30)
     runner.until(Lease.objects.filter(job=slow.id, stack__contains="waits for 5").exists)
     runner.until(lambda: Outcome.objects.count() == 3)

@@ -31,15 +31,19 @@ def test_lost_jobs_come_back_though_the_key_of_one_is_asked_for_again(
     others = jobs.first_waits.enqueue_many([(str(runner.gate),)] * 10)
     keyed: backwave.JobHandle[Any]
     if first == "lost":
-        keyed = jobs.first_waits.options(unique="k").enqueue(str(runner.gate))
+        keyed = jobs.first_waits.options(unique="k", if_duplicate="allow_after_failure").enqueue(
+            str(runner.gate)
+        )
     else:
-        keyed = jobs.fail_first.options(unique="k").enqueue()
+        keyed = jobs.fail_first.options(unique="k", if_duplicate="allow_after_failure").enqueue()
     killed = runner.start_pump_and_wait(**ENDLESS)
     until(lambda: len(ledger.of("start")) == 11)
     if first != "lost":
         until(lambda: kinds(keyed) == ["failed"])
     killed.kill()
-    again = jobs.first_waits.options(unique="k").enqueue(str(runner.gate))
+    again = jobs.first_waits.options(unique="k", if_duplicate="allow_after_failure").enqueue(
+        str(runner.gate)
+    )
     assert (again.id, again.created) == (keyed.id, False)
     second = runner.start_pump_and_wait(**ENDLESS)
     until(lambda: all(handle.refresh().state == "succeeded" for handle in [keyed, *others]))
@@ -67,7 +71,9 @@ def turns(ledger, handles):
 def test_a_killed_jobs_limit_is_free_after_its_lease_and_anothers_is_never_passed(
     runner, ledger, assert_healthy
 ):
-    lost = jobs.alone.options(unique="k").enqueue(str(runner.gate))
+    lost = jobs.alone.options(unique="k", if_duplicate="allow_after_failure").enqueue(
+        str(runner.gate)
+    )
     first = runner.start_pump_and_wait(POOL_SIZE=1)
     until(lambda: ledger.of("start"))
     second = runner.start_pump_and_wait(POOL_SIZE=4)
@@ -78,7 +84,9 @@ def test_a_killed_jobs_limit_is_free_after_its_lease_and_anothers_is_never_passe
     first.kill()
     killed_at, expires_at = now(), Lease.objects.get(job_id=lost.id).expires_at
     first = runner.start_pump_and_wait(POOL_SIZE=1)
-    again = jobs.alone.options(unique="k").enqueue(str(runner.gate))
+    again = jobs.alone.options(unique="k", if_duplicate="allow_after_failure").enqueue(
+        str(runner.gate)
+    )
     assert (again.id, again.created) == (lost.id, False)
     waiting = jobs.alone.enqueue(str(runner.gate))
     until(lambda: Outcome.objects.filter(job_id=lost.id))

@@ -134,7 +134,9 @@ class _JobFeeder:
             parent := field_jobs.noop.enqueue(),
             field_jobs.noop.options(after=parent).enqueue(),
             jobs.short.options(delay=timedelta(seconds=2)).enqueue(0),
-            jobs.short.options(unique=f"key {number % 50}").enqueue(0),
+            jobs.short.options(
+                unique=f"key {number % 50}", if_duplicate="allow_after_failure"
+            ).enqueue(0),
             jobs.work.options(deadline=timedelta(seconds=20)).enqueue(0.3),
         ]
         if number % 20 == 0:

@@ -56,7 +56,9 @@ def free(path):
     _run_until(path)
 
 
-@backwave.job("overlaps.awaits_thread", unique="thread", retry=ONCE)
+@backwave.job(
+    "overlaps.awaits_thread", unique="thread", if_duplicate="allow_after_failure", retry=ONCE
+)
 async def awaits_thread(path):
     await asyncio.to_thread(_run_until, path)
 
@@ -150,7 +152,12 @@ def atomic_hang(path):
     _hang_and_clean_up(path)
 
 
-@backwave.job("overlaps.transaction_hang", retry=ONCE, unique="transaction")
+@backwave.job(
+    "overlaps.transaction_hang",
+    retry=ONCE,
+    unique="transaction",
+    if_duplicate="allow_after_failure",
+)
 def transaction_hang(path):
     with transaction.atomic():
         _lock_and_hang(path)

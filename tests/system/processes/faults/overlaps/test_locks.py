@@ -58,7 +58,9 @@ def test_worker_lets_go_after_a_lease_duration_and_names_own_process(runner):
 def test_job_that_outlasts_a_shutdown_resumes_only_when_its_process_is_gone(runner, ledger):
     exclusive, other = jobs.alone.enqueue(str(runner.gate)), jobs.free.enqueue(str(runner.gate))
     payment = pay.enqueue(str(runner.gate))
-    keyed_payment = pay.options(unique="payment").enqueue(str(runner.gate))
+    keyed_payment = pay.options(unique="payment", if_duplicate="allow_after_failure").enqueue(
+        str(runner.gate)
+    )
     old = runner.runpumps(SHUTDOWN_TIMEOUT=0, LEASE_DURATION=600)
     runner.until(lambda: len(ledger.of("start")) == 4)
     assert runner.stop(old) == [4]

@@ -54,7 +54,9 @@ def test_timeout_cancels_only_the_statements_of_its_attempt(runner, behind_poole
     kinds += (jobs.killed_sql, jobs.killed_thread_sql)
     bystander = jobs.raising_sql.enqueue("bystander")
     for kind in kinds:  # With a unique key, the timeout is recorded once the function has ended.
-        kind.options(timeout=2, unique=kind.wire_name).enqueue(kind.wire_name)
+        kind.options(timeout=2, unique=kind.wire_name, if_duplicate="allow_after_failure").enqueue(
+            kind.wire_name
+        )
     jobs.threaded_sql.options(timeout=2).enqueue("outlives its attempt")
     environ = pooler and behind_pooler(pooler, settings="default_pool_size = 11")
     runner.runpumps(environ=environ, POOL_SIZE=9, LEASE_DURATION=600)
@@ -120,7 +122,9 @@ def test_job_may_pause_while_it_reads_a_large_result(runner):
 @pytest.mark.database(each=True)
 def test_shutdown_cancels_the_statements_that_it_abandons(runner, ledger, behind_pooler):
     for kind in (jobs.sql, jobs.async_sql, jobs.threaded_sql, jobs.isolated_sql):
-        kind.options(unique=kind.wire_name).enqueue(kind.wire_name)
+        kind.options(unique=kind.wire_name, if_duplicate="allow_after_failure").enqueue(
+            kind.wire_name
+        )
     # Only on a direct connection to PostgreSQL would the server end them by itself.
     environ = None
     if connection.vendor == "postgresql":

@@ -6,7 +6,7 @@
 import backwave_django as backwave
 from keeper import jobs
 
-TOKENS = backwave.Limit("tokens", rate="1000/hour")
+TOKENS = backwave.Limit("tokens", rate="1000/hour", strict=False)
 
 
 @backwave.job(limit=TOKENS)

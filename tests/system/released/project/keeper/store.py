@@ -27,7 +27,9 @@ def run_pumps():
 
 
 def enqueue():
-    later = jobs.echo.options(delay=DAY, unique="later", tags={"tenant": "acme"}).enqueue(VALUE)
+    later = jobs.echo.options(
+        delay=DAY, unique="later", if_duplicate="allow_after_failure", tags={"tenant": "acme"}
+    ).enqueue(VALUE)
     handles = {
         "succeeded": jobs.echo.enqueue(VALUE),
         "delayed": later,

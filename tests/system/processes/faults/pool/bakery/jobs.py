@@ -95,7 +95,9 @@ def change_signals():
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 
 
-@backwave.job("bakery.order", limit=backwave.Limit("mill", rate="2/second"), at_most_once=True)
+@backwave.job(
+    "bakery.order", limit=backwave.Limit("mill", rate="2/second", strict=False), at_most_once=True
+)
 def order():
     ledger.write(backwave.current(), "start")
 

@@ -5,7 +5,7 @@ import os
 import backwave_django as backwave
 from tests.system.processes.app.jobs import ONCE
 
-TOKENS = backwave.Limit("pool.tokens:*", rate="24/day", by="customer")
+TOKENS = backwave.Limit("pool.tokens:*", rate="24/day", by="customer", strict=False)
 
 
 @backwave.job("pool.spend", limit=TOKENS, retry=ONCE)
