@@ -291,7 +291,9 @@ class WaitTimeout(BackwaveError, TimeoutError):
 
 
 class JobFailed(BackwaveError):
-    """A job that you waited for with ``raises=True`` has finished without success.
+    """A job that you waited for has finished without success.
+
+    You passed ``raises=True``, or have read the job's ``output`` without reading its state.
 
     ``job_id`` is that job's ID. The message has its state and its last error.
 

@@ -2,9 +2,6 @@
 
 With a handle, you can follow a job or a workflow, read its output, cancel it, and find out why it
 is waiting.
-
-To *note* a state or a failure is to remember that the program has seen it. Reading the missing
-output of a failed job logs a warning unless its failure was noted. See ``known_failures``.
 """
 
 from __future__ import annotations
@@ -16,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import Error, connections
 
 from backwave_django import api_suggestions
@@ -34,19 +32,14 @@ from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, Jo
 from backwave_django.core.lifecycle.workflows import RetryScope, workflow_status_from_counts
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import parse_id
-from backwave_django.jobs.known_failures import (
-    is_known_failure,
-    note_failures,
-    note_state,
-    without_noting_failures,
-)
 from backwave_django.jobs.payload.values import decode_value
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.validators import build_actor
-from backwave_django.logs import SafeLogger, warn_of_mistake
+from backwave_django.logs import SafeLogger, current_job_context
 
 if TYPE_CHECKING:
+    import builtins
     from collections.abc import Coroutine, Iterator
     from datetime import datetime
 
@@ -85,10 +78,6 @@ _UNSUCCESSFUL_STATES: Final = (
     JobState.EXPIRED,
     JobState.CANCELLED,
 )
-_UNCHECKED_OUTPUT_WARNING: Final = (
-    "the output of %s was read as None, because job %s is %s: pass raises=True to wait() or "
-    "ctx.gather(), or check the handle's state or ctx.state_of() first"
-)
 
 
 class _UntypedOutputMarker:
@@ -115,7 +104,9 @@ class OutputDescriptor:
     def __get__(self, handle: JobHandle[Any] | None, owner: type[Any]) -> Any:
         """Return the job's output as last read, or ``None``.
 
-        The output is the value that the job function returned or set.
+        The output is the value that the job function returned or set. After ``wait`` or
+        ``ctx.gather``, the missing output of a job that has not succeeded raises ``JobFailed``,
+        unless you have read the handle's state.
         """
         if handle is None:
             return self
@@ -135,7 +126,15 @@ class JobHandle(Generic[R_co]):
     3
     """
 
-    __slots__ = ("_created_at", "_record", "_seen_state", "_state", "created", "id")
+    __slots__ = (
+        "_created_at",
+        "_error_if_unchecked",
+        "_record",
+        "_seen_state",
+        "_state",
+        "created",
+        "id",
+    )
 
     def __init__(
         self, job_id: UUID | str, *, state: JobState | None = None, created: bool = False
@@ -179,7 +178,7 @@ class JobHandle(Generic[R_co]):
         if history is None:
             raise JobGone(self.id)
         self._set_record(history.record)
-        self._note_seen(history.record.state)
+        self._seen_state = history.record.state
         return history
 
     async def ahistory(self) -> JobHistory:
@@ -192,9 +191,8 @@ class JobHandle(Generic[R_co]):
 
         Call ``refresh`` to update it. Raises ``JobGone``.
         """
-        state = self._state or self._load_record().state
-        self._note_seen(state)
-        return state
+        self._seen_state = self._state or self._load_record().state
+        return self._seen_state
 
     @property
     def type(self) -> str:
@@ -218,12 +216,8 @@ class JobHandle(Generic[R_co]):
     def record(self) -> JobRecord:
         """The job's ``JobRecord``, as last read. Raises ``JobGone``."""
         record = self._load_record()
-        self._note_seen(record.state)
+        self._seen_state = record.state
         return record
-
-    def _note_seen(self, state: JobState) -> None:
-        self._seen_state = state
-        note_state(self.id, state)
 
     def _load_record(self) -> JobRecord:
         if self._record is None:
@@ -235,13 +229,18 @@ class JobHandle(Generic[R_co]):
         record = self._load_record()
         if record.output is not None:
             return decode_value(record.output, wire_name=record.wire_name, where="output")
-        try:
-            is_seen = self._seen_state == record.state
-        except AttributeError:  # The handle was pickled before version 1.5.
-            is_seen = True
-        if record.state in _UNSUCCESSFUL_STATES and not (is_seen or is_known_failure(self.id)):
-            warn_of_mistake(_UNCHECKED_OUTPUT_WARNING, record.wire_name, self.id, record.state)
+        # Only ``wait`` and ``ctx.gather`` fill this slot, and an old pickle lacks the other one.
+        error_class = getattr(self, "_error_if_unchecked", None)
+        if error_class and record.state in _UNSUCCESSFUL_STATES and not self._is_checked(record):
+            raise_unless_succeeded(record, error_class)
         return None
+
+    def _is_checked(self, record: JobRecord) -> bool:
+        """Return whether the program has read the state in which the job has ended."""
+        if getattr(self, "_seen_state", None) == record.state:
+            return True
+        ctx = current_job_context.get()
+        return ctx is not None and ctx._has_read_state_of(self.id)  # noqa: SLF001 - not for users
 
     #: The value that the job function returned or set as ``ctx.output``, as last read.
     output = OutputDescriptor()
@@ -313,11 +312,9 @@ class JobHandle(Generic[R_co]):
         [True, True, False]
         """
         app_ports = ports.get_ports()
-        answer = app_ports.operations.send_event(
+        return app_ports.operations.send_event(
             self.id, name, value, actor=None, now=app_ports.now()
         )
-        note_state(self.id, answer.state)
-        return answer
 
     async def asend(self, name: str, value: object = None) -> ActionAnswer:
         """``send`` for async code."""
@@ -332,11 +329,7 @@ class JobHandle(Generic[R_co]):
         """
         audit_actor = build_actor(actor, reason)
         app_ports = ports.get_ports()
-        answer = app_ports.operations.end_wait(
-            self.id, name, actor=audit_actor, now=app_ports.now()
-        )
-        note_state(self.id, answer.state)
-        return answer
+        return app_ports.operations.end_wait(self.id, name, actor=audit_actor, now=app_ports.now())
 
     def requeue(
         self,
@@ -429,7 +422,6 @@ class JobHandle(Generic[R_co]):
         reasons = app_ports.monitor.explain(self.id, clock=app_ports.now())
         if not reasons:
             raise JobGone(self.id)
-        note_failures([self.id])
         return reasons
 
     async def aexplain(self) -> tuple[Reason, ...]:
@@ -439,7 +431,8 @@ class JobHandle(Generic[R_co]):
     def wait(self, timeout: Duration, *, raises: bool = False) -> Self:
         """Wait until the job has finished, and return this handle.
 
-        With ``raises``, this raises ``JobFailed`` if the job has not succeeded.
+        With ``raises``, this raises ``JobFailed`` if the job has not succeeded. Without it, reading
+        the missing ``output`` of such a job raises that error, unless you have read its ``state``.
 
         ``timeout`` is a ``timedelta`` or a number of seconds. Raises ``WaitTimeout`` if the job has
         not finished by then, and ``JobGone`` if it was deleted. Raises ``InsideTransaction`` inside
@@ -453,17 +446,23 @@ class JobHandle(Generic[R_co]):
         _wait_until_finished(self, timeout)
         if raises:
             self._raise_unless_succeeded()
-        return self
+        return self._guard_output(JobFailed)
 
     async def await_(self, timeout: Duration, *, raises: bool = False) -> Self:
         """``wait`` for async code."""
         await _await_until_finished(self, timeout)
         if raises:
             await sync_to_async(self._raise_unless_succeeded)()
-        return self
+        return self._guard_output(JobFailed)
 
     def _raise_unless_succeeded(self) -> None:
         raise_unless_succeeded(self.record)
+
+    def _guard_output(self, error_class: builtins.type[JobFailed]) -> Self:
+        """Keep ``None`` from passing for the result of a job that the caller has waited for."""
+        if self._state in _UNSUCCESSFUL_STATES:
+            self._error_if_unchecked = error_class
+        return self
 
     def _set_record(self, record: JobRecord) -> Self:
         self._record = record
@@ -478,6 +477,7 @@ class JobHandle(Generic[R_co]):
 
 # Backwave's own modules call these. They are not members, so that editors do not offer them.
 set_record: Final = JobHandle._set_record  # noqa: SLF001
+guard_output: Final = JobHandle._guard_output  # noqa: SLF001
 set_enqueued: Final = JobHandle._set_enqueued  # noqa: SLF001
 
 
@@ -521,18 +521,13 @@ class WorkflowHandle:
         """The workflow as it was last read. Raises ``WorkflowGone``."""
         if self._record is None:
             self.refresh()
-        record = self._record
-        assert record is not None
-        # The caller can now see that some of the jobs have not succeeded.
-        if any(map(record.counts.get, _UNSUCCESSFUL_STATES)) and not is_known_failure(self.id):
-            note_failures([*record.steps.values(), self.id])
-        return record
+        assert self._record is not None
+        return self._record
 
     @property
     def name(self) -> str:
         """The workflow's name. Raises ``WorkflowGone``."""
-        with without_noting_failures():
-            return self.record.name
+        return self.record.name
 
     @property
     def counts(self) -> Mapping[JobState, int]:
@@ -552,8 +547,7 @@ class WorkflowHandle:
     @property
     def is_finished(self) -> bool:
         """Whether all jobs are over, successfully or not, as last read. Raises ``WorkflowGone``."""
-        with without_noting_failures():
-            return self.counts.keys() <= TERMINAL_JOB_STATES
+        return self.counts.keys() <= TERMINAL_JOB_STATES
 
     def wait(self, timeout: Duration, *, raises: bool = False) -> Self:
         """Wait until all jobs have finished, and return this handle.
@@ -586,8 +580,7 @@ class WorkflowHandle:
 
         To get all jobs, such as those of a chain, call ``find_jobs(workflow=handle.id)``.
         """
-        with without_noting_failures():
-            return {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
+        return {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
 
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.
@@ -596,7 +589,6 @@ class WorkflowHandle:
         """
         app_ports = ports.get_ports()
         audit_actor = build_actor(actor, reason)
-        note_failures([self.id])
         return app_ports.operations.cancel_workflow(
             self.id, with_parts=with_parts, actor=audit_actor, now=app_ports.now()
         )
@@ -696,7 +688,10 @@ def raise_unless_succeeded(record: JobRecord, error_class: type[JobFailed] = Job
     """Raise ``error_class`` with the last error of a finished job, unless it has succeeded."""
     if record.state is JobState.SUCCEEDED:
         return
-    history = ports.get_ports().monitor.read_history(record.id, masked=True)
+    try:
+        history = ports.get_ports().monitor.read_history(record.id, masked=True)
+    except SynchronousOnlyOperation:  # Async code has read ``output``, so the cause must do.
+        history = None
     failure = history.attempts[-1].failure if history and history.attempts else None
     reason = f"{failure.error_class}: {failure.message}" if failure else record.cause
     error = error_class(f"job {record.id} ({record.wire_name}) is {record.state}: {reason}")

@@ -7,7 +7,7 @@ import json
 from datetime import datetime, timedelta
 from sys import maxsize
 from types import EllipsisType
-from typing import Any, Final, Literal, overload
+from typing import Any, Literal, overload
 from uuid import UUID
 
 from django.db.models import Model
@@ -24,13 +24,9 @@ from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.enqueue.about import format_about_subject, unwrap_enum_member
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import parse_id
-from backwave_django.jobs.known_failures import note_failures
 from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import build_actor, check_queue, validate_instant
-
-#: A search for one of these states, or without a state, does not tell the caller of a failure.
-_STATES_WITHOUT_FAILURE: Final = (None, "scheduled", "awaiting", "leased", "running", "succeeded")
 
 
 @overload
@@ -91,9 +87,6 @@ def find_jobs(
     ids = app_ports.monitor.find_jobs(condition_strings, now=app_ports.now(), page=page)
     if validate_bool(with_history, "with_history"):
         return app_ports.monitor.read_histories(ids)
-    if "error" in conditions or condition_strings.get("state") not in _STATES_WITHOUT_FAILURE:
-        # The caller has searched for failed jobs, so reading their missing output needs no warning.
-        note_failures(ids)
     return [JobHandle(job_id) for job_id in ids]
 
 

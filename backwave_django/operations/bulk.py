@@ -34,7 +34,6 @@ from backwave_django.core.lifecycle.states import (
 )
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.known_failures import note_state
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Checkpoint
 from backwave_django.operations.arguments import (
@@ -163,9 +162,6 @@ def on_jobs(
         action, apply_action, side_effects, job_ids, actor=actor, now=now, chosen=chosen, **options
     ):
         warn_code_of_leftovers(answer, subject=f"job {answer.job_id}", actor=actor)
-        # The caller now knows which jobs have failed, and may read them without a warning.
-        for each in (answer, *answer.dependents, *answer.parts):
-            note_state(each.job_id, each.state)
         yield answer
 
 

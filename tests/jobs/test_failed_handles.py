@@ -5,9 +5,9 @@ from contextlib import suppress
 from unittest import mock
 
 import pytest
+from asgiref.sync import async_to_sync
 
 import backwave_django as backwave
-from backwave_django import operations
 from backwave_django.testing import Harness
 
 pytestmark = pytest.mark.django_db
@@ -38,7 +38,7 @@ def test_error_of_a_wait_has_no_password(start):
 
 def test_handle_that_was_pickled_by_1_4_has_no_output():
     with Harness(raises=False, strict=True):
-        handle = log_in.enqueue("hunter2").wait(5)
+        handle = backwave.JobHandle(log_in.enqueue("hunter2").wait(5).id).refresh()
         del handle._seen_state  # Version 1.4 has only the other slots.
         assert pickle.loads(pickle.dumps(handle)).output is None  # noqa: S301 - our own data
 
@@ -49,61 +49,67 @@ def test_type_is_the_name_that_finds_the_job():
     assert job.type == job.record.type == job.history().type == "tests.failed.log_in"
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_missing_output_after_a_wait_raises(is_async):
+    async def read(handle):
+        return (await handle.await_(5)).output
+
+    with Harness(raises=False):
+        handle = log_in.enqueue("hunter2")
+        assert handle.state == "scheduled"  # That says nothing about its end.
+        with pytest.raises(backwave.JobFailed, match="is dead_lettered") as caught:
+            _ = async_to_sync(read)(handle) if is_async else handle.wait(5).output
+    assert caught.value.job_id == handle.id
+    assert "hunter2" not in str(caught.value)
+
+
 @pytest.mark.parametrize(
-    "learn_state",
+    "check",
+    [lambda job: job.state, lambda job: job.cause, lambda job: job.history(), catch_failure],
+)
+def test_output_is_none_once_this_handle_has_shown_the_failure(check):
+    with Harness(raises=False):
+        handle = log_in.enqueue("hunter2").wait(5)
+        check(backwave.JobHandle(handle.id))
+        with pytest.raises(backwave.JobFailed):
+            _ = handle.output
+        check(handle)
+        assert handle.output is None
+
+
+def test_handle_that_was_not_waited_for_gives_none():
+    with Harness(raises=False, strict=True):
+        assert start_workflow().wait(5).steps["a"].output is None
+
+
+@pytest.mark.parametrize(
+    ("check", "expected"),
     [
-        lambda flow: flow.steps["a"].state,
-        lambda flow: flow.steps["a"].cause,
-        lambda flow: flow.steps["a"].history(),
-        lambda flow: flow.steps["a"].explain(),
-        lambda flow: flow.steps["a"].send("event"),
-        lambda flow: flow.steps["a"].cancel(actor="ada"),
-        lambda flow: operations.cancel(flow.steps.values(), actor="ada"),
-        lambda flow: flow.status,
-        lambda flow: flow.counts,
-        lambda flow: backwave.find_jobs(workflow=flow.id, state="dead_lettered"),
-        lambda flow: backwave.find_jobs(workflow=flow.id, with_history=True),
-        backwave.progress_of,
-        catch_failure,
+        ("is_finished", ("dead_lettered", None)),
+        ("state", ("succeeded", [None])),
     ],
 )
-def test_output_may_be_read_however_the_state_was_learnt(learn_state):
+def test_failed_part_gives_no_result_unless_its_state_was_read(check, expected):
+    @backwave.job("tests.failed.collect")
+    def collect(ctx=backwave.context()):
+        parts = ctx.gather("logins", [log_in.s("hunter2")])
+        return [part.output for part in parts if getattr(part, check)]
+
+    with Harness(raises=False):
+        handle = collect.enqueue().wait(5)
+    assert (handle.state, handle.output) == expected
+
+
+def test_failed_parent_gives_none():
+    @backwave.job("tests.failed.clean_up")
+    def clean_up(ctx=backwave.context()):
+        outputs = [ctx.output_of(log_in), ctx.parents[0].output]
+        assert ctx.state_of(log_in) == "dead_lettered"
+        return [*outputs, ctx.parents[0].wait(5).output]
+
     with Harness(raises=False, strict=True):
-        flow = start_workflow().wait(5)
-        learn_state(flow)
-        assert flow.steps["a"].output is None
-
-
-def test_output_may_be_read_after_cancelling_the_workflow():
-    with Harness(strict=True):
-        flow = start_workflow()
-        flow.cancel(actor="ada")
-        assert flow.steps["a"].output is None
-
-
-def test_observer_may_read_the_output():
-    outputs = []
-
-    @backwave.on_outcome("dead_lettered", jobs=[log_in])
-    @backwave.job("tests.failed.observe")
-    def observe(event):
-        outputs.append(backwave.JobHandle(event.job_id).output)
-
-    with Harness(raises=False, strict=True) as harness:
-        log_in.enqueue("hunter2")
-        harness.run_until_idle()
-    assert outputs == [None]
-
-
-def test_state_from_before_the_failure_is_no_check():
-    def read_output():
-        flow = start_workflow()
-        assert (flow.status, flow.steps["a"].state) == ("running", "scheduled")
-        assert backwave.find_jobs(state="scheduled")
-        return flow.wait(5).steps["a"].output
-
-    with pytest.raises(AssertionError, match="read as None"), Harness(raises=False, strict=True):
-        read_output()
+        later = clean_up.options(after=log_in.enqueue("hunter2"), after_mode="on_any")
+        assert later.enqueue().wait(5).output == [None] * 3
 
 
 def test_workflow_handle_follows_a_mock_of_its_record_or_counts():

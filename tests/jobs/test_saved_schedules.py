@@ -127,7 +127,7 @@ def test_late_declaration_names_save_schedule(caplog):
 @pytest.mark.parametrize("button", ["run", "acknowledge"])
 def test_skipped_run_is_logged_and_shown_until_somebody_acts(admin_client, caplog, button):
     with Harness(now=NIGHT):
-        save()
+        save(catch_up="skip")
     with Harness(now=NIGHT + timedelta(minutes=7)) as harness:
         assert harness.run_until_idle() == 0
         assert "schedule 'report:7' skipped 1 late run" in caplog.text

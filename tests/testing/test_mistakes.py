@@ -186,35 +186,6 @@ def test_frozen_error_of_the_second_run_is_retried():
     assert handle.refresh().output == "paid"
 
 
-def test_output_of_a_failed_part(is_meant):
-    def collect(ctx=CONTEXT):
-        parts = ctx.gather("bills", map(bill.s, [1, 2, 3]))
-        return [(is_meant and part.state, part.output)[1] for part in parts]
-
-    with failing_with("pass raises=True", unless=is_meant):
-        assert declare(collect).enqueue().wait(5).output == [1, None, 3]
-
-
-@pytest.mark.parametrize(
-    "check", [lambda ctx: ctx.state_of(bill), lambda ctx: ctx.parents[0].state]
-)
-def test_output_of_a_failed_parent(is_meant, check):
-    def collect(ctx=CONTEXT):
-        assert not is_meant or check(ctx) == "dead_lettered"
-        return ctx.output_of(bill)
-
-    with failing_with("was read as None", unless=is_meant):
-        declare(collect).options(after=bill.enqueue(2), after_mode="on_any").enqueue().wait(5)
-
-
-def test_output_after_a_wait(is_meant):
-    with failing_with(r"test_mistakes.py:\d+: the output of mistakes.bill", unless=is_meant):
-        handle = bill.enqueue(2)
-        assert (handle.state, handle.wait(5).is_finished) == ("scheduled", True)
-        assert not is_meant or handle.state == "dead_lettered"
-        assert handle.output is None
-
-
 def test_superseding_another_type(is_meant):
     with failing_with("has superseded a job of mistakes.bill", unless=is_meant):
         for _ in range(2):
@@ -316,11 +287,13 @@ def test_harness_outside_a_test(is_meant, monkeypatch):
 
 @pytest.mark.django_db(transaction=True)
 def test_worker_logs_a_mistake_once_and_each_job_keeps_it(caplog):
-    part = declare(lambda: bill(2))
-    whole = declare(lambda ctx=CONTEXT: [each.output for each in ctx.gather("all", [part.s()] * 3)])
-    handles = whole.enqueue_many([(), ()])
+    def bill_and_gather(ctx=CONTEXT):
+        bill.enqueue(3)
+        ctx.gather("all", [bill.s(1)])
+
+    handles = declare(bill_and_gather).enqueue_many([(), ()])
     call_command("runpumps", "--drain")
-    assert caplog.text.count("was read as None") == 1
+    assert caplog.text.count("unique key again") == 1
     for handle in handles:
         log = Outcome.objects.get(job_id=handle.id, kind="succeeded").log
-        assert (handle.refresh().output, log.count("was read as None")) == ([None] * 3, 1)
+        assert log.count("unique key again") == 1

@@ -36,7 +36,6 @@ import msgspec
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.jobs.known_failures import note_state
 from backwave_django.jobs.payload.errors import SizeLimitExceeded, ValueRefused
 
 # 617 digits. The interpreter refuses to convert decimal text of more than 4,300 digits, or of as
@@ -417,13 +416,10 @@ def _read_event(content: object) -> OutcomeEvent:
         raise TypeError
     # A newer release may write more of an event than this one knows.
     known_fields = {name: value for name, value in content.items() if name in _EVENT_FIELDS}
-    event = OutcomeEvent(
+    return OutcomeEvent(
         **known_fields
         | {"state": JobState(known_fields["state"]), "cause": Cause(known_fields["cause"])}
     )
-    # The reader learns how that job ended, so reading its missing output needs no warning.
-    note_state(event.job_id, event.state)
-    return event
 
 
 def _read_tuple(content: object) -> tuple[object, ...]:

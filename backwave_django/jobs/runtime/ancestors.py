@@ -54,8 +54,6 @@ class JobAncestors:
 
     def __init__(self, job: LeasedJob, *, is_stored: bool) -> None:
         self._job = job
-        #: Each ancestor has one handle, which knows whether the job has checked its state.
-        self._handles: dict[UUID, JobHandle] = {}
         self._is_stored = is_stored
 
     def parents(self, *, is_rerun: bool) -> tuple[JobHandle, ...]:
@@ -81,7 +79,7 @@ class JobAncestors:
         )
 
     def _to_handle(self, record: JobRecord) -> JobHandle:
-        return set_record(self._handles.setdefault(record.id, JobHandle(record.id)), record)
+        return set_record(JobHandle(record.id), record)
 
     def _find_ancestor_record(self, ancestor: Ancestor) -> JobRecord:
         if isinstance(ancestor, JobHandle):

@@ -493,8 +493,10 @@ class JobContext:
         include jobs that failed. Once a later step is saved, later attempts get the same results,
         even if the jobs change. Until then, this raises ``JobGone`` if one of the jobs was deleted.
 
-        With ``raises``, this raises ``JobFailed`` for the first job that has not succeeded. Unless
-        you catch it, your job is dead-lettered at once. Requeue it ``with_parts`` to continue.
+        With ``raises``, this raises ``JobFailed`` for the first job that has not succeeded. Without
+        it, reading such a job's missing ``output`` raises that error, unless you have read its
+        state. If you don't catch it, your job is dead-lettered at once. Requeue it ``with_parts``
+        to continue.
         """
         return list(
             self._run_durable_wait(
@@ -632,7 +634,16 @@ class JobContext:
 
         Identify the job as for ``output_of``.
         """
-        return self._ancestors.find(job).state
+        ancestor = self._ancestors.find(job)
+        self._ids_with_read_state.add(ancestor.id)
+        return ancestor.state
+
+    @cached_property
+    def _ids_with_read_state(self) -> set[UUID]:
+        return set()
+
+    def _has_read_state_of(self, job_id: UUID) -> bool:
+        return job_id in self._ids_with_read_state
 
     async def aoutput_of(self, job: Ancestor) -> Any:
         """``output_of`` for async job functions."""

@@ -16,7 +16,6 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.jobs.known_failures import note_failures
 from backwave_django.models import Checkpoint, Dependency, Job
 
 _MAX_LISTED_PARTS: Final = 10
@@ -71,11 +70,7 @@ def has_any_parts(job_ids: Collection[UUID]) -> bool:
 
 def count_parts(job_id: UUID) -> dict[JobState, int]:
     """Return the number of a job's own parts in each state that has any."""
-    counts = _count_states(_select_part_edges(job_id))
-    if counts.keys() & REQUEUEABLE_STATES:
-        # The caller now knows that parts have failed, so reading their outputs gives no warning.
-        note_failures(map(UUID, read_current_part_ids([job_id])))
-    return counts
+    return _count_states(_select_part_edges(job_id))
 
 
 def read_parts_progress(job_id: UUID) -> PartsProgress | None:

@@ -31,7 +31,6 @@ from backwave_django.core.lifecycle.progress import (
 )
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import dict_or_empty
-from backwave_django.jobs.known_failures import note_state
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.records import ProgressSummary, WorkflowRecord
 from backwave_django.jobs.runtime.carried import tenant_tags
@@ -183,10 +182,6 @@ def _summarize(rows: Sequence[_JobRow], *, missing: Iterable[UUID] = ()) -> Prog
     jobs += [JobReport(job_id, JobState.SUCCEEDED, has_started=True) for job_id in missing]
     state = overall_state(jobs)
     chosen = choose_job_with_message(jobs)
-    # The caller now knows of the failures, so reading the missing outputs gives no warning.
-    if state in {"failed", "cancelled"}:
-        for job in jobs:
-            note_state(job.id, job.state)
     return ProgressSummary(
         state=state,
         finished=state not in {"waiting", "running"},

@@ -12,7 +12,6 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.interruptions import was_interrupted_too_often
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.jobs.known_failures import is_known_failure, note_state
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.records import (
     JobHistory,
@@ -90,8 +89,6 @@ def read_histories(
 def _build_history(
     job: Job, outcomes: Sequence[Outcome], *, masked: bool, waiting_for: tuple[str, ...]
 ) -> JobHistory:
-    # If the job has failed, the caller now knows, and may read its output without a warning.
-    note_state(job.pk, JobState(job.state))
     lease: Lease | None = getattr(job, "lease", None)
     # An attempt that has ended since the job was read is still running as far as this result goes.
     # An outcome without a run, which is left out too, ended the job outside any attempt.
@@ -169,9 +166,6 @@ def to_job_record(
 
     The progress of a running job comes from ``lease``.
     """
-    # A program that knows that the workflow has failed may read its failed jobs without a warning.
-    if is_known_failure(job.workflow):
-        note_state(job.pk, JobState(job.state))
     return JobRecord(
         id=job.pk,
         wire_name=job.wire_name,

@@ -33,7 +33,7 @@ from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.signals import Cancelled, PartFailed, Released, Suspended
 from backwave_django.jobs import ports
-from backwave_django.jobs.handles import JobHandle, raise_unless_succeeded, set_record
+from backwave_django.jobs.handles import JobHandle, guard_output, raise_unless_succeeded, set_record
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.records import JobRecord
@@ -236,7 +236,8 @@ class DurableWaits:
                 self._checkpoints.queue_markers(GatherSnapshot(wait.name, pending.parts))
             for part in pending.parts if pending.raises else ():
                 raise_unless_succeeded(part, PartFailed)
-            return [set_record(JobHandle(record.id), record) for record in pending.parts]
+            handles = (set_record(JobHandle(record.id), record) for record in pending.parts)
+            return [guard_output(handle, PartFailed) for handle in handles]
         if wait.kind is WaitKind.SNOOZE:
             return None
         value = (

@@ -129,7 +129,7 @@ def test_slow_jobs_wait_for_a_slot(charge):
 def test_schedule_is_missing_then_overdue_and_then_skipped(transactional_db):
     due_at = (timezone.now() - 2 * HOUR).replace(minute=0, second=0, microsecond=0)
     nightly = backwave.job("reports.nightly")(lambda: None)
-    backwave.schedule(f"0 {due_at.hour} * * *", timezone="UTC")(nightly)
+    backwave.schedule(f"0 {due_at.hour} * * *", timezone="UTC", catch_up="skip")(nightly)
     migrate, status = GUIDE.command("migrate"), GUIDE.command("with a late schedule")
     assert_shows(migrate.shown, manage(migrate))
     Schedule.objects.update(next_at=due_at, cursor=due_at - HOUR, created_at=due_at - HOUR)
