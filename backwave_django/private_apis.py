@@ -312,7 +312,6 @@ PATCHES: Final = (
         "celery.app.task:Task.run",
         "celery.app.task:Task.__call__",
         "celery.app.task:Task.on_replace",
-        "celery.app.task:Task.signature_from_request",
     ),
     *_apis_from_paths(
         "Celery's results cannot be stored or read",

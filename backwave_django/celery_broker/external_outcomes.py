@@ -25,6 +25,7 @@ from backwave_django.celery_broker.job_type import CeleryTaskJobType
 from backwave_django.celery_broker.messages import Message, revocation_key, termination_signal_key
 from backwave_django.celery_broker.publishing import publish
 from backwave_django.celery_broker.results import patch_result_backend
+from backwave_django.celery_broker.retries import count_retries
 from backwave_django.celery_broker.task_attempts import (
     TaskAttempt,
     current_task_attempt,
@@ -71,7 +72,7 @@ def report_outcome_to_celery(event: OutcomeEvent) -> None:
         if isinstance(job_type, CeleryTaskJobType)
         else primary_celery_app().tasks["celery.map"]
     )
-    retries = (message.headers.get("retries") or 0) + max(event.attempt - 1, 0)
+    retries = count_retries(message, attempts=max(event.attempt - 1, 0))
     try:
         request = message.to_celery_request(task, event.job_id, retries=retries)
     except Exception as error:  # Its body is refused, so only the headers say what it was.

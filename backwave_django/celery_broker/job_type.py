@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from fractions import Fraction
 from typing import Any, Final
 
 from celery.utils.time import rate
+from msgspec.structs import replace
 
 from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_queue_name
 from backwave_django.celery_broker.messages import Message, task_wire_name
 from backwave_django.celery_broker.time_limits import get_time_limits
 from backwave_django.celery_broker.tracing import CeleryTaskRunner
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.core.lifecycle.crashes import MAX_CRASHES
 from backwave_django.core.lifecycle.job import TYPED_PAYLOAD_END
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
 from backwave_django.jobs.declare.job_type import Declaration, JobType
@@ -28,6 +28,8 @@ from backwave_django.jobs.runtime.injection import get_function_parameters
 from backwave_django.jobs.runtime.parameters import Call
 
 _SECONDS_PER_DAY: Final = 86_400
+#: Celery counts a task's retries and chooses their delays. The backoff applies only after a crash.
+_RETRY_POLICY: Final = Retry(max_attempts=MAX_ATTEMPTS, initial=1)
 
 
 class CeleryTaskJobType(JobType[..., Any]):
@@ -38,6 +40,10 @@ class CeleryTaskJobType(JobType[..., Any]):
     def __init__(self, task: Any) -> None:
         super().__init__(_make_job_function(task), _build_task_declaration(task))
         self.task: Final = task
+
+    def apply_settings(self, declaration: Declaration, overridden_by: Mapping[str, str]) -> None:
+        """Apply ``JOB_OPTIONS``, except for a retry policy, which would limit Celery's retries."""
+        super().apply_settings(replace(declaration, retry=_RETRY_POLICY), overridden_by)
 
     def decode(self, payload: str, version: int) -> Call:  # noqa: ARG002 - messages have none
         """Return a call with the job's Celery message.
@@ -129,15 +135,10 @@ def _make_job_function(task: Any) -> Callable[..., Any]:
 
 def _build_task_declaration(task: Any) -> Declaration:
     name = task_wire_name(task.name)
-    retries = task.max_retries
-    # A task without a limit gets 1,000 attempts. A retry beyond the last attempt becomes a new job.
-    attempts = retries + 1 if type(retries) is int and retries >= 0 else 1000
-    if task.acks_late:  # A crash uses an attempt, but none of the task's retries.
-        attempts += MAX_CRASHES - 1
     return build_declaration(
         name,
         queue=routed_queue(task.app, task.name, {}),
-        retry=Retry(max_attempts=min(attempts, MAX_ATTEMPTS), initial=1),
+        retry=_RETRY_POLICY,
         retry_on=(),
         at_most_once=not task.acks_late,
         timeout=get_time_limits(task).hard,

@@ -41,13 +41,6 @@ from backwave_django.jobs.payload.extended_types import Secret
 HOSTNAME: Final = f"celery@{socket.gethostname()}"
 #: The mark that some task ID has been revoked lately.
 ANY_REVOCATION_KEY: Final = "revocations"
-#: The headers that each retry changes, and that the next attempt of the same job can do without.
-_PER_ATTEMPT_HEADERS: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
-#: The other headers of Celery's protocol. All further ones come from the project or its libraries.
-_PROTOCOL_HEADERS: Final = {
-    *("lang", "task", "id", "root_id", "group", "group_index", "shadow", "expires", "timelimit"),
-    *("ignore_result", "replaced_task_nesting", "stamped_headers", "stamps", "compression"),
-}
 
 
 class _DefaultArgsRepr(str):
@@ -95,11 +88,6 @@ def termination_signal_key(job_id: object) -> str:
     return f"signal:{job_id}"
 
 
-def retry_headers_key(job_id: object) -> str:
-    """Return the key under which a retry stores its custom headers for the job's next attempt."""
-    return f"headers:{job_id}"
-
-
 def stamp_revocation_keys(stamps: dict[str, Any]) -> list[str]:
     """Return a key for each Celery stamp, under which a revocation by that stamp is stored."""
     values_by_stamp = {
@@ -123,9 +111,17 @@ class Message(Struct, frozen=True, kw_only=True):
     content_type: str | None = None
     content_encoding: str | None = None
     body: Any
+    #: How many runs of the job had used no attempt when a retry stored this message.
+    unused_runs: int = 0
 
     def __repr__(self) -> str:
         return f"<message of {self.headers.get('task')}>"
+
+    @property
+    def hard_time_limit(self) -> float | None:
+        """The ``time_limit`` that the message was sent with, in seconds."""
+        seconds: float | None = (self.headers.get("timelimit") or [None])[0]
+        return seconds
 
     def to_payload(self, names: Sequence[str]) -> str:
         """Return the payload of the job.
@@ -133,6 +129,8 @@ class Message(Struct, frozen=True, kw_only=True):
         ``names`` are the task's positional parameters.
         """
         envelope = {name: getattr(self, name) for name in self.__struct_fields__ if name != "body"}
+        if not self.unused_runs:
+            del envelope["unused_runs"]
         parts = self._decode_json_body()
         hides_args = self._has_custom_repr("argsrepr")
         hides_kwargs = self._has_custom_repr("kwargsrepr")
@@ -209,6 +207,7 @@ class Message(Struct, frozen=True, kw_only=True):
             if "embed" in envelope:
                 # Rebuild the JSON list ``[args, kwargs, embed]``. ``embed`` is already encoded.
                 envelope["body"] = f"{json.dumps([args, kwargs])[:-1]}, {envelope.pop('embed')}]"
+            envelope.setdefault("unused_runs", 0)
             return cls(**{name: envelope[name] for name in cls.__struct_fields__})
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise UndecodablePayload(f"not a Celery message: {error!r}") from error
@@ -259,22 +258,3 @@ class Message(Struct, frozen=True, kw_only=True):
     def revocation_keys_for_stamps(self) -> list[str]:
         """Return the keys under which a revocation by one of this message's stamps is stored."""
         return stamp_revocation_keys(self.headers.get("stamps") or {})
-
-    def custom_headers(self) -> dict[str, Any]:
-        """Return the headers that are not part of Celery's protocol."""
-        names = self.headers.keys() - _PROTOCOL_HEADERS - _PER_ATTEMPT_HEADERS
-        return {name: self.headers[name] for name in names}
-
-    def with_custom_headers(self, custom: dict[str, Any]) -> Message:
-        """Return this message with ``custom`` instead of its own custom headers."""
-        names = self.headers.keys() - self.custom_headers().keys()
-        return replace(self, headers={name: self.headers[name] for name in names} | custom)
-
-    def is_same_call_as_retry(self, retry: Message) -> bool:
-        """Return whether a retry differs only in its number, its time and its custom headers."""
-        return self._fields_unchanged_by_retry() == retry._fields_unchanged_by_retry()
-
-    def _fields_unchanged_by_retry(self) -> tuple[object, ...]:
-        headers = {key: value for key, value in self.headers.items() if value not in (None, [], {})}
-        protocol_headers = {key: headers[key] for key in headers.keys() & _PROTOCOL_HEADERS}
-        return protocol_headers, self.body, self.delivery_info, self.properties.get("priority")

@@ -141,7 +141,7 @@ def _build_job_from_message(
     job_type: JobType[..., Any], message: Message, queue: str, app: Any, options: BrokerOptions
 ) -> NewJob:
     # Options that only repeat the task's own are not set, so that JOB_OPTIONS can override them.
-    limit = (message.headers.get("timelimit") or [None])[0]
+    limit = message.hard_time_limit
     own_limit = job_type.task.time_limit if isinstance(job_type, CeleryTaskJobType) else None
     overrides_timeout = limit and limit != own_limit
     target: Any = _PreEncodedJobType(job_type, message.to_payload(job_type.parameters.ordered))

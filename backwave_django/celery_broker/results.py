@@ -208,7 +208,11 @@ def _store_state_and_report_progress(
     """
     call = partial(original, task_id, result, state, *args, **kwargs)
     step = get_running_attempt(task_id)
-    if step is None or state in states.READY_STATES | {states.RETRY}:
+    if step is None:
+        return call()
+    step.has_stored_failure = state == states.FAILURE
+    step.stored_result = result
+    if state in states.READY_STATES | {states.RETRY}:
         return call()
     if step.has_begun:
         meta = result if isinstance(result, dict) else {}

@@ -18,13 +18,13 @@ from django.db import router
 
 from backwave_django.celery_broker import beat, external_outcomes, worker
 from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_queue_name
+from backwave_django.celery_broker.endings import HANDLED_RUN_TAG
 from backwave_django.celery_broker.job_type import get_task_job_type, routed_queue
 from backwave_django.celery_broker.messages import (
     default_args_repr,
     task_wire_name,
 )
 from backwave_django.celery_broker.task_attempts import current_task_attempt
-from backwave_django.celery_broker.tracing import HANDLED_RUN_TAG
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import UsageError

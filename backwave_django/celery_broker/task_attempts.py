@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 from celery import maybe_signature, states
@@ -70,6 +70,13 @@ def has_follow_up_tasks(request: Any) -> bool:
     return any(request.request_dict.get(key) for key in _FOLLOW_UP_KEYS)
 
 
+class HeldMessage(NamedTuple):
+    """A message that is held back until its sender's attempt ends, with the job that it becomes."""
+
+    job: NewJob
+    message: Message
+
+
 class TaskAttempt:
     """One attempt of a Celery task.
 
@@ -87,10 +94,10 @@ class TaskAttempt:
         self.has_returned = False
         #: Whether Celery has stored the task's failure and called its errbacks.
         self.has_reported_failure = False
-        #: Whether the task has passed new ``headers`` to ``retry``.
-        self.changes_headers = False
-        #: The messages that are held back until the attempt ends, each with its job.
-        self.held_messages: list[tuple[NewJob, Message]] = []
+        #: Whether the last state that was stored for the task is ``FAILURE``, and its result.
+        self.has_stored_failure = False
+        self.stored_result: object = None
+        self.held_messages: list[HeldMessage] = []
         #: The calls that publish the task's replacement.
         self.replacements: list[Callable[[], object]] = []
         #: Whether ``commit_result_and_messages`` is running.
@@ -163,7 +170,7 @@ class TaskAttempt:
         is_retry = message.headers["id"] == self.request.id
         is_held = not self.is_ending and (is_retry or (self.has_returned and self.has_next_steps))
         if is_held:
-            self.held_messages.append((job, message))
+            self.held_messages.append(HeldMessage(job, message))
         return is_held
 
     def commit_result_and_messages(

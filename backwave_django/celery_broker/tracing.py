@@ -1,4 +1,4 @@
-"""One attempt of a task: Celery's tracer runs it, and its end becomes the outcome of the job.
+"""One attempt of a task: Celery's tracer runs it, and ``endings`` decides the job's outcome.
 
 The *tracer* is Celery's function that calls a task and its hooks, and stores its result. A *marker*
 is a row that records a fact by its key alone, such as that a task was revoked.
@@ -10,8 +10,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial, wraps
 from typing import Any, Final
 
@@ -19,12 +18,10 @@ from celery import signals, states
 from celery.app import trace
 from celery.exceptions import TaskPredicate
 from celery.worker.request import Request
-from django.db import Error as DatabaseError
-from django.utils import timezone
-from kombu.utils import json as kombu_json
 
 from backwave_django.celery_broker.apps import primary_celery_app
 from backwave_django.celery_broker.connections import call_with_reconnect, is_test_harness_active
+from backwave_django.celery_broker.endings import finish_attempt
 from backwave_django.celery_broker.interrupts import (
     run_interruptible_by_revoke,
     run_with_soft_time_limit,
@@ -33,11 +30,11 @@ from backwave_django.celery_broker.messages import (
     ANY_REVOCATION_KEY,
     HOSTNAME,
     Message,
-    retry_headers_key,
     revocation_key,
 )
 from backwave_django.celery_broker.replacements import defer_replacement
 from backwave_django.celery_broker.results import patch_result_backend
+from backwave_django.celery_broker.retries import build_request
 from backwave_django.celery_broker.task_attempts import (
     TaskAttempt,
     current_task_attempt,
@@ -53,8 +50,6 @@ from backwave_django.pumps.attempts.subprocesses import release_if_subprocess_wa
 from backwave_django.pumps.forks import exit_if_forked
 from backwave_django.store import celery_results as tables
 
-#: The tag with the run whose failure Celery has seen, so that the observer leaves it alone.
-HANDLED_RUN_TAG: Final = "celery.handled"
 _build_lock: Final = threading.Lock()
 
 
@@ -74,20 +69,10 @@ class CeleryTaskRunner:
     def run(self, message: Message, ctx: JobContext) -> str | None:
         """Run a message's task.
 
-        Return ``None``, or a note such as "retried as job <id>".
+        Return ``None``, or a note such as "replaced by another task".
         """
         task = self._task
-        key = retry_headers_key(ctx.job_id)
-        stored = (
-            call_with_reconnect(partial(tables.read_stored_values, [key]))
-            if ctx.attempt > 1
-            else {}
-        )
-        if stored:
-            message = message.with_custom_headers(kombu_json.loads(stored[key]))
-        request = message.to_celery_request(task, ctx.job_id, **_build_retry_headers(message, ctx))
-        # The job is redelivered if an earlier run crashed, or ended without using an attempt.
-        request.delivery_info["redelivered"] |= ctx.lease_token > ctx.attempt - ctx.leased.crashed
+        request = build_request(task, message, ctx)
         markers = self._read_revoked_or_ended_keys(message, request.id, ctx)
         if task_ended_marker_key(ctx.job_id) in markers:
             return "an earlier attempt has finished the task"
@@ -98,11 +83,7 @@ class CeleryTaskRunner:
         token = current_task_attempt.set(step)
         try:
             info = step.trace_then_run_deferred_calls(partial(self._run_tracer, request))
-            _retry_in_same_job(step, message, info)
-            if stored:
-                with suppress(DatabaseError):  # They also expire.
-                    tables.delete_value(key)
-            return _finish_attempt(step, info)
+            return finish_attempt(step, message, info)
         finally:
             current_task_attempt.reset(token)
 
@@ -166,27 +147,11 @@ class CeleryTaskRunner:
                 task.run = _wrap_task_function(task, task.run)
                 if self._trace is None:
                     task.on_replace = partial(defer_replacement, task, task.on_replace)
-                    task.signature_from_request = partial(
-                        _detect_changed_retry_headers, task.signature_from_request
-                    )
                     if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
                         type(task).__call__ = _wrap_task_function(task, type(task).__call__)
                 self._trace = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
                 # This is read last, because monitoring libraries wrap it while the tracer is built.
                 self._traced_function = task.run
-
-
-def _build_retry_headers(message: Message, ctx: JobContext) -> dict[str, object]:
-    headers = message.headers
-    # Each earlier attempt of this job was a retry of the task, unless it crashed.
-    extra_retries = ctx.attempt - ctx.leased.crashed - 1
-    if extra_retries <= 0:
-        return {}
-    return {
-        "retries": (headers.get("retries") or 0) + extra_retries,
-        "eta": ctx.due_at.isoformat(),
-        "parent_id": headers.get("parent_id") or headers.get("id"),
-    }
 
 
 def _wrap_task_function(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
@@ -236,69 +201,3 @@ def _call_and_exit_if_forked(call: Callable[[], Any]) -> Any:
         return call()
     finally:
         exit_if_forked(process)
-
-
-def _detect_changed_retry_headers(
-    make_signature: Callable[..., Any], *args: Any, **options: Any
-) -> Any:
-    """Call ``signature_from_request`` for a retry, and note whether it is given new headers."""
-    step = current_task_attempt.get()
-    if step is not None:
-        new_headers = options.get("headers") or {}
-        received = step.request.request_dict
-        step.changes_headers |= any(received.get(name) != new_headers[name] for name in new_headers)
-    return make_signature(*args, **options)
-
-
-def _finish_attempt(step: TaskAttempt, info: Any) -> str | None:
-    """Finish an attempt of a Celery task.
-
-    This sends its delayed messages, and then raises its error or returns a note.
-    """
-    ctx = step.ctx
-    state = states.SUCCESS if info is None else info.state
-    if state == states.REJECTED and info.retval.requeue:
-        raise Snooze(0) from info.retval
-    has_failed = state in {states.FAILURE, states.REJECTED}
-    note = "replaced by another task" if step.replacements else None
-    if state == states.RETRY and step.held_messages:
-        note = f"retried as job {step.held_messages[0][0].id}"
-    if step.held_messages or step.replacements:
-        step.commit_result_and_messages(is_final=not has_failed)
-    # Whether a rejection counts as a failure depends on the version of Celery.
-    if state == states.FAILURE or (has_failed and step.has_reported_failure):
-        ctx.add_tags({HANDLED_RUN_TAG: ctx.lease_token})
-    if has_failed:
-        raise info.retval
-    return note
-
-
-def _retry_in_same_job(step: TaskAttempt, message: Message, info: Any) -> None:
-    """Raise ``RetryAfter`` if the task retries, and another attempt of this job can do that.
-
-    Instrumentation gives each message new headers, such as a trace context or a timestamp. These
-    are stored for the next attempt. Headers that the task itself passes to ``retry`` need a new
-    job.
-    """
-    ctx = step.ctx
-    # After a redelivery, the job's attempts no longer count the task's retries.
-    may_repeat = ctx.attempt < ctx.max_attempts and not step.request.delivery_info["redelivered"]
-    if info is None or info.state != states.RETRY or len(step.held_messages) != 1 or not may_repeat:
-        return
-    retry = step.held_messages[0][1]
-    if step.changes_headers or not message.is_same_call_as_retry(retry):
-        return
-    eta = retry.get_datetime_header("eta", step.request.app)
-    cause = info.retval.exc
-    delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))
-    if (headers := retry.custom_headers()) != message.custom_headers():
-        key = retry_headers_key(ctx.job_id)
-        value = kombu_json.dumps(headers).encode()
-        keep_for = delay + tables.MARKER_RETENTION
-        call_with_reconnect(
-            partial(tables.write_value, key, value, is_final=False, keep_for=keep_for)
-        )
-    text = "" if cause is None else f"{type(cause).__name__}: {cause}"
-    retry_after = RetryAfter(delay, text)
-    retry_after._is_logged = True  # noqa: SLF001 - not for the authors of jobs
-    raise retry_after from (cause if isinstance(cause, BaseException) else None)

@@ -14,6 +14,7 @@ from backwave_django.core.durations import (
     as_duration,
 )
 from backwave_django.core.errors import BackwaveError, InvalidOption, JobFailed, UsageError
+from backwave_django.core.lifecycle.outcomes import NextCall
 from backwave_django.core.strings import strip_invisible
 
 #: A duration, an instant, or the value of a ``Retry-After`` header, which may be missing.
@@ -109,9 +110,6 @@ class RetryAfter(DelaySignal):
     (3, 3)
     """
 
-    #: Celery logs the retries of its tasks itself, and they are no cause for a warning.
-    _is_logged = False
-
     def __init__(
         self,
         delay: Delay,
@@ -122,6 +120,18 @@ class RetryAfter(DelaySignal):
     ) -> None:
         self._set_delay_and_hold(delay, hold, max_delay)
         super().__init__(reason or f"retry after {self.delay}")
+
+
+class RetryWithCall(RetryAfter):
+    """The retry of a Celery task: the attempt fails with ``error``, and ``call`` runs next.
+
+    This is not for the authors of jobs.
+    """
+
+    def __init__(self, delay: timedelta, error: BaseException, call: NextCall) -> None:
+        super().__init__(delay)
+        self.error = self.__cause__ = error
+        self.call = call
 
 
 class Snooze(DelaySignal):

@@ -163,17 +163,11 @@ def test_a_retry_is_logged_as_in_celery_and_only_the_last_failure_as_a_problem(h
     assert [each.levelname for each in problems] == ["ERROR"]
 
 
-def test_a_retry_that_changes_the_message_is_a_new_job(harness):
+def test_a_retry_passes_new_headers_to_the_next_attempt(harness):
     with pytest.raises(Jam):
         work.stubborn.delay(headers={"shift": "night"}).get()
     assert NOTES == [(0, None), (1, {"shift": "night"}), (2, {"shift": "night"})]
-    assert Job.objects.count() == 2
-
-
-def test_a_retry_moves_to_the_queue_that_it_names(harness):
-    with pytest.raises(Jam):
-        work.stubborn.delay(queue="slow").get()
-    assert list(Job.objects.order_by("id").values_list("queue", flat=True)) == ["default", "slow"]
+    assert Job.objects.count() == 1
 
 
 def test_headers_that_a_library_adds_reach_the_next_attempt_of_the_same_job(harness):
@@ -188,7 +182,6 @@ def test_headers_that_a_library_adds_reach_the_next_attempt_of_the_same_job(harn
         signals.before_task_publish.disconnect(stamp)
     assert [(number, {"sent": number + 1}) for number in range(3)] == NOTES
     assert Job.objects.get().spent == 3
-    assert not CeleryValue.objects.filter(name__startswith="headers:").exists()
 
 
 def test_a_beat_entry_that_cannot_be_published_fails_its_job(harness, monkeypatch):

@@ -64,10 +64,10 @@ def test_a_retry_of_a_hidden_task_is_the_same_job(harness, admin_client):
 
 
 @pytest.mark.parametrize("options", [{}, {"kwargsrepr": "***"}], ids=str)
-def test_a_retry_that_is_a_new_job_keeps_the_mask(harness, admin_client, options):
+def test_a_retry_that_changes_the_message_keeps_the_mask(harness, admin_client, options):
     work.stubborn.apply_async(kwargs={"throw": "barley", "priority": 3}, **options)
     harness.advance(hours=1)
-    _first, retry = Job.objects.filter(wire_name="celery:mill.stubborn").order_by("id")
+    retry = Job.objects.get(wire_name="celery:mill.stubborn")
     page = admin_client.get(reverse("admin:backwave_job_change", args=[retry.pk])).text
     assert ("barley" in page) == (not options)
 

@@ -270,7 +270,10 @@ class Driver:
         if isinstance(event, e.AttemptReleased) and event.rekeying_took is not None:
             self._claiming.record_rekeying(attempt.job, event.rekeying_took, now=self._now)
         if not isinstance(event, e.AttemptSucceeded):  # The job may soon be due again.
-            self._claiming.announce(attempt.job.queue, -attempt.job.priority)
+            next_call = event.next_call if isinstance(event, e.AttemptFailed) else None
+            place = next_call or attempt.job
+            if next_call is None or next_call.queue in self._config.queues:
+                self._claiming.announce(place.queue, -place.priority)
         signalled = attempt.signalled
         if signalled is None and self.draining:
             signalled = c.CancelReason.DRAIN

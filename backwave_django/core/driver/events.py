@@ -20,7 +20,7 @@ from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.leases import HeartbeatResult
-from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
+from backwave_django.core.lifecycle.outcomes import Failure, NextCall, UnroutableReason
 from backwave_django.core.lifecycle.trials import TrialResult
 from backwave_django.core.limits.permits import PermitResult
 from backwave_django.core.schedules.schedule import EnqueueRunsResult, SchedulePage
@@ -100,6 +100,7 @@ class AttemptFailed(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
     retry_after: timedelta | None = None
     gave_up: bool = False
     holds: tuple[tuple[str, timedelta], ...] = ()
+    next_call: NextCall | None = None
 
 
 class AttemptOutputRefused(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):

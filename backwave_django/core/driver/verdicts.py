@@ -110,7 +110,8 @@ def outcome_for_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime
         outcome = _build_outcome(event, job, OutcomeKind.GAVE_UP)
     else:
         outcome = _build_outcome(event, job, OutcomeKind.FAILED, due_at=plan.due_at(now))
-    return _add_failure(outcome, event.failure, plan)._replace(holds=event.holds)
+    outcome = _add_failure(outcome, event.failure, plan)
+    return outcome._replace(holds=event.holds, next_call=event.next_call)
 
 
 def _add_failure(outcome: Outcome, failure: Failure, plan: RetryPlan) -> Outcome:

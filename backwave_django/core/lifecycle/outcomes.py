@@ -127,6 +127,26 @@ DEADLINE_FAILURE = Failure(
 )
 
 
+class NextCall(NamedTuple):
+    """The columns that a failed attempt replaces in its job, for the attempts that follow.
+
+    Only the retry of a Celery task has one. ``priority`` is as stored: low first. ``repr()`` omits
+    the payload.
+    """
+
+    payload: str
+    queue: str
+    priority: int
+    deadline: datetime | None
+    own_timeout_seconds: float | None
+    limit_key: str | None
+    #: Whether the old payload has a secret that this one lacks, and that the history may quote.
+    drops_secrets: bool = False
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(queue={self.queue!r})"
+
+
 class Outcome(NamedTuple):
     """The end of one attempt, with the lease under which it ran.
 
@@ -162,6 +182,7 @@ class Outcome(NamedTuple):
     #: replace the ones that are stored with the job.
     retrying_since: datetime | None = None
     retry_until: datetime | None = None
+    next_call: NextCall | None = None
 
     def __repr__(self) -> str:
         return (

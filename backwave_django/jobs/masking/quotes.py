@@ -99,6 +99,11 @@ class JobSecrets:
         """Whether the job has no secret that other text could quote."""
         return not self._masked_when_shown
 
+    @property
+    def forms(self) -> set[str]:
+        """The strings that are masked because the job's arguments have them."""
+        return {*self._declared_forms, *self._guessed_forms}
+
     def add_step_result(self, name: str, encoded: str) -> None:
         """Add the secrets that a step has returned.
 

@@ -20,6 +20,7 @@ from backwave_django.core.signals import (
     AttemptSignal,
     Cancelled,
     Released,
+    RetryWithCall,
     SavedByNewerVersion,
     SavedValueDoesNotFit,
     Snooze,
@@ -46,7 +47,11 @@ from backwave_django.pumps.attempts.subprocesses import (
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.joblog import JobLog
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
-from backwave_django.pumps.reporting.tracebacks import failure_from_exception
+from backwave_django.pumps.reporting.tracebacks import (
+    failure_from_exception,
+    join_traceback,
+    split_traceback,
+)
 from backwave_django.pumps.reporting.variables import hide_frame_locals
 from backwave_django.pumps.retries import collect_requested_limit_pauses, decide_retry
 
@@ -387,13 +392,16 @@ def make_failure_event(
     # The log is read before our own line about the failure.
     log_text = log.text(is_complete=is_complete) if log else None
     holds, invalid_hold = collect_requested_limit_pauses(error, job=job, now=now)
-    failure = failure_from_exception(invalid_hold or error, job)
+    cause, next_call = error, None
+    if type(error) is RetryWithCall:
+        cause, next_call = _unwrap_retry(error), error.call
+    failure = failure_from_exception(invalid_hold or cause, job)
     kind = OutcomeKind.TIMED_OUT if has_timed_out else OutcomeKind.FAILED
     end = AttemptEnd(job, kind, started_at, now)
     attempt_logger.failed(
         end, invalid_hold or error, failure, decision=decision, is_expected=is_expected
     )
-    attempt_logger.clear_exception_frames(error, on_loop=on_loop)
+    attempt_logger.clear_exception_frames(cause, on_loop=on_loop)
     return e.AttemptFailed(
         lease_id=job.lease_id,
         started_at=started_at,
@@ -402,10 +410,20 @@ def make_failure_event(
         retry_after=decision.retry_after,
         gave_up=decision.gave_up,
         holds=holds,
+        next_call=next_call,
         tags=tags,
         output=output,
         log=log_text,
     )
+
+
+def _unwrap_retry(retry: RetryWithCall) -> BaseException:
+    """Return the error of a retry, as if it had come through the middleware itself.
+
+    The task's last error does, and both must have the same fingerprint.
+    """
+    entries = split_traceback(retry.__traceback__) + split_traceback(retry.error.__traceback__)
+    return BaseException.with_traceback(retry.error, join_traceback(entries))
 
 
 def _encode_collected_tags(context: JobContext) -> str | None:

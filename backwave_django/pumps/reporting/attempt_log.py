@@ -27,7 +27,7 @@ from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import RetryDecision, plan_retry
 from backwave_django.core.lifecycle.stacks import StackSample
-from backwave_django.core.signals import RetryAfter
+from backwave_django.core.signals import RetryWithCall
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
@@ -192,9 +192,9 @@ class AttemptLogger(AttemptObserver):
         After a timeout, which has its own line, another exception is only a warning. An
         exception that ``is_expected`` is only information, and has no traceback.
         """
-        # Two exceptions need no line here: the retry of a Celery task, which is marked as already
+        # Two exceptions need no line here: the retry of a Celery task, which Celery has
         # logged, and the ``JobTimedOut`` of a timeout that has its own line.
-        is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - not for the authors of jobs
+        is_logged = type(error) is RetryWithCall
         is_logged |= end.kind is OutcomeKind.TIMED_OUT and isinstance(error, JobTimedOut)
         limiter = self._expected_failure_limiter if is_expected else self._failure_limiter
         if is_logged or not limiter.try_acquire():

@@ -5,9 +5,11 @@ Every exception gives a readable result. No function here raises.
 
 import os
 import traceback
+from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
+from types import TracebackType
 from typing import Final
 
 import backwave_django
@@ -66,6 +68,23 @@ def failure_from_crash(message: str, traceback_text: str) -> Failure:
     return Failure(
         _CRASH_ERROR_CLASS, message, traceback, _compute_fingerprint(_CRASH_ERROR_CLASS, [message])
     )
+
+
+def split_traceback(entry: TracebackType | None) -> list[TracebackType]:
+    """Return the entries of a traceback, the outermost first."""
+    entries = []
+    while entry is not None:
+        entries.append(entry)
+        entry = entry.tb_next
+    return entries
+
+
+def join_traceback(entries: Sequence[TracebackType]) -> TracebackType | None:
+    """Return a new traceback that has just these entries, the outermost first."""
+    joined = None
+    for entry in reversed(entries):
+        joined = TracebackType(joined, entry.tb_frame, entry.tb_lasti, entry.tb_lineno)
+    return joined
 
 
 def is_printable(error: BaseException) -> bool:

@@ -3,6 +3,17 @@
 The ``fence`` parameter has the conditions that a lease must meet besides existing. A pump's report
 has none (``ANY_LEASE``), while the sweep for expired leases demands that the lease is still
 expired.
+
+A batch passes through these functions, each of which calls the next:
+
+1. ``record_outcomes`` notes the kinds of failure, and sets aside the repeated outcomes of a lease.
+2. ``_record_or_bisect_batch`` halves the batch if the database refuses a value. The culprit goes on
+   through ``_record_without_output_tags_log``.
+3. ``record_and_update_dependents`` settles the jobs' children afterwards. An atomic job's report
+   begins here.
+4. ``_record_outcomes_and_follow_ups`` adds the holds, next calls, observers and waits, in the same
+   transaction.
+5. The database's ``apply_outcomes`` writes the jobs and their history, and deletes the leases.
 """
 
 from collections.abc import Sequence
@@ -23,6 +34,7 @@ from backwave_django.core.strings import make_storable, to_ascii
 from backwave_django.logs import SafeLogger
 from backwave_django.store.report.dependents import delete_settle_queue_rows, settle_dependents
 from backwave_django.store.report.failure_groups import record_failure_groups
+from backwave_django.store.report.next_calls import save_next_calls
 from backwave_django.store.report.observers import (
     enqueue_observers_for_outcomes,
     may_trigger_observers,
@@ -142,20 +154,29 @@ def record_and_update_dependents(
 def _record_outcomes_and_follow_ups(
     session: Session, outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
 ) -> tuple[list[AppliedOutcome], datetime]:
-    """Record outcomes with their holds, observers and waits.
+    """Record outcomes with their holds, next calls, observers and waits.
 
     Return the results and the time.
     """
     snoozed = [item.job_id for item in outcomes if item.kind is OutcomeKind.SNOOZED]
     has_follow_ups = (
-        snoozed or any(item.holds for item in outcomes) or may_trigger_observers(session, outcomes)
+        snoozed
+        or any(item.holds or item.next_call for item in outcomes)
+        or may_trigger_observers(session, outcomes)
     )
     if not has_follow_ups:
         return session.database.apply_outcomes(session, outcomes, fence=fence, now=now)
     with session.executor.transaction():
         results, clock = session.database.apply_outcomes(session, outcomes, fence=fence, now=now)
-        _save_limit_key_holds(session, outcomes, results)
+        applied = [
+            outcome
+            for outcome, result in zip(outcomes, results, strict=True)
+            if result.reported.verdict is ReportStatus.APPLIED
+        ]
+        _save_limit_key_holds(session, applied)
+        # This comes first, because an observer's event is masked by the job's present payload.
         enqueue_observers_for_outcomes(session, outcomes, results)
+        save_next_calls(session, applied, now=now)
         if snoozed:
             rescheduled = {
                 item.job_id for item in results if item.reported.state is JobState.SCHEDULED
@@ -187,11 +208,14 @@ def _record_without_output_tags_log(
     session: Session, outcome: Outcome, problem: str, *, fence: LeaseConditions, now: datetime
 ) -> tuple[list[ReportedOutcome], datetime]:
     """Apply an outcome whose values the database refused, without output, tags and log."""
-    if outcome.state is JobState.SUCCEEDED:
+    # Without its next call, a retry would repeat the old one.
+    if outcome.state is JobState.SUCCEEDED or outcome.next_call is not None:
         outcome = outcome._replace(
             kind=OutcomeKind.OUTPUT_REFUSED,
             state=JobState.DEAD_LETTERED,
             cause=Cause.OUTPUT_REFUSED,
+            due_at=None,
+            next_call=None,
             failure=Failure(REFUSED_OUTPUT_ERROR_CLASS, make_storable(problem)),
         )
     failure = outcome.failure and Failure(*map(make_storable, outcome.failure))
@@ -233,14 +257,11 @@ def has_run_succeeded(session: Session, *, job_id: UUID, run: int) -> bool:
     return bool(session.executor.fetch(_SELECT_OUTCOME_OF_RUN, parameters))
 
 
-def _save_limit_key_holds(
-    session: Session, outcomes: Sequence[Outcome], results: Sequence[AppliedOutcome]
-) -> None:
+def _save_limit_key_holds(session: Session, applied: Sequence[Outcome]) -> None:
     """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
     holds = sorted(
         (key, outcome.finished_at + delay, outcome.job_id)
-        for outcome, result in zip(outcomes, results, strict=True)
-        if result.reported.verdict is ReportStatus.APPLIED
+        for outcome in applied
         for key, delay in outcome.holds
     )
     for key, until, job_id in holds:

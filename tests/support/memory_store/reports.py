@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
 from backwave_django.core.contract import ReportResult
 from backwave_django.core.errors import StoreUnavailable
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.lifecycle.outcomes import Outcome
+    from backwave_django.core.lifecycle.outcomes import NextCall, Outcome
     from tests.support.memory_store.rows import JobRow
     from tests.support.memory_store.tables import Tables
 
@@ -78,9 +80,9 @@ def _record_outcome(
     job.blamed += outcome.is_blamed
     job.retrying_since = outcome.retrying_since if outcome.uses_attempt else job.retrying_since
     clear_unroutable_if_started(job, outcome.kind)
-    for key, delay in outcome.holds:
-        until = outcome.finished_at + delay
-        tables.holds[key] = max(until, tables.holds.get(key, until))
+    _save_holds(tables, outcome)
+    if outcome.next_call is not None:
+        _replace_call(job, outcome.next_call)
     if state in TERMINAL_JOB_STATES:
         ended.append(job.id)
     if state is JobState.SUCCEEDED or outcome.output is not None:
@@ -89,6 +91,24 @@ def _record_outcome(
     if outcome.tags is not None:
         job.tags = json.dumps({**json.loads(job.tags), **json.loads(outcome.tags)})
     return ReportedOutcome(outcome.lease_id, ReportStatus.APPLIED, state)
+
+
+def _save_holds(tables: Tables, outcome: Outcome) -> None:
+    for key, delay in outcome.holds:
+        until = outcome.finished_at + delay
+        tables.holds[key] = max(until, tables.holds.get(key, until))
+
+
+def _replace_call(job: JobRow, call: NextCall) -> None:
+    job.deadline = call.deadline
+    job.new = replace(
+        job.new,
+        payload=call.payload,
+        queue=call.queue,
+        priority=-call.priority,
+        own_timeout_seconds=call.own_timeout_seconds,
+        limit_key=call.limit_key,
+    )
 
 
 def _next_state_for_unroutable(

@@ -18,6 +18,6 @@ BACKWAVE = {
             "LEASE_DURATION": int(os.environ.get("MILL_LEASE", "60")),
         }
     },
-    "JOB_OPTIONS": {"celery:mill.apart": {"own_process": True}},
+    "JOB_OPTIONS": {f"celery:mill.{name}": {"own_process": True} for name in ("apart", "persist")},
 }
 apply_pool_type(BACKWAVE)

@@ -190,6 +190,18 @@ def crash():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
+@task("persist", bind=True, acks_late=True)
+def persist(self, page):
+    """Crash once, and then retry twice with other arguments and options."""
+    request = self.request
+    record_event(f"page {page} {request.retries} {request.delivery_info['redelivered']}")
+    if page == 0 and not request.delivery_info["redelivered"]:
+        crash()
+    if page < 2:
+        raise self.retry([page + 1], exc=Jam(), countdown=0, queue="mail", expires=600)
+    return page
+
+
 @task("fork")
 def fork(*, raises):
     if pid := os.fork():

@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import OutcomeKind, ReportStatus
+from backwave_django.core.lifecycle.outcomes import NextCall, OutcomeKind, ReportStatus
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.support.builders import (
     FAILURE,
@@ -62,6 +62,15 @@ def test_failure_whose_detail_is_refused_keeps_its_kind_with_cleaned_detail(
     store.report([failed(job, due_at=LATER, failure=FAILURE._replace(message=NUL))], now=NOW)
     assert job_summary(observe(), 1) == JobSummary(JobState.SCHEDULED, 1, 1, LATER)
     assert observe().outcomes[uid(1)][0]["failure"] == FAILURE._replace(message="before\\x00after")
+
+
+def test_retry_whose_call_is_refused_is_dead_lettered(store: Store, observe: Observe) -> None:
+    (job,) = leased(store)
+    call = NextCall(f'"{NUL}"', "default", 0, None, None, None)
+    store.report([failed(job, due_at=LATER, next_call=call)], now=NOW)
+    assert job_summary(observe(), 1) == JobSummary(
+        JobState.DEAD_LETTERED, 1, 1, T0, Cause.OUTPUT_REFUSED
+    )
 
 
 def test_refused_log_costs_only_the_log(store: Store, observe: Observe) -> None:

@@ -5,6 +5,7 @@ import pytest
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import (
+    NextCall,
     Outcome,
     OutcomeKind,
     ReportedOutcome,
@@ -289,3 +290,15 @@ def test_earlier_expiry_and_release_do_not_confuse_the_counters(
     due_at = job_summary(observe(), 1).due_at
     store.expire_dead_pump_leases(pumps=[PUMP], now=LATER)
     assert job_summary(observe(), 1) == JobSummary(JobState.SCHEDULED, 2, 0, due_at)
+
+
+def test_a_next_call_replaces_the_call_of_its_job_unless_the_outcome_is_stale(store: Store) -> None:
+    store.enqueue([new_job(1)])
+    (job,) = store.claim(claim_request(), now=T0).jobs
+    call = NextCall('{"args":[2]}', "mail", -5, LATER, 9.0, "vendor")
+    store.report([failed(job, due_at=NOW, next_call=call)], now=NOW)
+    store.report([failed(job, due_at=NOW, next_call=call._replace(payload="{}"))], now=NOW)
+    (job,) = store.claim(claim_request("mail"), now=NOW).jobs
+    assert call == NextCall(
+        job.payload, job.queue, job.priority, job.deadline, job.own_timeout_seconds, job.limit_key
+    )

@@ -395,3 +395,14 @@ def test_task_that_cannot_run_again_fails_if_its_subprocess_dies_of_the_stop_sig
     assert (worker.wait(), result.state) == (0, "FAILURE")
     assert mill.notes.count("CalledProcessError") == 1
     assert list(Job.objects.values_list("state", flat=True)) == ["dead_lettered"]
+
+
+def test_a_task_that_retries_after_a_crash_stays_one_job(mill):
+    mill.start()
+    assert work.persist.delay(0).get(PATIENCE) == 2
+    pages = [line for line in mill.notes if line.startswith("page")]
+    assert pages == ["page 0 0 False", "page 0 0 True", "page 1 1 False", "page 2 2 False"]
+    job = Job.objects.get(wire_name="celery:mill.persist")
+    errors = Outcome.objects.filter(job=job, kind="failed").values_list("error_class", flat=True)
+    assert (job.queue, job.deadline is None) == ("mail", False)
+    assert list(errors) == [f"{work.__name__}.Jam"] * 2
