@@ -20,8 +20,10 @@ OVERLAPS = "it may run at the same time as another job of its schedule, which ha
 OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 #: The ``detail`` of a requeue that starts an ``at_most_once`` job a second time.
 MAY_BE_DONE = "it has at_most_once, and its work may already be done"
-#: The details that warn of a requeue even though it was done.
-REQUEUE_WARNINGS = (KEY_SUCCEEDED, OUTDATED, OVERLAPS, OLD_PARTS, MAY_BE_DONE)
+#: The ``detail`` of a requeue that leaves out a step of a cancelled workflow.
+WORKFLOW_CANCELLED = "its workflow was cancelled: retry the workflow instead"
+#: The details of a requeue that the operator must hear of, even if it was done.
+REQUEUE_WARNINGS = (KEY_SUCCEEDED, OUTDATED, OVERLAPS, OLD_PARTS, MAY_BE_DONE, WORKFLOW_CANCELLED)
 
 
 def join_details(*details: str) -> str:
@@ -82,7 +84,8 @@ class ActionAnswer:
     """The result for one job, with its current state and a sentence for the operator.
 
     After a requeue, ``dependents`` has the results for the jobs that were requeued with this one.
-    After a deletion, it has the jobs that were waiting for this one's success, and are cancelled.
+    After a cancellation or a deletion, it has the jobs that were waiting for this one's success,
+    and are cancelled too.
     ``kept_events`` names the events that the job has already received for waits that lie ahead.
     After a rerun, ``rerun_as`` is the ID of the new job.
 

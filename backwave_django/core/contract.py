@@ -474,6 +474,8 @@ class Store(Protocol):
           depth. Each is audited, and appears in the ``dependents`` of one result.
         - Such a dependent stays cancelled if it needs another failed parent, or if it is the
           job that requeues the rest after a trial requeue (``REQUEUE_REST_JOB_TYPE``).
+        - The failed jobs and the dependents in a workflow that is marked as cancelled are
+          ``refused``. Requeuing one of its cancelled jobs by name lifts the mark.
         - A dependent keeps a due time in the future, here and in ``retry_workflow``.
         """
 
@@ -538,10 +540,15 @@ class Store(Protocol):
         """Delete ended jobs with their related rows. Audited, without the deleted jobs' IDs.
 
         The result is ``refused`` while a dependent, or another job of the workflow, has not ended.
+        A job that did not succeed leaves its ``on_success`` edges, and its state in its workflow.
         """
 
     def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
-        """Cancel the workflow's waiting jobs, and ask its running jobs to stop. Audited."""
+        """Cancel the workflow's waiting jobs, and ask its running jobs to stop. Audited.
+
+        This marks the workflow as cancelled, even if it has failed: see ``requeue``. The result is
+        ``refused`` if all jobs have ended, and a new mark would hold none of them back.
+        """
 
     def retry_workflow(
         self, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
@@ -551,7 +558,7 @@ class Store(Protocol):
         Requeued jobs wait for each other again, but not for ended jobs that are not requeued. The
         jobs that ``select_jobs_losing_checkpoints`` returns lose their checkpoints, except for
         events. The result is ``refused`` if there is nothing to retry, and ``conflict`` if an
-        unfinished job holds the unique key of a job to retry.
+        unfinished job holds the unique key of a job to retry. A retry lifts a cancellation's mark.
         """
 
     def restart_workflow(

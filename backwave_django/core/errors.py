@@ -295,7 +295,8 @@ class JobFailed(BackwaveError):
 
     You passed ``raises=True``, or have read the job's ``output`` without reading its state.
 
-    ``job_id`` is that job's ID. The message has its state and its last error.
+    ``job_id`` is that job's ID, or its workflow's if the job has been deleted. The message has its
+    state and its last error.
 
     >>> divide.enqueue(1, 0).wait(5, raises=True)
     Traceback (most recent call last):

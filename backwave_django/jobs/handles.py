@@ -29,7 +29,7 @@ from backwave_django.core.errors import (
     WorkflowGone,
 )
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
-from backwave_django.core.lifecycle.workflows import RetryScope, workflow_status_from_counts
+from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import parse_id
 from backwave_django.jobs.payload.values import decode_value
@@ -540,7 +540,7 @@ class WorkflowHandle:
     @property
     def status(self) -> WorkflowStatus:
         """The state of the whole workflow, as last read. Raises ``WorkflowGone``."""
-        status = workflow_status_from_counts(self.record.counts)
+        status = self.record.status
         assert status is not None, "a workflow goes with its last job"
         return status
 
@@ -573,6 +573,12 @@ class WorkflowHandle:
             conditions = {"workflow": str(self.id), "state": state.value}
             for job_id in app_ports.monitor.find_jobs(conditions, now=app_ports.now(), page=first):
                 raise_unless_succeeded(JobHandle(job_id).record)
+        if state_before := self.record.deleted_state:
+            error = JobFailed(
+                f"a job of workflow {self.id} was {state_before}, and has been deleted"
+            )
+            error.job_id = self.id
+            raise error
 
     @property
     def steps(self) -> Mapping[str, JobHandle]:

@@ -15,6 +15,7 @@ from backwave_django.core.errors import BackwaveError, UndecodablePayload
 from backwave_django.core.lifecycle.job import OBJECT_TAG, to_job_type_version
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.workflows import WorkflowStatus, workflow_status_from_counts
 from backwave_django.jobs.payload.codec import (
     OBJECT_DECODER,
     UNNAMED_ARGS_KEY,
@@ -248,7 +249,9 @@ def build_history(*, payload_version: int, **fields: Any) -> JobHistory:
 class WorkflowRecord(Struct, frozen=True, kw_only=True):
     """A snapshot of a workflow.
 
-    It has the number of jobs in each state, and the named steps.
+    It has the number of jobs in each state, and the named steps. ``cancelled_at`` is set from a
+    cancellation until a retry. ``deleted_state`` is the worst state among its deleted jobs, unless
+    all of those succeeded.
     """
 
     id: UUID
@@ -256,3 +259,10 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
     created_at: datetime
     counts: Mapping[JobState, int]
     steps: Mapping[str, UUID]
+    cancelled_at: datetime | None = None
+    deleted_state: JobState | None = None
+
+    @property
+    def status(self) -> WorkflowStatus | None:
+        """The state of the whole workflow, or ``None`` if it has no jobs."""
+        return workflow_status_from_counts(self.counts, deleted_state=self.deleted_state)

@@ -14,6 +14,7 @@ from backwave_django.core.actions import (
     OLD_PARTS,
     OUTDATED,
     OVERLAPS,
+    WORKFLOW_CANCELLED,
     ActionAnswer,
     ActionResult,
     list_warnings,
@@ -41,6 +42,7 @@ KEY_SUCCEEDED_MESSAGE: Final = (
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose unique key has a failed job with newer arguments.",
+    WORKFLOW_CANCELLED: "Left out: {} whose workflow was cancelled. Retry the workflow instead.",
     OLD_PARTS: "Warning: {} will gather new parts, while the earlier parts are unfinished.",
     MAY_BE_DONE: "Warning: this includes {} with at_most_once, whose work may already be done.",
     OVERLAPS: (
@@ -154,7 +156,11 @@ def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Itera
 
 def _iter_dependent_lines(action: str, dependents: Iterable[ActionAnswer]) -> Iterator[str]:
     for result, number in operations.tally(dependents).items():
-        yield _format_result_message(action, result, format_job_count(number, "dependent job"))
+        jobs = format_job_count(number, "dependent job")
+        if result is ActionResult.REQUESTED:
+            yield f"This cancels {jobs} too, unless the running job still succeeds."
+        else:
+            yield _format_result_message(action, result, jobs)
 
 
 def _iter_part_lines(action: str, parts: PartsSummary) -> Iterator[str]:

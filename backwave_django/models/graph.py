@@ -9,7 +9,9 @@ from backwave_django.models.base import JSONDictField, PartiallyIndexedModel
 class Dependency(PartiallyIndexedModel):
     """An edge that makes ``child`` wait until ``parent`` has finished, when it becomes ``settled``.
 
-    The edges of a deleted parent stay, so that the next sweep finds the children that wait for it.
+    An edge outlives its parent if the child needed a success that never came, so that no requeue
+    starts that child. So do the edges of a parent that was deleted by hand, until the next sweep.
+
     ``kind`` is NULL for ``after=``. It is ``line`` for the next job of a unique key, and ``gather``
     for a job that waits in ``ctx.gather()``. An ``inherited`` edge keeps the order around a step
     that was a duplicate; ``ctx.parents`` leaves it out.
@@ -78,6 +80,8 @@ class Workflow(models.Model):
     """A named set of jobs with dependencies. Its status follows from the states of the jobs.
 
     ``steps`` maps step names to job IDs; ``size`` is how many jobs the workflow began with.
+    ``cancelled_at`` is set from a cancellation until an operator takes the workflow up again.
+    ``deleted_state`` is the worst state among its deleted jobs, unless all of those succeeded.
     """
 
     id = models.UUIDField(primary_key=True, editable=False)
@@ -85,6 +89,8 @@ class Workflow(models.Model):
     created_at = models.DateTimeField(_("created"))
     steps = JSONDictField(null=True)
     size = models.IntegerField(_("jobs"), null=True)
+    cancelled_at = models.DateTimeField(_("cancelled"), null=True)
+    deleted_state = models.CharField(max_length=16, null=True)  # noqa: DJ001 - NULL from earlier releases
 
     class Meta:
         default_permissions = ("view",)

@@ -44,6 +44,7 @@ from backwave_django.monitor.jobs.checkpoints import (
     get_open_waits,
     has_any_events,
     has_any_saved_progress,
+    prefetch_open_waits,
     read_gather_workflow_ids,
     read_saved_steps,
     read_steps_skipped_on_cancel,
@@ -169,5 +170,6 @@ from backwave_django.monitor.workflows import (
     read_workflow,
     read_workflow_detail,
     read_workflow_graph,
+    read_workflow_job_ids,
     workflow_status_label,
 )

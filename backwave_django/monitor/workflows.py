@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -25,7 +25,6 @@ from backwave_django.core.lifecycle.states import (
 from backwave_django.core.lifecycle.workflows import (
     FAILED_STATES,
     WorkflowStatus,
-    workflow_status_from_counts,
 )
 from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.masking.text import mask_text
@@ -34,6 +33,7 @@ from backwave_django.models import Dependency, Job, OperatorAction, Workflow
 from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB_COLUMNS
 from backwave_django.monitor.messages import failed_attempts_subquery
+from backwave_django.store import default_store
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: If a job waits for more parents, they are only counted.
@@ -62,6 +62,8 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
         created_at=row.created_at,
         counts=count_workflow_jobs_by_state([row.pk])[row.pk],
         steps=dict(_iter_named_steps(row)),
+        cancelled_at=row.cancelled_at,
+        deleted_state=JobState(row.deleted_state) if row.deleted_state else None,
     )
 
 
@@ -102,10 +104,13 @@ def build_workflow_status_condition(status: WorkflowStatus) -> Q:
         first = jobs.filter(name__in=sorted(map(str, states))).values("workflow")[:1]
         return Q(IsNull(Subquery(first), rhs=False))
 
+    def has_or_had_job(states: Set[JobState]) -> Q:
+        return has_job(states) | Q(deleted_state__in=sorted(map(str, states)))
+
     is_unfinished = has_job(set(JobState) - TERMINAL_JOB_STATES)
-    has_failed = has_job(FAILED_STATES)
-    has_cancelled = has_job({JobState.CANCELLED})
-    has_problem = has_job({*FAILED_STATES, JobState.CANCELLED})
+    has_failed = has_or_had_job(FAILED_STATES)
+    has_cancelled = has_or_had_job({JobState.CANCELLED})
+    has_problem = has_or_had_job({*FAILED_STATES, JobState.CANCELLED})
     return {
         WorkflowStatus.RUNNING: is_unfinished & ~has_problem,
         WorkflowStatus.FAILING: is_unfinished & has_problem,
@@ -118,11 +123,11 @@ def build_workflow_status_condition(status: WorkflowStatus) -> Q:
 class PendingParent(NamedTuple):
     """A parent that a workflow's job is still waiting for.
 
-    ``wire_name`` is empty if the parent was deleted.
+    ``name`` is that of its step, or else of its job type. It is empty if the parent was deleted.
     """
 
     id: UUID
-    wire_name: str
+    name: str
 
 
 class WorkflowMember(NamedTuple):
@@ -140,12 +145,30 @@ class WorkflowDetail(NamedTuple):
     """The data of a workflow's page, apart from its jobs.
 
     ``stranded`` is true if a job was cancelled because of a parent that has been requeued since.
+    ``unfinished_parts`` are read only for a workflow that was cancelled.
     """
 
     record: WorkflowRecord
     status: WorkflowStatus | None
     actions: tuple[OperatorAction, ...]
     stranded: bool = False
+    unfinished_parts: tuple[UUID, ...] = ()
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether any of the workflow's own jobs has not ended."""
+        return not self.record.counts.keys() <= TERMINAL_JOB_STATES
+
+    @property
+    def is_being_cancelled(self) -> bool:
+        """Whether the workflow was cancelled, but one of its jobs or their parts has not ended."""
+        is_cancelled = self.record.cancelled_at is not None
+        return is_cancelled and (self.is_unfinished or bool(self.unfinished_parts))
+
+    @property
+    def has_jobs_to_retry(self) -> bool:
+        """Whether a job has failed, or was cancelled because of a parent that has been requeued."""
+        return self.stranded or not FAILED_STATES.isdisjoint(self.record.counts)
 
 
 def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
@@ -158,11 +181,23 @@ def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
     )
     return WorkflowDetail(
         record=record,
-        status=workflow_status_from_counts(record.counts),
+        status=record.status,
         actions=tuple(audit_log.order_by("-id")[:MAX_ACTIONS]),
         stranded=JobState.CANCELLED in record.counts
         and _has_cancelled_child_of_requeued_parent(workflow_id),
+        unfinished_parts=_find_unfinished_parts(workflow_id) if record.cancelled_at else (),
     )
+
+
+def read_workflow_job_ids(workflow_id: UUID) -> list[UUID]:
+    """Return the IDs of all jobs of a workflow."""
+    jobs = Job.objects.using(get_config().database).filter(workflow=workflow_id)
+    return list(jobs.values_list("pk", flat=True))
+
+
+def _find_unfinished_parts(workflow_id: UUID) -> tuple[UUID, ...]:
+    parts = default_store().find_parts(read_workflow_job_ids(workflow_id))
+    return tuple(part.id for part in parts if part.state not in TERMINAL_JOB_STATES)
 
 
 def read_workflow_members(
@@ -184,10 +219,10 @@ def read_workflow_members(
         default=3,
     )
     listed = list(jobs.defer(*SENSITIVE_JOB_COLUMNS).order_by(urgency, "id")[start : start + count])
-    parents = _read_pending_parents(
-        job.pk for job in listed if 0 < job.pending_parents <= MAX_NAMED_PARENTS
-    )
     steps = {job_id: name for name, job_id in record.steps.items()}
+    parents = _read_pending_parents(
+        (job.pk for job in listed if 0 < job.pending_parents <= MAX_NAMED_PARENTS), steps=steps
+    )
     return [
         WorkflowMember(job, steps.get(job.pk, ""), tuple(parents.get(job.pk, ()))) for job in listed
     ]
@@ -232,20 +267,32 @@ def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
     return jobs.filter(~has_failed_parent, workflow=workflow_id, cause=Cause.PARENT.value).exists()
 
 
-def _read_pending_parents(child_ids: Iterable[UUID]) -> Mapping[UUID, list[PendingParent]]:
+def _read_pending_parents(
+    child_ids: Iterable[UUID], *, steps: Mapping[UUID, str]
+) -> Mapping[UUID, list[PendingParent]]:
     alias = get_config().database
     edges = Dependency.objects.using(alias).filter(child_id__in=list(child_ids), settled=False)
     pairs = list(edges.order_by("id").values_list("child_id", "parent_id"))
     parents = Job.objects.using(alias).filter(pk__in={parent for _child, parent in pairs})
-    names = dict(parents.values_list("pk", "wire_name"))
+    names = {
+        job_id: steps.get(job_id) or readable_job_name(wire_name)
+        for job_id, wire_name in parents.values_list("pk", "wire_name")
+    }
     parents_by_child: defaultdict[UUID, list[PendingParent]] = defaultdict(list)
     for child, parent in pairs:
         parents_by_child[child].append(PendingParent(parent, names.get(parent, "")))
     return parents_by_child
 
 
-def workflow_status_label(status: WorkflowStatus | None) -> str:
-    """Return the label of a workflow's status. ``None``, for no jobs, gives "empty"."""
+def workflow_status_label(status: WorkflowStatus | None, *, is_cancelled: bool = False) -> str:
+    """Return the label of a workflow's status. ``None``, for no jobs, gives "empty".
+
+    ``is_cancelled`` says whether the workflow has the mark of a cancellation.
+    """
+    if is_cancelled and status in {WorkflowStatus.RUNNING, WorkflowStatus.FAILING}:
+        return _("being cancelled")
+    if is_cancelled and status is WorkflowStatus.FAILED:
+        return _("failed and cancelled")
     return str(_STATUS_LABELS[status]) if status is not None else _("empty")
 
 

@@ -54,6 +54,7 @@ def cancel(
     """Cancel waiting jobs, and request running jobs to stop.
 
     ``job_ids`` is a handle or an ID, or several of them. Returns one result per job, in order.
+    Jobs that wait for their success are cancelled too: see the ``dependents`` of each result.
     ``with_parts`` includes the jobs of their ``ctx.gather`` calls, here and in the other actions.
 
     >>> (answer,) = backwave.operations.cancel(add.enqueue(1, 2), actor="maria")
@@ -83,6 +84,8 @@ def requeue(
     Jobs continue from their saved positions, unless ``from_beginning`` or ``from_step``. Jobs that
     were cancelled because of them wait again: see the ``dependents`` of each result.
     A repeated wait gets the event that it got before, unless you pass ``drop_events``.
+
+    A failed step of a cancelled workflow is ``refused``: retry the workflow instead.
 
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
     default, a single job is requeued with a warning, but its dependents are not.

@@ -84,6 +84,19 @@ def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
 
 
 @releases_pooled_connection
+def find_cancelled_steps(job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return the failed jobs that a requeue skips, because their workflows were cancelled."""
+    states = Job.objects.using(get_config().database).values_list("pk", "state")
+    skipped = set[UUID]()
+    for batch in iter_batches(job_ids):
+        marks = default_store().read_cancelled_workflows(filter_current_tenant_jobs(batch))
+        for job_id, state in states.filter(pk__in=marks.workflow_by_job):
+            if marks.holds_back(job_id, JobState(state), is_named=True):
+                skipped.add(job_id)
+    return skipped
+
+
+@releases_pooled_connection
 def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs that, once requeued, may overlap others of a schedule with ``no_overlap``."""
     jobs = Job.objects.using(get_config().database).exclude(state=JobState.SUCCEEDED.value)
@@ -225,11 +238,11 @@ def _log_warnings_for_code(answers: Iterable[ActionAnswer], *, actor: Actor) -> 
 
 
 def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:
-    """Return the results for the dependent jobs that a requeue included automatically."""
+    """Return the results for the dependent jobs that an action included automatically."""
     answers_by_id = {answer.job_id: answer for answer in answers}
-    return [
-        dependent
+    dependents = {
+        dependent.job_id: dependent
         for parent in answers_by_id.values()
         for dependent in parent.dependents
-        if dependent.job_id not in answers_by_id
-    ]
+    }
+    return [dependent for job_id, dependent in dependents.items() if job_id not in answers_by_id]

@@ -10,13 +10,12 @@ from typing import Any
 from uuid import UUID
 
 from backwave_django import monitor
-from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer, join_details
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
-from backwave_django.models import Job
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
     run_in_write_transaction,
@@ -41,17 +40,31 @@ def cancel_workflow(
     reason: str = "",
     now: datetime | None = None,
 ) -> WorkflowAnswer:
-    """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
+    """Cancel the waiting jobs of a workflow and request its running jobs to stop.
+
+    Requeues then skip its failed jobs, until the workflow is retried.
+    """
+    from backwave_django.operations.cancellations import count_waiting_dependents  # noqa: PLC0415
+
     actor = to_actor(actor, reason)
     now = to_time(now)
+    store = default_store()
+    member_ids = monitor.read_workflow_job_ids(workflow_id)
+    dependents = count_waiting_dependents(member_ids)
     answer = _apply_to_current_tenant_workflow(
-        default_store().cancel_workflow, workflow_id, actor=actor, now=now
+        store.cancel_workflow, workflow_id, actor=actor, now=now
     )
     if answer.result is ActionResult.GONE:
         return answer
-    members = Job.objects.using(get_config().database).filter(workflow=workflow_id)
-    parts = find_parts(members.values_list("pk", flat=True))
-    return _add_parts(answer, "cancel", parts, with_parts=with_parts, actor=actor, now=now)
+    if dependents and answer.jobs:
+        detail = f"jobs outside the workflow that are cancelled with it: {dependents:,}"
+        answer = replace(answer, detail=detail)
+    if with_parts:
+        parts = store.find_parts(member_ids)
+        unsuccessful = [part for part in parts if part.state is not JobState.SUCCEEDED]
+        store.mark_workflows_of_parts(unsuccessful, now=now)
+    part_ids = find_parts(member_ids)
+    return _add_parts(answer, "cancel", part_ids, with_parts=with_parts, actor=actor, now=now)
 
 
 @releases_pooled_connection
@@ -85,7 +98,9 @@ def retry_workflow(
             kept = keep_or_drop_events(answer.jobs, drop=drop_events, actor=actor, now=now)
             answer = replace(answer, kept_events=tuple(sorted(set().union(*kept.values()))))
         parts = find_parts(answer.jobs, action="requeue")
-        return _add_parts(answer, "requeue", parts, with_parts=with_parts, **options)
+        return _add_parts(
+            answer, "requeue", parts, with_parts=with_parts, lifts_marks=True, **options
+        )
 
     return run_in_write_transaction(retry)
 

@@ -4,10 +4,12 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chain_statements, delete_found_ids_sql, delete_where
+from backwave_django.store.workflow_marks import record_deleted_states
 
 
 class EndedJob(NamedTuple):
@@ -57,26 +59,47 @@ _MARK_KEY_SUCCEEDED: Final = Statement(
 )
 
 
-def _delete_rows_of_jobs(table: str, column: str, *, index: str) -> Statement[Any]:
-    """Return a DELETE of the rows whose ``column`` is one of ``jobs``."""
+class _UnsuccessfulJobRow(NamedTuple):
+    id: UUID
+    state: JobState
+    workflow: UUID | None
+
+
+_SELECT_UNSUCCESSFUL_JOBS: Final = Statement(
+    "SELECT j.id, j.state, j.workflow FROM {job} j{index:PRIMARY}"
+    " WHERE j.id {any:jobs} AND (j.state <> 'succeeded') IS TRUE",
+    _UnsuccessfulJobRow,
+)
+
+
+def _delete_rows_of_jobs(table: str, column: str, *, index: str, also: str = "") -> Statement[Any]:
+    """Return a DELETE of the rows whose ``column`` is one of ``jobs``.
+
+    ``also`` is a further condition, which begins with AND.
+    """
     # For a long list after IN, MySQL and MariaDB read the whole index, despite the hint.
     select = (
         f"SELECT t.id FROM {{ids:jobs}} {{join_in_order}} {{{table}}} t{{index:{index}}}"  # noqa: S608 - constants
-        f" ON t.{column} = o.id"
+        f" ON t.{column} = o.id{also}"
     )
     return Statement(
-        f"DELETE FROM {{{table}}} WHERE {column} {{any:jobs}}",  # noqa: S608 - constants
+        f"DELETE FROM {{{table}}} WHERE {column} {{any:jobs}}{also}",  # noqa: S608 - constants
         stepwise=chain_statements(select, delete_found_ids_sql(table)),
     )
 
 
+_DELETE_CHILD_EDGES: Final = _delete_rows_of_jobs(
+    "dependency", "parent_id", index="backwave_dependency_edge"
+)
+_DELETE_MET_CHILD_EDGES: Final = _delete_rows_of_jobs(
+    "dependency", "parent_id", index="backwave_dependency_edge", also=" AND mode <> 'on_success'"
+)
 _DELETE_PARENT_EDGES: Final = _delete_rows_of_jobs(
     "dependency", "child_id", index="backwave_dependency_child"
 )
 _DELETE_WITH_RELATED: Final = (
     _delete_rows_of_jobs("outcome", "job_id", index="backwave_outcome_run"),
     _delete_rows_of_jobs("checkpoint", "job_id", index="backwave_checkpoint_name"),
-    _delete_rows_of_jobs("dependency", "parent_id", index="backwave_dependency_edge"),
     # The order keeps PostgreSQL from searching the whole index of parents for these children.
     Statement(
         "DELETE FROM {dependency} WHERE id = ANY(ARRAY(SELECT d.id FROM {dependency} d"
@@ -101,12 +124,29 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
     """
     staying = _mark_succeeded_keys(session, [job.id for job in jobs], may_wait=may_wait)
     jobs = [job for job in jobs if job.id not in staying]
+    ids = [job.id for job in jobs]
+    unsuccessful = session.executor.fetch(_SELECT_UNSUCCESSFUL_JOBS, {"jobs": ids})
+    _delete_child_edges(session, ids, unsuccessful={job.id for job in unsuccessful})
     for statement in _DELETE_WITH_RELATED:
-        session.executor.execute(statement, {"jobs": [job.id for job in jobs]})
+        session.executor.execute(statement, {"jobs": ids})
+    record_deleted_states(
+        session, ((job.workflow, job.state) for job in unsuccessful if job.workflow is not None)
+    )
     workflows = {job.workflow for job in jobs if job.workflow is not None}
     if workflows:
         session.executor.execute(_DELETE_EMPTY_WORKFLOWS, {"flows": sorted(workflows)})
     return len(jobs)
+
+
+def _delete_child_edges(session: Session, ids: list[UUID], *, unsuccessful: set[UUID]) -> None:
+    """Delete the edges to the children of ``ids``, except those that needed a success in vain.
+
+    Without such an edge, a requeue would start the child. The edge goes when the child is deleted.
+    """
+    if succeeded := [job_id for job_id in ids if job_id not in unsuccessful]:
+        session.executor.execute(_DELETE_CHILD_EDGES, {"jobs": succeeded})
+    if unsuccessful:
+        session.executor.execute(_DELETE_MET_CHILD_EDGES, {"jobs": sorted(unsuccessful)})
 
 
 def _mark_succeeded_keys(session: Session, ids: list[UUID], *, may_wait: bool) -> set[UUID]:

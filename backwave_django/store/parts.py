@@ -17,6 +17,7 @@ class Part(NamedTuple):
     state: JobState
     gatherer: UUID
     root: UUID
+    workflow: UUID | None
 
 
 class _GatheredJobRow(NamedTuple):
@@ -32,14 +33,15 @@ class _GatheredJobRow(NamedTuple):
     gatherer: UUID
     gatherer_type: str
     unique_key: str | None
-    workflow: str | None
+    workflow: UUID | None
+    workflow_name: str | None
     others: int
 
 
 _SELECT_GATHERED_JOBS: Final = Statement(
     """
-SELECT p.id, p.state, c.id AS gatherer, c.wire_name AS gatherer_type, p.unique_key,
-  (SELECT w.name FROM {workflow} w WHERE w.id = p.workflow) AS workflow,
+SELECT p.id, p.state, c.id AS gatherer, c.wire_name AS gatherer_type, p.unique_key, p.workflow,
+  (SELECT w.name FROM {workflow} w WHERE w.id = p.workflow) AS workflow_name,
   (SELECT count(*) FROM {dependency} e JOIN {job} o ON o.id = e.child_id
     WHERE p.unique_key IS NOT NULL AND e.parent_id = p.id AND NOT e.child_id {any:jobs}
       AND (o.state NOT IN {terminal}
@@ -66,10 +68,12 @@ def find_parts(session: Session, job_ids: Collection[UUID]) -> list[Part]:
         for row in session.executor.fetch(_SELECT_GATHERED_JOBS, {"jobs": batch}):
             # A gather puts the jobs that it creates into a workflow whose name begins with the
             # gatherer's job name. A job that existed before is not in such a workflow.
-            is_own = (row.workflow or "").startswith(f"{row.gatherer_type} ") and not row.others
+            is_own = (row.workflow_name or "").startswith(
+                f"{row.gatherer_type} "
+            ) and not row.others
             if row.id in parts or not (row.unique_key is None or is_own):
                 continue
-            parts[row.id] = Part(row.id, row.state, row.gatherer, roots[row.gatherer])
+            parts[row.id] = Part(row.id, row.state, row.gatherer, roots[row.gatherer], row.workflow)
             if row.id not in roots:
                 roots[row.id] = roots[row.gatherer]
                 pending.append(row.id)

@@ -8,6 +8,7 @@ from backwave_django.store import (
     pumps,
     repeats,
     tenant_jobs,
+    workflow_marks,
 )
 from backwave_django.store.claim import claim, permits, report_and_claim, spending
 from backwave_django.store.enqueue import cancellation, dependencies, enqueue
@@ -100,6 +101,9 @@ class DatabaseStore(Session):
     find_jobs_already_done = translate_errors(repeats.find_jobs_already_done)
     find_outdated_failures = translate_errors(repeats.find_outdated_failures)
     count_dependents = translate_errors(requeue.count_dependents)
+    find_waiting_dependents = translate_errors(requeue.find_waiting_dependents)
+    read_cancelled_workflows = translate_errors(workflow_marks.read_cancelled_workflows)
+    mark_workflows_of_parts = translate_errors(workflows.mark_workflows_of_parts)
     warn_of_unknown_queue = translate_errors(unknown_targets.warn_of_unknown_queue)
     warn_of_unknown_limit_key = translate_errors(unknown_targets.warn_of_unknown_limit_key)
     warn_of_unknown_schedule = translate_errors(unknown_targets.warn_of_unknown_schedule)

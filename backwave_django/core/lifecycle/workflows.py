@@ -2,6 +2,9 @@
 
 A workflow is a named set of jobs, its *members*, which may depend on each other. All members are
 inserted together, and none is added later. The workflow's status follows from their states.
+
+A cancellation *marks* a workflow, so that requeuing the failures of an outage does not start it
+again. A retry lifts the mark, and so does requeuing one of its cancelled members by name.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -38,7 +41,8 @@ class WorkflowStatus(StrEnum):
 
     ``FAILING``: a job failed or was cancelled, and others are unfinished. ``FAILED``: all jobs have
     finished, and one was dead-lettered, quarantined or expired. ``CANCELLED``: all jobs have
-    finished, none failed, and one was cancelled.
+    finished, none failed, and one was cancelled. A job that did not succeed still counts after it
+    has been deleted.
 
     >>> backwave.chain(add.s(1, 2), add.s(3, 4)).enqueue().status
     <WorkflowStatus.RUNNING: 'running'>
@@ -55,14 +59,18 @@ class WorkflowStatus(StrEnum):
 FAILED_STATES = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED, JobState.EXPIRED})
 
 
-def workflow_status_from_counts(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
+def workflow_status_from_counts(
+    counts: Mapping[JobState, int], *, deleted_state: JobState | None = None
+) -> WorkflowStatus | None:
     """Return a workflow's status, given its number of jobs in each state.
 
-    Return ``None`` if it has no jobs.
+    ``deleted_state`` is the worst state among its deleted jobs. Return ``None`` if it has no jobs.
     """
     present = {state for state, count in counts.items() if count}
     if not present:
         return None
+    if deleted_state is not None:
+        present.add(deleted_state)
     failed = bool(present & FAILED_STATES)
     cancelled = JobState.CANCELLED in present
     if not present <= TERMINAL_JOB_STATES:
@@ -93,6 +101,33 @@ class StateAndCause(Struct, frozen=True):
 
     state: JobState
     cause: Cause | None
+
+
+def is_retryable(member: StateAndCause) -> bool:
+    """Return whether a job has failed or was cancelled by a parent, so that it may come back."""
+    return member.state in FAILED_STATES or member.cause is Cause.PARENT
+
+
+class CancelledWorkflows(Struct):
+    """The marks that one requeue meets, and those of them that it lifts.
+
+    ``workflow_by_job`` has the jobs whose workflows were marked when the requeue began.
+    """
+
+    workflow_by_job: Mapping[UUID, UUID]
+    lifted: set[UUID] = field(default_factory=set)
+
+    def holds_back(self, job_id: UUID, state: JobState, *, is_named: bool) -> bool:
+        """Return whether the requeue must skip a job, which is named or else a dependent."""
+        workflow_id = self.workflow_by_job.get(job_id)
+        if workflow_id is None:
+            return False
+        return state in FAILED_STATES if is_named else workflow_id not in self.lifted
+
+    def note_requeued(self, job_id: UUID) -> None:
+        """Lift the mark of a requeued job's workflow, if it has one."""
+        if job_id in self.workflow_by_job:
+            self.lifted.add(self.workflow_by_job[job_id])
 
 
 class Edge(NamedTuple):
@@ -146,7 +181,7 @@ def select_jobs_to_retry(
 def _should_retry_member(
     member: StateAndCause, *, has_retried_parent: bool, scope: RetryScope
 ) -> bool:
-    if member.state in FAILED_STATES or member.cause is Cause.PARENT:
+    if is_retryable(member):
         return True
     has_ended = member.state in TERMINAL_JOB_STATES and member.cause is not Cause.SUPERSEDED
     return has_ended and has_retried_parent and scope is RetryScope.FAILED_AND_BELOW
@@ -184,7 +219,22 @@ def count_by_state(states: Iterable[JobState]) -> dict[JobState, int]:
 #: Messages for an action that had nothing to do, or could not be done.
 NOTHING_TO_CANCEL = "all jobs of the workflow have finished"
 NOTHING_TO_RETRY = "no job of the workflow has failed"
+PARENT_DELETED = "a job that had to succeed first was deleted without having succeeded"
 WORKFLOW_NOT_ENDED = "the workflow has not finished: cancel its remaining jobs first"
+
+
+def failed_parents_message(parents: Mapping[UUID, JobState | None]) -> str:
+    """Return why a job cannot be requeued, given the states of its failed parents."""
+    if None in parents.values():
+        return PARENT_DELETED
+    return f"requeue its parent first: {', '.join(sorted(map(str, parents)))}"
+
+
+def nothing_to_retry_message(members: Iterable[StateAndCause]) -> str:
+    """Return why a retry has found no job to requeue."""
+    if any(map(is_retryable, members)):
+        return "its remaining jobs need the success of a job that was cancelled, failed or deleted"
+    return NOTHING_TO_RETRY
 
 
 def partly_purged_message(count: int, size: int) -> str:

@@ -12,7 +12,7 @@ from django.core.management.base import CommandError
 from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import FAILED_STATES, workflow_status_from_counts
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.records import Reason, WorkflowRecord
@@ -60,7 +60,9 @@ class Command(DatabaseCommand):
 
     def _explain_workflow(self, workflow: WorkflowRecord) -> None:
         """Print the workflow's status, and the decisive reason of jobs that have not succeeded."""
-        status = monitor.workflow_status_label(workflow_status_from_counts(workflow.counts))
+        status = monitor.workflow_status_label(
+            workflow.status, is_cancelled=workflow.cancelled_at is not None
+        )
         counts = ", ".join(f"{n:,} {state_label(state)}" for state, n in workflow.counts.items())
         self.stdout.write(f"Workflow {workflow.name} {workflow.id}: {status} ({counts})")
         clock = monitor.database_clock()

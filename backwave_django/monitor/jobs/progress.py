@@ -29,12 +29,12 @@ from backwave_django.core.lifecycle.progress import (
     overall_state,
     percent_from_counts,
 )
-from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.records import ProgressSummary, WorkflowRecord
 from backwave_django.jobs.runtime.carried import tenant_tags
-from backwave_django.models import Job
+from backwave_django.models import Job, Workflow
 from backwave_django.monitor.jobs.parts import find_part_ids
 from backwave_django.monitor.jobs.superseded import find_obsolete_job_ids
 from backwave_django.store import default_store
@@ -150,7 +150,12 @@ def summarize_jobs(job_ids: Sequence[UUID]) -> ProgressSummary:
 
 def summarize_workflow(workflow_id: UUID) -> ProgressSummary:
     """Return the progress of a workflow. All its jobs count, as they do for its status."""
-    return _summarize(_read_visible_jobs(_SELECT_STEPS, workflow=workflow_id))
+    rows = _read_visible_jobs(_SELECT_STEPS, workflow=workflow_id)
+    if rows and all(row.state in TERMINAL_JOB_STATES for row in rows):
+        workflows = Workflow.objects.using(get_config().database).filter(pk=workflow_id)
+        if state := workflows.values_list("deleted_state", flat=True).first():
+            return _summarize(rows, missing=[workflow_id], missing_state=JobState(state))
+    return _summarize(rows)
 
 
 def read_workflow_percent(record: WorkflowRecord) -> int:
@@ -176,10 +181,15 @@ def read_masked_messages(jobs: Sequence[JobReport]) -> dict[UUID, str]:
     }
 
 
-def _summarize(rows: Sequence[_JobRow], *, missing: Iterable[UUID] = ()) -> ProgressSummary:
+def _summarize(
+    rows: Sequence[_JobRow],
+    *,
+    missing: Iterable[UUID] = (),
+    missing_state: JobState = JobState.SUCCEEDED,
+) -> ProgressSummary:
     jobs = [_to_report(row, is_only_job=len(rows) == 1) for row in rows]
-    # Missing jobs count as done, or each purge would move the bar back.
-    jobs += [JobReport(job_id, JobState.SUCCEEDED, has_started=True) for job_id in missing]
+    # By default, missing jobs count as done, or each purge would move the bar back.
+    jobs += [JobReport(job_id, missing_state, has_started=True) for job_id in missing]
     state = overall_state(jobs)
     chosen = choose_job_with_message(jobs)
     return ProgressSummary(

@@ -12,7 +12,14 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import KEY_SUCCEEDED, OUTDATED, ActionAnswer, ActionResult, Actor
+from backwave_django.core.actions import (
+    KEY_SUCCEEDED,
+    OUTDATED,
+    WORKFLOW_CANCELLED,
+    ActionAnswer,
+    ActionResult,
+    Actor,
+)
 from backwave_django.core.lifecycle.checkpoints import requeue_start_audit_fields
 from backwave_django.core.lifecycle.dependencies import (
     due_at_after_parents_end,
@@ -21,11 +28,13 @@ from backwave_django.core.lifecycle.dependencies import (
     is_dependency_failed,
     sort_parents_first,
 )
-from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
 from backwave_django.core.lifecycle.workflows import (
     REQUEUE_REST_JOB_TYPE,
+    CancelledWorkflows,
     Edge,
+    failed_parents_message,
     find_requeued_parent,
 )
 from backwave_django.store.enqueue.dependencies import read_job_states
@@ -33,6 +42,10 @@ from backwave_django.store.enqueue.lines import move_to_end_of_line
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import AuditLogBuffer, audited_transaction
+from backwave_django.store.operators.descendants import (
+    SELECT_CANCELLED_DESCENDANTS,
+    SELECT_WAITING_DESCENDANTS,
+)
 from backwave_django.store.operators.jobs import (
     job_gone_result,
     order_results_by_job,
@@ -45,11 +58,10 @@ from backwave_django.store.operators.steps import (
 )
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
-from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_unique_violation
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
-from backwave_django.store.sql.steps import find_reachable_jobs
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.workflow_marks import lift_marks, read_cancelled_workflows
 
 _PARENT_EDGES_SQL: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
@@ -59,65 +71,6 @@ _SELECT_PARENT_EDGES: Final = Statement(
 )
 _SELECT_DECLARED_PARENT_EDGES: Final = Statement(
     _PARENT_EDGES_SQL + "AND COALESCE(kind, 'inherited') = 'inherited' ORDER BY id", Edge
-)
-# This finds the unsuccessful ``jobs``, and the descendants that were cancelled because of them.
-# An operator can requeue a few jobs as a trial. The job that then requeues the rest is a child of
-# those few, and must not be requeued with them. The ``trial`` parameter names that job's type.
-_CANCELLED_DESCENDANTS_SQL: Final = """
-WITH RECURSIVE below (id) AS (
-  SELECT j.id FROM {job} j
-  WHERE j.id {any:jobs} AND j.cause IS NOT NULL AND j.state <> 'succeeded'
-  UNION
-  SELECT d.child_id FROM below b CROSS JOIN {edges}
-  WHERE d.mode = 'on_success' AND (
-    SELECT c.state = 'cancelled' AND c.cause = 'parent' AND c.wire_name <> %(trial)s
-    FROM {job} c WHERE c.id = d.child_id))
-SELECT id FROM below ORDER BY id
-"""
-_SELECT_UNSUCCESSFUL_JOBS: Final = Statement(
-    """
-SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause IS NOT NULL AND j.state <> 'succeeded'
-""",
-    IdRow,
-)
-_SELECT_CANCELLED_CHILDREN: Final = Statement(
-    """
-SELECT c.id FROM {dependency} d {join_in_order} {job} c{index:PRIMARY} ON c.id = d.child_id
-WHERE d.parent_id {any:jobs} AND d.mode = 'on_success'
-  AND c.state = 'cancelled' AND c.cause = 'parent' AND c.wire_name <> %(trial)s
-""",
-    IdRow,
-)
-
-
-def _find_cancelled_descendants_in_steps(
-    executor: Executor, parameters: Mapping[str, Any]
-) -> list[IdRow]:
-    failed = {row.id for row in executor.fetch(_SELECT_UNSUCCESSFUL_JOBS, parameters)}
-    return list(
-        map(
-            IdRow,
-            sorted(
-                failed
-                | find_reachable_jobs(executor, _SELECT_CANCELLED_CHILDREN, failed, **parameters)
-            ),
-        )
-    )
-
-
-# ``LATERAL`` with ``OFFSET 0`` makes the planner look up the edges parent by parent, whatever it
-# believes of the tables.
-SELECT_CANCELLED_DESCENDANTS: Final = Statement(
-    fill_sql(
-        _CANCELLED_DESCENDANTS_SQL,
-        edges="LATERAL (SELECT e.child_id, e.mode FROM {dependency} e"
-        " WHERE e.parent_id = b.id OFFSET 0) d",
-    ),
-    IdRow,
-    without_lateral=fill_sql(
-        _CANCELLED_DESCENDANTS_SQL, edges="{dependency} d ON d.parent_id = b.id"
-    ),
-    stepwise=_find_cancelled_descendants_in_steps,
 )
 _SELECT_KEY_HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", IdRow)
 _REQUEUE_JOB: Final = Statement(
@@ -160,28 +113,34 @@ class Requeuer(Struct):
     may_repeat: Collection[UUID] | None = None
     #: The jobs that must leave their key to a job with newer arguments.
     outdated: Collection[UUID] = ()
+    marks: CancelledWorkflows = field(default_factory=lambda: CancelledWorkflows({}))
     #: Writes that cannot conflict. They are sent in one batch.
     _pending_job_rows: list[dict[str, Any]] = field(default_factory=list)
     _pending_edge_rows: list[dict[str, Any]] = field(default_factory=list)
     _requeued: list[UUID] = field(default_factory=list)
     _locked_keys: set[str] = field(default_factory=set)
 
-    def requeue(self, job_id: UUID, *, keeps_due: bool) -> tuple[ActionResult, str]:
+    def requeue(self, job_id: UUID, *, is_named: bool) -> tuple[ActionResult, str]:
         """Requeue one job if it is allowed.
 
         Return the result, and a message for the operator.
         """
-        job = self.jobs[job_id]
-        if self.states[job_id] not in REQUEUEABLE_STATES:
-            return refusal_for_state(self.states[job_id], "requeued")
-        edges = self.edges.get(job_id, [])
-        failed = [
-            e.parent for e in edges if is_dependency_failed(e.mode, self.states.get(e.parent))
-        ]
+        state = self.states[job_id]
+        if state not in REQUEUEABLE_STATES:
+            return refusal_for_state(state, "requeued")
+        if self.marks.holds_back(job_id, state, is_named=is_named):
+            return ActionResult.REFUSED, WORKFLOW_CANCELLED
+        failed = {
+            edge.parent: self.states.get(edge.parent)
+            for edge in self.edges.get(job_id, [])
+            if is_dependency_failed(edge.mode, self.states.get(edge.parent))
+        }
         if failed:
-            names = ", ".join(sorted(map(str, failed)))
-            return ActionResult.REFUSED, f"requeue its parent first: {names}"
-        return self._requeue_if_key_allows(job, keeps_due=keeps_due)
+            return ActionResult.REFUSED, failed_parents_message(failed)
+        result, detail = self._requeue_if_key_allows(self.jobs[job_id], keeps_due=not is_named)
+        if result is ActionResult.DONE:
+            self.marks.note_requeued(job_id)
+        return result, detail
 
     def _requeue_if_key_allows(
         self, job: LockedJob, *, keeps_due: bool
@@ -289,6 +248,7 @@ def requeue(
     from_step: str | None = None,
     may_repeat: Collection[UUID] | None = None,
     outdated: Collection[UUID] = (),
+    lifts_marks: bool = False,
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
@@ -298,6 +258,11 @@ def requeue(
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         requeuer.may_repeat = may_repeat
         requeuer.outdated = outdated
+        marks = read_cancelled_workflows(session, ids)
+        if lifts_marks:
+            lift_marks(session, set(marks.workflow_by_job.values()))
+        else:
+            requeuer.marks = marks
         audit_fields = requeue_start_audit_fields(
             from_beginning=from_beginning, from_step=from_step
         )
@@ -306,6 +271,7 @@ def requeue(
             requeuer, order, named=set(job_ids), audit=audit, audit_fields=audit_fields
         )
         requeuer.write()
+        lift_marks(session, marks.lifted)
         requeued = [
             job_id for job_id, result in results.items() if result.result is ActionResult.DONE
         ]
@@ -332,6 +298,7 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
         return 0
     edges = read_parent_edges(session, ids)
     states = read_job_states(session, _add_parent_ids(ids, edges))
+    marks = read_cancelled_workflows(session, ids)
     requeued: set[UUID] = set()
     for job_id in _order_parents_first(ids, edges):
         parent_edges = edges.get(job_id, [])
@@ -342,10 +309,30 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
             is_requeued = states.get(job_id) in REQUEUEABLE_STATES and not has_failed_parent
         else:
             is_requeued = find_requeued_parent(parent_edges, states, requeued=requeued) is not None
-        if is_requeued:
+        is_named = job_id in requested
+        if is_requeued and not marks.holds_back(job_id, states[job_id], is_named=is_named):
+            marks.note_requeued(job_id)
             requeued.add(job_id)
             states[job_id] = JobState.AWAITING
     return len(requeued - requested)
+
+
+def find_waiting_dependents(session: Session, job_ids: Sequence[UUID]) -> dict[UUID, list[UUID]]:
+    """Return the other jobs that cancelling ``job_ids`` would cancel, at any depth. No locks.
+
+    Each is listed under one of the ``job_ids`` whose success it waits for.
+    """
+    rows = session.executor.fetch(SELECT_WAITING_DESCENDANTS, {"jobs": list(job_ids)})
+    roots = {job_id: job_id for job_id in job_ids}
+    ids = [row.id for row in rows if row.id not in roots]
+    edges = read_parent_edges(session, ids) if ids else {}
+    dependents: dict[UUID, list[UUID]] = {}
+    for job_id in _order_parents_first(ids, edges):
+        needed = (edge.parent for edge in edges.get(job_id, ()) if edge.mode is EdgeMode.ON_SUCCESS)
+        if root := next((roots[parent] for parent in needed if parent in roots), None):
+            roots[job_id] = root
+            dependents.setdefault(root, []).append(job_id)
+    return dependents
 
 
 def _add_cancelled_descendants(session: Session, job_ids: Sequence[UUID]) -> list[UUID]:
@@ -468,7 +455,7 @@ def _requeue_and_audit(
         result = ActionResult.REFUSED
         detail = refusal
     else:
-        result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
+        result, detail = requeuer.requeue(job_id, is_named=root is None)
     state = requeuer.states[job_id]
     after = {"state": str(state), **(audit_fields if result is ActionResult.DONE else {})}
     if root is not None:

@@ -15,6 +15,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer
+from backwave_django.core.errors import UnknownParent
 from backwave_django.core.lifecycle.dependencies import sort_parents_first
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import (
@@ -25,7 +26,7 @@ from backwave_django.core.lifecycle.states import (
 )
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
-    NOTHING_TO_RETRY,
+    PARENT_DELETED,
     WORKFLOW_NOT_ENDED,
     Edge,
     NewWorkflow,
@@ -33,6 +34,8 @@ from backwave_django.core.lifecycle.workflows import (
     StateAndCause,
     count_by_state,
     find_duplicate_unique_key,
+    is_retryable,
+    nothing_to_retry_message,
     partly_purged_message,
     select_jobs_losing_checkpoints,
     select_jobs_to_retry,
@@ -42,15 +45,21 @@ from backwave_django.store.enqueue.cancellation import cancel_and_settle
 from backwave_django.store.enqueue.enqueue import enqueue, enqueue_in_transaction
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_columns import COPIED_COLUMNS_SQL, CopiedJobRow
-from backwave_django.store.job_locks import lock_jobs
+from backwave_django.store.job_locks import lock_jobs, take_write_lock
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
 from backwave_django.store.operators.steps import delete_all_checkpoints
+from backwave_django.store.parts import Part
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chunked_statement
+from backwave_django.store.workflow_marks import (
+    lift_marks,
+    mark_cancelled,
+    read_cancelled_workflows,
+)
 
 _INSERT_WORKFLOW: Final = Statement(
     """
@@ -148,6 +157,15 @@ def cancel_workflow(
 ) -> WorkflowAnswer:
     """Cancel the unfinished jobs of a workflow; see ``Store.cancel_workflow``."""
     return _WorkflowAction(session, workflow_id, actor, now).run("cancel", _cancel_unfinished_jobs)
+
+
+@retry_after_deadlock
+def mark_workflows_of_parts(session: Session, parts: Sequence[Part], *, now: datetime) -> None:
+    """Mark the workflows of these parts as cancelled, without cancelling any job."""
+    with session.executor.transaction():
+        take_write_lock(session)
+        lock_jobs(session, (part.id for part in parts if part.state in TERMINAL_JOB_STATES))
+        mark_cancelled(session, {part.workflow for part in parts if part.workflow}, now=now)
 
 
 @retry_after_deadlock
@@ -257,16 +275,23 @@ def _state_counts_for_audit(members: Mapping[UUID, StateAndCause]) -> dict[str, 
 def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     session = action.session
     now = action.now
-    unfinished = [
-        job_id
-        for job_id, member in action.read_job_states().items()
-        if member.state not in TERMINAL_JOB_STATES
-    ]
+    members = action.read_job_states()
+    retryable = [job_id for job_id, member in members.items() if is_retryable(member)]
+    # A requeue may have come just before these locks, and its jobs must then be cancelled too.
+    states = {job_id: member.state for job_id, member in members.items()}
+    states |= {job.id: job.state for job in lock_jobs(session, retryable).values()}
+    unfinished = [job_id for job_id, state in states.items() if state not in TERMINAL_JOB_STATES]
     before, requested = cancel_and_settle(session, unfinished, now=now)
     cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE_STATES)
-    if not cancelled and not requested:
+    # A running job may have failed while we waited for its lock.
+    retryable += [
+        job.id for job in before.values() if is_retryable(StateAndCause(job.state, job.cause))
+    ]
+    needs_mark = retryable and not read_cancelled_workflows(session, retryable[:1]).workflow_by_job
+    if not (cancelled or requested or needs_mark):
         return action.build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
-    result = ActionResult.DONE if cancelled else ActionResult.REQUESTED
+    mark_cancelled(session, [action.workflow_id], now=now)
+    result = ActionResult.REQUESTED if requested and not cancelled else ActionResult.DONE
     return action.build_result(result, jobs=sorted({*cancelled, *requested}))
 
 
@@ -288,7 +313,8 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
         if repeats
         else chosen
     ):
-        return action.build_result(ActionResult.REFUSED, detail or NOTHING_TO_RETRY)
+        detail = detail or nothing_to_retry_message(members.values())
+        return action.build_result(ActionResult.REFUSED, detail)
     action.raise_if_unique_key_shared((job_id, jobs[job_id].unique_key) for job_id in chosen)
     requeuer = Requeuer(
         session, action.now, jobs, edges, {job.id: job.state for job in jobs.values()}
@@ -301,6 +327,7 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
         if holder is not None:
             raise action.conflict_error(job_id, holder)
     requeuer.write()
+    lift_marks(session, [action.workflow_id])
     # Only now that the jobs hold their keys can no other job succeed with one.
     for job_id in action.find_jobs_to_skip(
         [j for j in chosen if jobs[j].cause is not Cause.SUCCEEDED]
@@ -335,7 +362,12 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     new_workflow_id = new_id()
     ids = {job_id: new_id() for job_id in sorted(to_copy)}
     jobs = build_job_copies(session, ids, workflow=new_workflow_id, now=action.now)
-    for job_id, result in zip(ids, enqueue(session, jobs), strict=True):
+    try:
+        results = enqueue(session, jobs)
+    except UnknownParent:
+        refusal = action.build_result(ActionResult.REFUSED, PARENT_DELETED)
+        raise _WorkflowActionRefused(refusal) from None
+    for job_id, result in zip(ids, results, strict=True):
         if not result.created:
             raise action.conflict_error(job_id, result.id)
     if detail := action.find_jobs_to_skip(to_copy)[1]:

@@ -7,7 +7,10 @@ from django.db import connection
 
 from backwave_django.store import PumpStore
 from backwave_django.store.maintenance.deadlines import SELECT_AWAITED_PARENTS
-from backwave_django.store.operators.requeue import SELECT_CANCELLED_DESCENDANTS
+from backwave_django.store.operators.descendants import (
+    SELECT_CANCELLED_DESCENDANTS,
+    SELECT_WAITING_DESCENDANTS,
+)
 from backwave_django.store.report.dependents import (
     _CANCEL_JOBS,
     _DECREMENT_PENDING_PARENTS,
@@ -34,6 +37,7 @@ STATEMENTS: dict[str, tuple[Statement[Any], dict[str, object]]] = {
     "children": (_TRY_LOCK_CHILDREN, {"children": JOBS}),
     "failed parents": (_TRY_LOCK_PARENTS, {"parents": JOBS}),
     "parents": (SELECT_AWAITED_PARENTS, {"after": uid(1), "limit": 500}),
+    "waiting dependents": (SELECT_WAITING_DESCENDANTS, {"jobs": JOBS}),
     "dependents": (SELECT_CANCELLED_DESCENDANTS, {"jobs": JOBS, "trial": "trial"}),
     "marks": (_MARK_EDGES_SETTLED, {"edges": [1, 2]}),
     "counts": (_DECREMENT_PENDING_PARENTS, {"jobs": JOBS, "settled": 1}),

@@ -145,6 +145,8 @@ class WorkflowRow:
     created_at: datetime
     size: int
     steps: Mapping[str, UUID]
+    cancelled_at: datetime | None = None
+    deleted_state: str | None = None
 
 
 class CheckpointRow(NamedTuple):

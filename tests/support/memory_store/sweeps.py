@@ -233,7 +233,7 @@ def _find_jobs_still_needed(tables: Tables, *, now: datetime) -> set[UUID]:
 def delete_jobs(tables: Tables, job_ids: Sequence[UUID]) -> None:
     """Delete ended jobs, and the workflows that are empty by then."""
     emptied = {tables.jobs[job_id].new.workflow for job_id in job_ids}
-    for job_id in job_ids:
+    for job_id in sorted(job_ids, key=tables.state_of):
         tables.delete_job(tables.jobs[job_id])
     for workflow_id in emptied - {job.new.workflow for job in tables.jobs.values()}:
         tables.workflows.pop(workflow_id, None)  # type: ignore[arg-type]  # None is no key

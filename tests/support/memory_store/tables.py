@@ -5,10 +5,11 @@ The invariants of rows are asserted here, so that no store operation can bypass 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from backwave_django.core.claim.memory import ClaimCache
+from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.limits.keys import DeclaredLimits, LimitTable, resolve_limit
@@ -222,14 +223,23 @@ class Tables:
         schedule = self.schedules.get(job.new.schedule)
         return job.new.unique_key is not None or bool(schedule and schedule.spec.no_overlap)
 
+    def change_workflow(self, workflow_id, **values) -> None:
+        """Set columns of a workflow's row."""
+        self.workflows[workflow_id] = replace(self.workflows[workflow_id], **values)
+
     def delete_job(self, job: JobRow) -> None:
-        """Delete a job with its history and its edges."""
+        """Delete a job with its history, and its edges except those that needed its success."""
         assert job.state in TERMINAL_JOB_STATES, f"purge of a live job: {job.id} is {job.state}"
         del self.jobs[job.id]
         del self.by_state[job.state][job.id]
         self.outcomes.pop(job.id, None)
         self.checkpoints.pop(job.id, None)
-        for child in self.children.pop(job.id, {}):
-            del self.parents[child][job.id]
+        is_success = job.state is JobState.SUCCEEDED
+        for child, edge in list(self.children.get(job.id, {}).items()):
+            if is_success or edge.mode is not EdgeMode.ON_SUCCESS:
+                del self.parents[child][job.id], self.children[job.id][child]
+        workflow = self.workflows.get(job.new.workflow)
+        if workflow and not is_success and workflow.deleted_state in {None, JobState.CANCELLED}:
+            self.change_workflow(job.new.workflow, deleted_state=job.state)
         for parent in self.parents.pop(job.id, {}):
             del self.children[parent][job.id]

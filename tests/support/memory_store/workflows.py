@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
+from backwave_django.core.errors import UnknownParent
 from backwave_django.core.lifecycle.dependencies import has_parent_ended, initial_state_from_parents
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import (
@@ -15,12 +16,14 @@ from backwave_django.core.lifecycle.states import (
 )
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
-    NOTHING_TO_RETRY,
+    PARENT_DELETED,
     WORKFLOW_NOT_ENDED,
     Edge,
     StateAndCause,
     count_by_state,
     find_duplicate_unique_key,
+    is_retryable,
+    nothing_to_retry_message,
     partly_purged_message,
     select_jobs_losing_checkpoints,
     select_jobs_to_retry,
@@ -98,9 +101,13 @@ class WorkflowActions:
             lease.cancel_requested = True
         settle_dependents(tables, [job.id for job in waiting], now=self._now)
         affected = [*(job.id for job in waiting), *(lease.job_id for lease in running)]
-        if not affected:
+        is_marked = tables.workflows[self._id].cancelled_at is not None
+        may_come_back = any(map(is_retryable, self._states().values()))
+        if not affected and (is_marked or not may_come_back):
             return self._build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
-        result = ActionResult.DONE if waiting else ActionResult.REQUESTED
+        if not is_marked:
+            tables.change_workflow(self._id, cancelled_at=self._now)
+        result = ActionResult.REQUESTED if running and not waiting else ActionResult.DONE
         return self._build_result(result, jobs=sorted(affected))
 
     def _retry(self, scope: RetryScope) -> WorkflowAnswer:
@@ -112,16 +119,19 @@ class WorkflowActions:
             for edge in edges
             if edge.parent not in member_ids and (state := tables.state_of(edge.parent)) is not None
         }
-        members = {job.id: StateAndCause(_require_state(job), job.cause) for job in self._members}
+        members = self._states()
         chosen = select_jobs_to_retry(members, edges, outside, scope=scope)
         if not chosen:
-            return self._build_result(ActionResult.REFUSED, NOTHING_TO_RETRY)
+            return self._build_result(
+                ActionResult.REFUSED, nothing_to_retry_message(members.values())
+            )
         retried = [tables.jobs[job_id] for job_id in chosen]
         conflict = self._find_unique_key_conflict(retried)
         if conflict is not None:
             return self._build_result(ActionResult.CONFLICT, unique_key_conflict_message(*conflict))
         for job in retried:
             self._reschedule(job)
+        tables.change_workflow(self._id, cancelled_at=None)
         for job_id in select_jobs_losing_checkpoints(chosen, members, edges, scope=scope):
             delete_checkpoints(tables, job_id)
         return self._build_result(ActionResult.DONE, jobs=sorted(chosen))
@@ -163,9 +173,11 @@ class WorkflowActions:
             return self._build_result(ActionResult.CONFLICT, unique_key_conflict_message(*conflict))
         new_workflow_id = new_id()
         ids = {job.id: new_id() for job in to_copy}
-        enqueue(
-            tables, [copy_job(tables, job, ids, new_workflow_id, now=self._now) for job in to_copy]
-        )
+        copies = [copy_job(tables, job, ids, new_workflow_id, now=self._now) for job in to_copy]
+        try:
+            enqueue(tables, copies)
+        except UnknownParent:
+            return self._build_result(ActionResult.REFUSED, PARENT_DELETED)
         tables.workflows[new_workflow_id] = WorkflowRow(
             name=row.name,
             created_at=tables.clock(),
@@ -175,6 +187,9 @@ class WorkflowActions:
         return self._build_result(
             ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id
         )
+
+    def _states(self) -> dict[UUID, StateAndCause]:
+        return {job.id: StateAndCause(_require_state(job), job.cause) for job in self._members}
 
     def _edges(self) -> list[Edge]:
         return [

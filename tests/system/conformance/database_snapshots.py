@@ -194,7 +194,12 @@ def _convert_schedule(row: Row) -> ScheduleRow:
 def _convert_workflow(row: Row) -> WorkflowRow:
     steps = {name: UUID(job_id) for name, job_id in row["steps"].items()}
     return WorkflowRow(
-        name=row["name"], created_at=row["created_at"], size=row["size"], steps=steps
+        name=row["name"],
+        created_at=row["created_at"],
+        size=row["size"],
+        steps=steps,
+        cancelled_at=row["cancelled_at"],
+        deleted_state=row["deleted_state"],
     )
 
 

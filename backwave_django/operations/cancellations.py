@@ -1,0 +1,102 @@
+"""What a cancellation involves beyond the store's part: dependents and skipped steps.
+
+The ``cancel_...`` functions are the steps that ``bulk`` wraps around the store's cancellation of a
+batch.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from django.db.models import F
+
+from backwave_django.conf import get_config
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
+from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, SKIPPED_STEPS_CHECKPOINT
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.logs import SafeLogger
+from backwave_django.models import Checkpoint
+from backwave_django.operations.arguments import (
+    filter_current_tenant_jobs,
+    iter_batches,
+    run_in_write_transaction,
+)
+from backwave_django.store import default_store
+from backwave_django.store.operators.audit import audited_transaction
+from backwave_django.store.pooled import releases_pooled_connection
+
+if TYPE_CHECKING:
+    from backwave_django.operations.batches import BatchAction
+
+logger = SafeLogger("backwave.job")
+
+
+@releases_pooled_connection
+def count_waiting_dependents(job_ids: Iterable[UUID]) -> int:
+    """Return how many other jobs cancelling ``job_ids`` would cancel. This changes nothing."""
+    selected = filter_current_tenant_jobs(job_ids)
+    found = set[UUID]()
+    for batch in iter_batches(selected):
+        found.update(*default_store().find_waiting_dependents(batch).values())
+    return len(found.difference(selected))
+
+
+def cancel_and_report_dependents(
+    apply_action: BatchAction, batch: Sequence[UUID], *, actor: Actor, now: datetime
+) -> tuple[ActionAnswer, ...]:
+    """Cancel a batch of jobs, and name their dependents in the results and in the audit log.
+
+    The dependents are read first, because a sweep cancels those that are too many for one call.
+    """
+    waiting = default_store().find_waiting_dependents(batch)
+    if not waiting:
+        return apply_action(batch, actor=actor, now=now)
+
+    def cancel() -> tuple[ActionAnswer, ...]:
+        answers = tuple(
+            _add_dependents(answer, waiting.get(answer.job_id, ()))
+            for answer in apply_action(batch, actor=actor, now=now)
+        )
+        with audited_transaction(default_store(), actor, now) as audit:
+            for answer in answers:
+                for dependent in answer.dependents:
+                    target = ("job", str(dependent.job_id))
+                    before = {"state": str(JobState.AWAITING)}
+                    after = {"state": str(dependent.state), "with": str(answer.job_id)}
+                    audit.add_entry("cancel", target, before, after, dependent.result)
+        return answers
+
+    return run_in_write_transaction(cancel)
+
+
+def _add_dependents(answer: ActionAnswer, job_ids: Iterable[UUID]) -> ActionAnswer:
+    """Add a job's dependents to its result. Those of a running job wait until it has stopped."""
+    if not answer.result.changed:
+        return answer
+    state = JobState.CANCELLED if answer.result is ActionResult.DONE else JobState.AWAITING
+    results = (ActionAnswer(job_id=job_id, result=answer.result, state=state) for job_id in job_ids)
+    return replace(answer, dependents=tuple(results))
+
+
+def cancel_and_log_skipped_steps(
+    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Cancel a batch of jobs, and log the steps that waiting jobs will skip.
+
+    For running jobs, the pumps log this.
+    """
+    answers = apply_action(batch, **options)
+    cancelled_ids = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
+    rows = Checkpoint.objects.using(get_config().database).filter(
+        job_id__in=cancelled_ids, name=SKIPPED_STEPS_CHECKPOINT
+    )
+    for job_id, value in rows.filter(run=F("job__run")).values_list("job_id", "value"):
+        step_names = json.loads(value)
+        message = "job %s was cancelled, so step %s will not run: %s"
+        logger.warning(message, job_id, ", ".join(map(repr, step_names)), CLEANUP_ADVICE)
+    return answers

@@ -1,0 +1,69 @@
+"""What a workflow remembers of operators: that it was cancelled, and that it has lost a job.
+
+A requeue reads the mark of a cancellation only after it has locked its jobs, and a cancellation
+locks the failed jobs before it sets the mark. So either the requeue sees the mark, or the
+cancellation sees the requeued job.
+"""
+
+from collections.abc import Collection, Iterable
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import CancelledWorkflows
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class _MemberRow(NamedTuple):
+    id: UUID
+    workflow: UUID
+
+
+_SELECT_JOBS_OF_CANCELLED_WORKFLOWS: Final = Statement(
+    """
+SELECT j.id, j.workflow FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
+  AND (SELECT w.cancelled_at FROM {workflow} w WHERE w.id = j.workflow) IS NOT NULL
+""",
+    _MemberRow,
+)
+_MARK_CANCELLED: Final = Statement(
+    "UPDATE {workflow} SET cancelled_at = %(now)s WHERE id {any:flows} AND cancelled_at IS NULL"
+)
+_LIFT_MARKS: Final = Statement("UPDATE {workflow} SET cancelled_at = NULL WHERE id {any:flows}")
+# A failure is worse than a cancellation, so it takes that one's place.
+_RECORD_DELETED_STATE: Final = Statement(
+    """
+UPDATE {workflow} SET deleted_state = %(state)s
+WHERE id {any:flows} AND COALESCE(deleted_state, 'cancelled') = 'cancelled'
+"""
+)
+
+
+def read_cancelled_workflows(session: Session, job_ids: Collection[UUID]) -> CancelledWorkflows:
+    """Return the marks on the workflows of these jobs."""
+    rows = session.executor.fetch(_SELECT_JOBS_OF_CANCELLED_WORKFLOWS, {"jobs": list(job_ids)})
+    return CancelledWorkflows({row.id: row.workflow for row in rows})
+
+
+def mark_cancelled(session: Session, workflow_ids: Collection[UUID], *, now: datetime) -> None:
+    """Mark workflows as cancelled. The caller must have locked their failed jobs."""
+    if workflow_ids:
+        session.executor.execute(_MARK_CANCELLED, {"flows": sorted(workflow_ids), "now": now})
+
+
+def lift_marks(session: Session, workflow_ids: Collection[UUID]) -> None:
+    """Let requeues include the failed jobs of these workflows again."""
+    if workflow_ids:
+        session.executor.execute(_LIFT_MARKS, {"flows": sorted(workflow_ids)})
+
+
+def record_deleted_states(session: Session, deleted: Iterable[tuple[UUID, JobState]]) -> None:
+    """Let workflows remember the states of their deleted jobs that did not succeed."""
+    workflows_by_state: dict[JobState, set[UUID]] = {}
+    for workflow_id, state in deleted:
+        workflows_by_state.setdefault(state, set()).add(workflow_id)
+    for state, workflow_ids in sorted(workflows_by_state.items()):
+        parameters = {"flows": sorted(workflow_ids), "state": state.value}
+        session.executor.execute(_RECORD_DELETED_STATE, parameters)
