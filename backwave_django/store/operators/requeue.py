@@ -37,7 +37,7 @@ from backwave_django.core.lifecycle.workflows import (
     failed_parents_message,
     find_requeued_parent,
 )
-from backwave_django.store.enqueue.dependencies import read_job_states
+from backwave_django.store.enqueue.dependencies import read_job_states, set_edges_settled
 from backwave_django.store.enqueue.lines import move_to_end_of_line
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
@@ -83,14 +83,6 @@ UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, interrupte
 WHERE id = %(job)s
 """
 )
-_RESET_DEPENDENCY: Final = Statement(
-    """
-UPDATE {dependency} SET settled = CASE WHEN %(over)s THEN {true} ELSE {false} END
-WHERE parent_id = %(parent)s AND child_id = %(child)s
-"""
-)
-
-
 # A requeued job gathers again by itself, and may have other waits that end first.
 _SETTLE_GATHER_DEPENDENCIES: Final = Statement(
     "UPDATE {dependency} SET settled = {true} WHERE child_id {any:jobs} AND kind = 'gather'"
@@ -116,7 +108,8 @@ class Requeuer(Struct):
     marks: CancelledWorkflows = field(default_factory=lambda: CancelledWorkflows({}))
     #: Writes that cannot conflict. They are sent in one batch.
     _pending_job_rows: list[dict[str, Any]] = field(default_factory=list)
-    _pending_edge_rows: list[dict[str, Any]] = field(default_factory=list)
+    _ended_parents: dict[UUID, list[UUID]] = field(default_factory=dict)
+    _awaited_parents: dict[UUID, list[UUID]] = field(default_factory=dict)
     _requeued: list[UUID] = field(default_factory=list)
     _locked_keys: set[str] = field(default_factory=set)
 
@@ -216,14 +209,10 @@ class Requeuer(Struct):
                     raise
                 # If the holder is gone again, these words replace its ID in "job ... holds".
                 return self.find_unique_key_holder(job) or "that has just ended"
-        self._pending_edge_rows += [
-            {
-                "parent": e.parent,
-                "child": job.id,
-                "over": has_parent_ended(self.states.get(e.parent)),
-            }
-            for e in edges
-        ]
+        for edge in edges:
+            has_ended = has_parent_ended(self.states.get(edge.parent))
+            parents_by_child = self._ended_parents if has_ended else self._awaited_parents
+            parents_by_child.setdefault(job.id, []).append(edge.parent)
         self.states[job.id] = initial.state
         self._requeued.append(job.id)
         return None
@@ -231,11 +220,13 @@ class Requeuer(Struct):
     def write(self) -> None:
         """Write the requeued jobs and their dependencies that were collected for one batch."""
         self.session.executor.execute_many(_REQUEUE_JOB, self._pending_job_rows)
-        self.session.executor.execute_many(_RESET_DEPENDENCY, self._pending_edge_rows)
+        set_edges_settled(self.session, self._ended_parents, is_settled=True)
+        set_edges_settled(self.session, self._awaited_parents, is_settled=False)
         if self._requeued:
             self.session.executor.execute(_SETTLE_GATHER_DEPENDENCIES, {"jobs": self._requeued})
         self._pending_job_rows = []
-        self._pending_edge_rows = []
+        self._ended_parents = {}
+        self._awaited_parents = {}
         self._requeued = []
 
 

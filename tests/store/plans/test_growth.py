@@ -16,7 +16,7 @@ from backwave_django.models.queue import Hold, Reservation
 from backwave_django.store.maintenance.purging.limit_state import purge_limit_state
 from backwave_django.store.reads.job_order import pagination_segments_for_state
 from backwave_django.store.report.postgresql import APPLY_OUTCOMES
-from tests.support.builders import DAY, PUMP, T0, new_job, uid
+from tests.support.builders import ACTOR, DAY, PUMP, T0, new_job, uid
 from tests.support.factories import (
     CheckpointFactory,
     DependencyFactory,
@@ -165,6 +165,23 @@ def test_enqueue_of_a_join_is_linear_in_its_ended_parents(open_store):
         store = open_store()
         reads = reads_of(store, lambda: store.enqueue([join]))
         assert Dependency.objects.filter(child_id=join.id, settled=True).count() == count
+        return reads
+
+    assert_grows_at_most(6, measure, sizes=(200, 800))
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_requeue_of_a_join_is_linear_in_its_parents(open_store):
+    def measure(count):
+        parents = parents_in_tables_without_joins(count)
+        join = JobFactory.create(state="dead_lettered")
+        Dependency.objects.bulk_create(
+            Dependency(parent_id=parent, child=join, mode="on_success", settled=True)
+            for parent in parents
+        )
+        store = open_store()
+        reads = reads_of(store, lambda: store.requeue([join.pk], actor=ACTOR, now=T0))
+        assert Job.objects.get(pk=join.pk).state == "scheduled"
         return reads
 
     assert_grows_at_most(6, measure, sizes=(200, 800))
