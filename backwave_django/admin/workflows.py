@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
@@ -30,7 +30,11 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.action_results import describe_parts_and_events
-from backwave_django.admin.jobs.action_warnings import warn_of_at_most_once_members
+from backwave_django.admin.jobs.action_warnings import (
+    warn_of_at_most_once_members,
+    warn_of_waiting_dependents,
+)
+from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import (
@@ -39,17 +43,17 @@ from backwave_django.core.lifecycle.workflows import (
     WorkflowStatus,
     workflow_status_from_counts,
 )
-from backwave_django.core.strings import strip_invisible
+from backwave_django.core.strings import readable_job_name, strip_invisible
 from backwave_django.jobs.ids import parse_id_or_none
-from backwave_django.models import Workflow
+from backwave_django.models import Job, Workflow
 from backwave_django.monitor.formats import format_number
 
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
     from backwave_django.admin.display.graph import Diagram, NodeGroup
 
-UNFINISHED_STATUSES: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
-_FAILURE_STATUSES: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
+#: How many of a cancelled workflow's unfinished parts its page names.
+_MAX_NAMED_PARTS: Final = 10
 
 
 class WorkflowPartsForm(ActionForm):
@@ -62,10 +66,25 @@ class WorkflowPartsForm(ActionForm):
     )
 
 
+class CancelWorkflowForm(WorkflowPartsForm):
+    """The form that asks whether a cancellation includes the parts, as it does by default."""
+
+    def get_initial_values(self, target: monitor.WorkflowDetail) -> dict[str, Any]:
+        """Include the parts, as the cancellation of a single job does."""
+        return {"with_parts": True}
+
+
 class RestartWorkflowForm(ActionForm):
     """The form that asks whether to also run jobs whose unique key has succeeded since."""
 
-    repeat_succeeded = forms.BooleanField(label=gettext_lazy("Repeat succeeded"), required=False)
+    repeat_succeeded = forms.BooleanField(
+        label=gettext_lazy("Repeat succeeded"),
+        required=False,
+        help_text=gettext_lazy(
+            "Also runs jobs whose unique key has since succeeded in another job. "
+            "Their work is then done twice."
+        ),
+    )
 
 
 class RetryWorkflowForm(RestartWorkflowForm, WorkflowPartsForm):
@@ -93,6 +112,14 @@ class RetryWorkflowForm(RestartWorkflowForm, WorkflowPartsForm):
         help_text=gettext_lazy("If successful jobs run again, they wait for new events."),
     )
 
+    def clean_drop_events(self) -> bool:
+        """Raise ``ValidationError`` if events are dropped although no job would wait for them."""
+        drop_events: bool = self.cleaned_data["drop_events"]
+        if drop_events and self.cleaned_data.get("scope") is RetryScope.FAILED:
+            text = _("To drop events, choose “failed jobs and all jobs after them”.")
+            raise forms.ValidationError(text)
+        return drop_events
+
 
 def _make_action_handler(
     operation: Callable[..., WorkflowAnswer], success_text: PluralText
@@ -107,16 +134,36 @@ def _make_action_handler(
     ) -> ActionMessage:
         options = {name: value for name, value in values.items() if name != "reason"}
         response = operation(detail.record.id, **options, **actor_and_now)
-        if response.jobs or response.parts:
-            text = success_text(len(response.jobs)) % {"count": len(response.jobs)}
-            text += f" {capfirst(response.detail)}." if response.detail else ""
-            text = " ".join([text, *describe_parts_and_events([response])])
-            return ActionMessage(text, key=str(response.restarted_as or ""))
+        if response.result.changed or response.parts:
+            texts = []
+            if response.jobs:
+                texts.append(success_text(len(response.jobs)) % {"count": len(response.jobs)})
+                texts += [f"{capfirst(response.detail)}."] if response.detail else []
+            elif response.result.changed:  # Only a cancellation can do without changing a job.
+                texts.append(_("Cancelled the workflow. Requeues now skip its failed jobs."))
+            texts += describe_parts_and_events([response])
+            return ActionMessage(" ".join(texts), key=str(response.restarted_as or ""))
         if response.result is ActionResult.GONE:
             return nothing_changed_message(_("the workflow no longer exists"))
         return nothing_changed_message(response.detail)
 
     return run
+
+
+def _can_cancel(workflow: monitor.WorkflowDetail) -> bool:
+    if workflow.is_unfinished or workflow.is_being_cancelled:
+        return True
+    return workflow.has_jobs_to_retry and workflow.record.cancelled_at is None
+
+
+def _warn_of_outside_dependents(workflow: monitor.WorkflowDetail) -> Iterator[str]:
+    return warn_of_waiting_dependents(monitor.read_workflow_job_ids(workflow.record.id))
+
+
+def _warn_of_retry(workflow: monitor.WorkflowDetail) -> Iterator[str]:
+    if workflow.record.cancelled_at is not None:
+        yield _("This workflow was cancelled. A retry runs its failed jobs nevertheless.")
+    yield from warn_of_at_most_once_members(workflow)
 
 
 ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
@@ -127,11 +174,9 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "The jobs run again with all attempts available, and wait for each other as before."
         ),
-        # A workflow is stranded if a job was cancelled because of a parent that has been requeued
-        # since.
-        applies_to=lambda found: found.status in _FAILURE_STATUSES or found.stranded,
+        applies_to=lambda found: found.has_jobs_to_retry and not found.is_being_cancelled,
         form=RetryWorkflowForm,
-        warnings=warn_of_at_most_once_members,
+        warnings=_warn_of_retry,
         reason_required=True,
         run=_make_action_handler(
             operations.retry_workflow,
@@ -145,7 +190,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "All jobs run again as a new workflow, even successful ones. This one does not change."
         ),
-        applies_to=lambda found: found.status not in UNFINISHED_STATUSES,
+        applies_to=lambda found: not (found.is_unfinished or found.is_being_cancelled),
         form=RestartWorkflowForm,
         warnings=warn_of_at_most_once_members,
         reason_required=True,
@@ -159,10 +204,12 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         permission="cancel_workflow",
         label=gettext_lazy("Cancel workflow"),
         effect=gettext_lazy(
-            "Waiting jobs will not start. Running jobs are asked to stop, but may still finish."
+            "Waiting jobs will not start. Running jobs are asked to stop, but may still finish. "
+            "Requeues skip the failed jobs, until somebody retries the workflow."
         ),
-        applies_to=lambda found: found.status in UNFINISHED_STATUSES,
-        form=WorkflowPartsForm,
+        applies_to=_can_cancel,
+        form=CancelWorkflowForm,
+        warnings=_warn_of_outside_dependents,
         reason_required=True,
         run=_make_action_handler(
             operations.cancel_workflow,
@@ -230,11 +277,20 @@ class WorkflowAdmin(RowActionsAdmin):
             "title": record.name,
             "detail": target,
             "record": record,
-            "status": monitor.workflow_status_label(target.status),
-            "live": target.status in UNFINISHED_STATUSES,
+            "status": monitor.workflow_status_label(
+                # Parts that go on keep the cancellation from being over.
+                WorkflowStatus.FAILING if target.is_being_cancelled else target.status,
+                is_cancelled=record.cancelled_at is not None,
+            ),
+            "cancelled": cells.relative_time_html(record.cancelled_at, now=clock),
+            "unfinished": sum(
+                count for state, count in record.counts.items() if state not in TERMINAL_JOB_STATES
+            ),
+            "parts": self._list_unfinished_parts(request, target),
+            "live": target.is_unfinished or target.is_being_cancelled,
             "total": sum(record.counts.values()),
             "percent": monitor.read_workflow_percent(record),
-            "finished": sum(record.counts.get(state, 0) for state in TERMINAL_JOB_STATES),
+            "succeeded": record.counts.get(JobState.SUCCEEDED, 0),
             "failed": sum(record.counts.get(state, 0) for state in FAILED_STATES),
             "begun": cells.relative_time_html(record.created_at, now=clock),
             "sees_jobs": has_perm(request, "view_job"),
@@ -245,6 +301,20 @@ class WorkflowAdmin(RowActionsAdmin):
             ],
             "buttons": self.get_action_buttons(request, target, _as_workflow_model(target)),
         }
+
+    def _list_unfinished_parts(
+        self, request: HttpRequest, target: monitor.WorkflowDetail
+    ) -> list[tuple[str, str, SafeString]]:
+        """Return the name, URL and badge of the first parts that a cancellation has not ended."""
+        jobs = Job.objects.using(get_config().database).only("wire_name", "state").order_by("pk")
+        return [
+            (
+                readable_job_name(job.wire_name),
+                self._job_url(request, job.pk),
+                cells.state_badge(job.state),
+            )
+            for job in jobs.filter(pk__in=target.unfinished_parts[:_MAX_NAMED_PARTS])
+        ]
 
     def _draw_diagram(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Diagram:
         from backwave_django.admin.display.graph import draw_workflow_diagram  # noqa: PLC0415
@@ -261,7 +331,9 @@ class WorkflowAdmin(RowActionsAdmin):
     @admin.display(description=gettext_lazy("status"))
     def status(self, workflow: Workflow) -> str:
         """Return the status that follows from the states of the workflow's jobs."""
-        return monitor.workflow_status_label(workflow_status_from_counts(_get_job_counts(workflow)))
+        deleted_state = JobState(workflow.deleted_state) if workflow.deleted_state else None
+        status = workflow_status_from_counts(_get_job_counts(workflow), deleted_state=deleted_state)
+        return monitor.workflow_status_label(status, is_cancelled=workflow.cancelled_at is not None)
 
     @admin.display(description=gettext_lazy("jobs"))
     def jobs(self, workflow: Workflow) -> SafeString | str:

@@ -29,7 +29,7 @@ from backwave_django.operations.arguments import (
     find_started_at_most_once,
     put_lines_in_order,
 )
-from backwave_django.operations.deletions import find_dependents
+from backwave_django.operations.cancellations import count_waiting_dependents
 from backwave_django.operations.reruns import plan_rerun
 
 #: The maximum number of jobs that a dry run lists.
@@ -234,8 +234,8 @@ def _build_requeue_warnings(
 
 
 def _print_dry_run(command: BaseCommand, selection: monitor.MatchingJobs, notes: list[str]) -> None:
-    for job in selection.count_and_sample(count=MAX_LISTED_ITEMS, samples=MAX_LISTED_ITEMS)[1]:
-        command.stdout.write(f"{job.pk} {readable_job_name(job.wire_name)} {job.state}")
+    for job_id, job in selection.count_jobs(count=MAX_LISTED_ITEMS).items():
+        command.stdout.write(f"{job_id} {readable_job_name(job.wire_name)} {job.state}")
     for note in notes:
         command.stdout.write(note)
     command.stdout.write(
@@ -271,8 +271,8 @@ def _cancel_before_delete(
     states = CANCELLABLE_STATES if options["include_waiting"] else frozenset[JobState]()
     waiting_jobs = monitor.MatchingJobs(conditions, states=states)
     waiting_ids = set(waiting_jobs.ids())
-    if dependents := set(chain(*find_dependents(waiting_ids, besides=waiting_ids).values())):
-        others = format_job_count(len(dependents), "dependent job")
+    if dependents := count_waiting_dependents(waiting_ids):
+        others = format_job_count(dependents, "dependent job")
         command.stderr.write(f"Warning: cancelling the waiting jobs also cancels {others}.")
     # Nothing is changed unless ``--number`` confirms the count.
     if (count := _count_selected_jobs(ended_jobs) + len(waiting_ids)) != options["number"]:

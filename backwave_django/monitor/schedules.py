@@ -62,6 +62,7 @@ class ScheduledRun(NamedTuple):
     state: JobState
     scheduled_for: datetime
     terminal_at: datetime | None
+    created_at: datetime
 
     @property
     def label(self) -> str:
@@ -73,7 +74,7 @@ class ScheduledRun(NamedTuple):
 # index of scheduled times, however long the history is.
 _SELECT_RECENT_RUNS: Final = Statement(
     f"""
-SELECT j.schedule, j.id, j.state, j.scheduled_for, j.terminal_at
+SELECT j.schedule, j.id, j.state, j.scheduled_for, j.terminal_at, j.created_at
 FROM {{texts:names}} JOIN {{job}} j ON j.schedule = s.value AND j.scheduled_for >=
   (SELECT min(scheduled_for) FROM
     (SELECT scheduled_for FROM {{job}} WHERE schedule = s.value AND scheduled_for IS NOT NULL
@@ -83,7 +84,7 @@ ORDER BY j.scheduled_for DESC
     ScheduledRun,
     stepwise=select_for_each_item(
         "names",
-        "SELECT schedule, id, state, scheduled_for, terminal_at"  # noqa: S608 - a constant
+        "SELECT schedule, id, state, scheduled_for, terminal_at, created_at"  # noqa: S608 - a constant
         " FROM {job}{index:backwave_job_one_tick} WHERE schedule = %(value)s"
         f" AND scheduled_for IS NOT NULL ORDER BY scheduled_for DESC LIMIT {MAX_RUNS}",
         ScheduledRun,
@@ -93,7 +94,7 @@ ORDER BY j.scheduled_for DESC
 # by ID would tempt the planner to walk the primary key instead.
 _SELECT_MANUAL_RUNS: Final = Statement(
     f"""
-SELECT schedule, id, state, created_at AS scheduled_for, terminal_at
+SELECT schedule, id, state, created_at AS scheduled_for, terminal_at, created_at
 FROM {{job}}{{index:backwave_job_one_tick}} WHERE schedule = %(name)s AND scheduled_for IS NULL
 ORDER BY created_at DESC, id DESC LIMIT {MAX_RUNS}
 """,  # noqa: S608 - a constant
@@ -115,10 +116,21 @@ def read_manual_runs(schedule: Schedule) -> Sequence[ScheduledRun]:
 
     They say nothing about whether the schedule works, so its status and alerts ignore them.
     """
-    runs = default_store().executor.fetch(_SELECT_MANUAL_RUNS, {"name": schedule.name})
+    rows = default_store().executor.fetch(_SELECT_MANUAL_RUNS, {"name": schedule.name})
+    runs = _select_own_runs(schedule, rows)
     if schedule.wire_name == CELERY_BEAT_JOB_TYPE:
         return _resolve_celery_task_runs({schedule.name: runs})[schedule.name]
     return runs
+
+
+def _select_own_runs(schedule: Schedule, runs: Iterable[ScheduledRun]) -> tuple[ScheduledRun, ...]:
+    """Leave out the runs of a deleted schedule that had the same name, unless they hold it up."""
+    return tuple(
+        run
+        for run in runs
+        if run.created_at >= schedule.created_at
+        or (schedule.no_overlap and run.state not in TERMINAL_JOB_STATES)
+    )
 
 
 def _resolve_celery_task_runs(
@@ -361,7 +373,8 @@ def _build_schedule_views(
     rows: Iterable[Schedule], *, clock: datetime, all_paused: bool | None = None
 ) -> list[ScheduleView]:
     schedule_rows = list(rows)
-    runs = dict(read_recent_runs([row.pk for row in schedule_rows])) if schedule_rows else {}
+    recent = read_recent_runs([row.pk for row in schedule_rows]) if schedule_rows else {}
+    runs = {row.pk: _select_own_runs(row, recent.get(row.pk, ())) for row in schedule_rows}
     runs |= _resolve_celery_task_runs(
         {
             row.pk: runs.get(row.pk, ())
@@ -373,7 +386,7 @@ def _build_schedule_views(
     with suppress(UsageError):  # A system check reports it.
         declared = {spec.name: spec for spec in schedules.specs()}
     if all_paused is None:
-        all_paused = bool(schedule_rows) and _is_global_pause_active(clock)
+        all_paused = bool(schedule_rows) and is_global_pause_active(clock)
     return [
         _build_schedule_view(
             row, runs=runs.get(row.pk, ()), declared=declared, all_paused=all_paused, clock=clock
@@ -382,7 +395,8 @@ def _build_schedule_views(
     ]
 
 
-def _is_global_pause_active(clock: datetime) -> bool:
+def is_global_pause_active(clock: datetime) -> bool:
+    """Return whether all queues and schedules are paused."""
     pause = Queue.objects.using(get_config().database).filter(pk=ALL_QUEUES).first()
     return pause is not None and is_paused(pause, now=clock)
 

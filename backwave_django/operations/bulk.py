@@ -7,7 +7,6 @@ a succeeded job again as a new job.
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
@@ -15,27 +14,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
-from django.db.models import F
-
 from backwave_django import monitor
-from backwave_django.conf import get_config
 from backwave_django.core.actions import (
     ActionAnswer,
     ActionResult,
     Actor,
 )
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.checkpoints import (
-    CLEANUP_ADVICE,
-    SKIPPED_STEPS_CHECKPOINT,
-)
 from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
-from backwave_django.models import Checkpoint
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
     STATES,
@@ -141,6 +132,8 @@ def on_jobs(
     part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
     if action == "requeue":
         part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
+        # The job that gathered them runs again, so a cancellation of its parts is over too.
+        part_options["lifts_marks"] = True
 
     def act_on_parts(name: str, ids: Sequence[UUID]) -> Iterator[ActionAnswer]:
         of_parts = SideEffects()
@@ -177,7 +170,10 @@ def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
         apply_action = partial(requeue_and_check_steps, apply_action)
         return partial(requeue_without_duplicates, apply_action, side_effects.dependents)
     if action == "cancel":
-        return partial(_cancel_and_log_skipped_steps, apply_action)
+        from backwave_django.operations import cancellations  # noqa: PLC0415 - loads the store
+
+        apply_action = partial(cancellations.cancel_and_report_dependents, apply_action)
+        return partial(cancellations.cancel_and_log_skipped_steps, apply_action)
     return partial(_rerun_and_warn, apply_action) if action == "rerun" else apply_action
 
 
@@ -235,25 +231,6 @@ def _options_for_single_requeue(
     if has_caller_decided:
         return {"allows_outdated": repeat_succeeded is not False}
     return {"allows_outdated": True, "may_repeat": batch}
-
-
-def _cancel_and_log_skipped_steps(
-    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
-) -> tuple[ActionAnswer, ...]:
-    """Cancel a batch of jobs, and log the steps that waiting jobs will skip.
-
-    For running jobs, the pumps log this.
-    """
-    answers = apply_action(batch, **options)
-    cancelled_ids = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
-    rows = Checkpoint.objects.using(get_config().database).filter(
-        job_id__in=cancelled_ids, name=SKIPPED_STEPS_CHECKPOINT
-    )
-    for job_id, value in rows.filter(run=F("job__run")).values_list("job_id", "value"):
-        step_names = json.loads(value)
-        message = "job %s was cancelled, so step %s will not run: %s"
-        logger.warning(message, job_id, ", ".join(map(repr, step_names)), CLEANUP_ADVICE)
-    return answers
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:

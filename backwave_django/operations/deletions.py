@@ -7,10 +7,9 @@ from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import warn_of_mistake
-from backwave_django.models import Dependency, Job
+from backwave_django.models import Job
 from backwave_django.operations.arguments import iter_batches
 
 #: Jobs that could start are locked first, and leases last, because heartbeats need those.
@@ -37,35 +36,18 @@ def cancel_unfinished(
     for batch in iter_batches(job for job in unfinished if states[job] == JobState.SCHEDULED):
         # This query only takes the locks.
         list(lockable.filter(pk__in=batch).values_list("pk"))
-    dependents = find_dependents(unfinished, besides=job_ids)
-    return {
-        answer.job_id: _add_dependents(answer, dependents.get(answer.job_id, {}))
-        for answer in cancel(unfinished)
-    }
+    answers = [_omit_dependents(answer, job_ids) for answer in cancel(unfinished)]
+    dependents = (dependent.job_id for answer in answers for dependent in answer.dependents)
+    for batch in iter_batches(dependents):
+        for wire_name, job_id in jobs.filter(pk__in=batch).values_list("wire_name", "pk"):
+            warn_of_mistake(_DEPENDENT_WARNING, wire_name, job_id)
+    return {answer.job_id: answer for answer in answers}
 
 
-def find_dependents(
-    job_ids: Iterable[UUID], *, besides: Collection[UUID]
-) -> dict[UUID, dict[UUID, str]]:
-    """Return, for each job, the IDs and job names of those that are waiting for its success."""
-    edges = Dependency.objects.using(get_config().database).filter(mode=EdgeMode.ON_SUCCESS.value)
-    rows = edges.values_list("parent_id", "child_id", "child__wire_name", "child__state")
-    dependents: dict[UUID, dict[UUID, str]] = {}
-    for batch in iter_batches(job_ids):
-        for parent, child, wire_name, state in rows.filter(parent_id__in=batch):
-            if state == JobState.AWAITING and child not in besides:
-                dependents.setdefault(parent, {})[child] = wire_name
-    return dependents
-
-
-def _add_dependents(answer: ActionAnswer, dependents: dict[UUID, str]) -> ActionAnswer:
-    if not (dependents and answer.result.changed):
-        return answer
-    for job_id, wire_name in dependents.items():
-        warn_of_mistake(_DEPENDENT_WARNING, wire_name, job_id)
-    state = JobState.CANCELLED if answer.result is ActionResult.DONE else JobState.AWAITING
-    results = (ActionAnswer(job_id=job, result=answer.result, state=state) for job in dependents)
-    return replace(answer, dependents=tuple(results))
+def _omit_dependents(answer: ActionAnswer, job_ids: Collection[UUID]) -> ActionAnswer:
+    """Return a result without those of its dependents that are among ``job_ids``."""
+    others = (dependent for dependent in answer.dependents if dependent.job_id not in job_ids)
+    return replace(answer, dependents=tuple(others))
 
 
 def merge_answers(deleted: ActionAnswer, cancelled: ActionAnswer | None) -> ActionAnswer:

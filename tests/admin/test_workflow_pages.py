@@ -83,7 +83,7 @@ def test_page_shows_members_with_their_steps_and_what_they_wait_for(login_with, 
     text = checked_html(login_with(*LOOK).get(url("change", flow.id)))
     for words in ("checkout 8", "Running", "validate", "pay", "awaiting", str(ok.id)):
         assert words in text, words
-    assert text.count(str(ok.id)) == 4, "in picture and table, by its id, and as what is waited for"
+    assert text.count(str(ok.id)) == 3, "in picture and table, and by its id"
     assert "Cancel workflow…" not in text, "no permission, no control"
 
 
@@ -190,6 +190,7 @@ def test_cancel_ends_what_waits(login_with, harness):
 
 def test_action_that_comes_too_late_says_so(login_with, failed):
     client = login_with(*LOOK, "cancel_workflow")
+    backwave.operations.cancel_workflow(failed.id, actor="bob")
     response = confirm_action(client, url("cancel", failed.id), reason="too late")
     assert flash_messages(response) == [
         "Nothing was changed: all jobs of the workflow have finished."

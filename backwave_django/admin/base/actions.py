@@ -2,7 +2,7 @@
 
 ``RowActionsAdmin`` checks the permission, shows a confirmation page, acts only on a confirmed POST,
 and reports the result. It rolls the action back if another user acted on the same row after the
-confirmation page was shown.
+confirmation page was shown. A form that is sent twice acts once.
 """
 
 from __future__ import annotations
@@ -16,10 +16,9 @@ from urllib.parse import urlencode
 
 from django import forms
 from django.contrib import messages
-from django.contrib.admin.utils import unquote
 from django.core.exceptions import PermissionDenied
 from django.db import transaction
-from django.db.models import Model, QuerySet
+from django.db.models import Model
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import URLPattern, path
 from django.utils.text import capfirst
@@ -28,13 +27,20 @@ from django.utils.translation import gettext_lazy
 from msgspec import Struct
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.pages import ReadOnlyAdmin
+from backwave_django.admin.base.conflicts import (
+    describe_conflict,
+    filter_changes,
+    newest_audit_log_id,
+    parse_audit_log_id,
+)
+from backwave_django.admin.base.pages import ReadOnlyAdmin, unquote_key
 from backwave_django.admin.base.permissions import APP_LABEL, has_perm
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.actions import ActionResult, Actor
+from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.strings import quote_for_shell
+from backwave_django.jobs.ids import new_id
 from backwave_django.models import OperatorAction
 from backwave_django.operations.arguments import run_in_write_transaction
 
@@ -97,6 +103,11 @@ class ActionForm(forms.Form):
         self.order_fields([name for name in self.fields if name != "reason"])  # the reason is last
         #: What the user is told about the input once the action has run.
         self.notes: list[str] = []
+        #: The hidden fields in which the form remembers something if it is shown again.
+        self.hidden: dict[str, str] = {}
+
+    def prepare_to_show_again(self) -> None:
+        """Adjust a submitted form that has not led to an action, before it is rendered."""
 
     def get_initial_values(self, target: Any) -> dict[str, Any]:
         """Return the initial values of the fields."""
@@ -140,6 +151,9 @@ class Action(Struct, Generic[Target], frozen=True, kw_only=True):
     ``run(target, values, actor=..., now=...)`` acts with the values of the form and returns an
     ``ActionMessage``. If it raises a ``UsageError``, the form shows that error. ``applies_to``
     decides whether the action is offered. ``run`` must detect a target that has changed since then.
+
+    ``conflicts_with(entry, message)`` decides whether a change that somebody has made since the
+    confirmation page was shown undoes this action, whose result would be ``message``.
     """
 
     name: str
@@ -154,6 +168,7 @@ class Action(Struct, Generic[Target], frozen=True, kw_only=True):
     #: The command that does the same, without ``manage.py``.
     command: Callable[[Target], str] = lambda _target: ""
     form: Callable[..., ActionForm] = ActionForm
+    conflicts_with: Callable[[OperatorAction, ActionMessage], bool] = lambda _entry, _message: True
     reason_required: bool = False
     destructive: bool = False
 
@@ -170,20 +185,6 @@ class Button(Struct, frozen=True):
 #: The form field with the ID that the audit log had reached when the confirmation page was
 #: shown. A POST without this field only shows that page.
 NEWEST_LOG_ID_FIELD: Final = "seen"
-_RESULTS_THAT_CHANGED: Final = [result for result in ActionResult if result.changed]
-
-
-def _filter_audit_log(**conditions: Any) -> QuerySet[OperatorAction]:
-    log = OperatorAction.objects.using(get_config().database)
-    return log.filter(**conditions).order_by("-pk")
-
-
-def newest_audit_log_id(**field_values: str) -> int:
-    """Return the ID of the newest audit log entry with these field values.
-
-    Returns 0 if there is no such entry.
-    """
-    return _filter_audit_log(**field_values).values_list("pk", flat=True).first() or 0
 
 
 class RowActionsAdmin(ReadOnlyAdmin):
@@ -255,7 +256,20 @@ class RowActionsAdmin(ReadOnlyAdmin):
         """Show the confirmation page of an action on one row, or run the confirmed action."""
         if not self.has_action_permission(request, action):
             raise PermissionDenied
-        key = unquote(object_id)
+        respond = partial(self._respond_to_row_action, request, action, unquote_key(object_id))
+        return self.respond_once(request, respond)
+
+    def respond_once(
+        self, request: HttpRequest, respond: Callable[[], HttpResponse]
+    ) -> HttpResponse:
+        """Call ``respond``, unless the request repeats an earlier one. Then show that result."""
+        from backwave_django.admin.base import submissions  # noqa: PLC0415
+
+        return submissions.respond_once(request, respond, list_url=self.url("changelist"))
+
+    def _respond_to_row_action(
+        self, request: HttpRequest, action: Action[Any], key: str
+    ) -> HttpResponse:
         newest_log_id = newest_audit_log_id(target_kind=self.audit_target_kind, target=key)
         clock = monitor.database_clock()
         target = self.get_target(request, key, clock=clock)
@@ -276,10 +290,10 @@ class RowActionsAdmin(ReadOnlyAdmin):
         if not self.has_view_permission(request) or request.method not in {"GET", "HEAD"}:
             raise PermissionDenied
         clock = monitor.database_clock()
-        target = self.get_target(request, unquote(object_id), clock=clock)
+        target = self.get_target(request, unquote_key(object_id), clock=clock)
         if target is None:
-            return self.redirect_for_missing_row(request, unquote(object_id))
-        history_url = self.url("history", unquote(object_id))
+            return self.redirect_for_missing_row(request, unquote_key(object_id))
+        history_url = self.url("history", unquote_key(object_id))
         context = {
             "history_url": history_url if has_perm(request, "view_operatoraction") else "",
             **self.get_detail_context(request, target, clock=clock),
@@ -296,14 +310,15 @@ class RowActionsAdmin(ReadOnlyAdmin):
         """Show the form for a new row, or add the row after the confirmation."""
         if self.add_action is None or not self.has_action_permission(request, self.add_action):
             raise PermissionDenied
-        newest_log_id = newest_audit_log_id()
-        return self.confirm_or_run_action(
+        respond = partial(
+            self.confirm_or_run_action,
             request,
             self.add_action,
             None,
-            newest_audit_id=newest_log_id,
+            newest_audit_id=newest_audit_log_id(),
             now=monitor.database_clock(),
         )
+        return self.respond_once(request, respond)
 
     def history_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
@@ -315,7 +330,7 @@ class RowActionsAdmin(ReadOnlyAdmin):
         if not self.has_view_permission(request):
             raise PermissionDenied
         log_url = self.url("changelist", model="operatoraction")
-        return HttpResponseRedirect(f"{log_url}?{urlencode({'q': unquote(object_id)})}")
+        return HttpResponseRedirect(f"{log_url}?{urlencode({'q': unquote_key(object_id)})}")
 
     def redirect_for_missing_row(self, request: HttpRequest, key: str) -> HttpResponse:
         """Report that the row does not exist, and redirect to the list."""
@@ -338,11 +353,20 @@ class RowActionsAdmin(ReadOnlyAdmin):
         An action without a target adds a row. ``newest_audit_id`` is the ID of the audit log's
         newest entry from before the target was read.
         """
+        from backwave_django.admin.base import submissions  # noqa: PLC0415
+
         description = (
             ConfirmationDetails() if target is None else self.describe_target(target, clock=now)
         )
-        is_confirmed = request.POST.get(NEWEST_LOG_ID_FIELD, "").isdecimal()
-        form = action.form(request.POST if is_confirmed else None, target=target, request=request)
+        seen = parse_audit_log_id(request.POST.get(NEWEST_LOG_ID_FIELD, ""))
+        form = action.form(None if seen is None else request.POST, target=target, request=request)
+        # A form with a mistake still has the values that its user first saw. But its own earlier
+        # action, with other values, is no news to them.
+        seen = (
+            newest_audit_id
+            if seen is None
+            else max(seen, submissions.newest_audit_id_of_form(request))
+        )
         form.fields["reason"].required = action.reason_required
         is_bulk_action = target is not None and description.row is None
         if form.is_valid():
@@ -352,14 +376,20 @@ class RowActionsAdmin(ReadOnlyAdmin):
                 if is_bulk_action:
                     message = run()  # many rows: the operation skips those that have changed
                 else:
-                    run_on_row = partial(self._run_unless_row_changed, actor=actor, now=now)
-                    message = run_in_write_transaction(run_on_row, request, run, description.row)
+                    run_on_row = partial(
+                        self._run_unless_row_changed, seen=seen, actor=actor, now=now
+                    )
+                    message = run_in_write_transaction(
+                        run_on_row, request, action, run, description.row
+                    )
             except UsageError as error:
                 form.add_usage_error(error)
             else:
                 for note in form.notes:
                     messages.warning(request, note)
                 return self._report_and_redirect(request, action, message, description)
+        if form.is_bound:
+            form.prepare_to_show_again()
         row = description.row
         label = action.plural if is_bulk_action else action.label
         context = {
@@ -373,7 +403,12 @@ class RowActionsAdmin(ReadOnlyAdmin):
             "command_flags": json.dumps(form.get_command_flags()),
             "form": form,
             "media": self.media + form.media,
-            "seen": newest_audit_id,
+            "seen": seen,
+            "hidden": [
+                *description.hidden,
+                *form.hidden.items(),
+                (submissions.TOKEN_FIELD, new_id()),
+            ],
             "list_url": self.url("changelist"),
             "back": description.back_url
             or (self.url("changelist") if row is None else self.row_url(row.pk)),
@@ -383,41 +418,29 @@ class RowActionsAdmin(ReadOnlyAdmin):
     def _run_unless_row_changed(
         self,
         request: HttpRequest,
+        action: Action[Any],
         run: Callable[[], ActionMessage],
         row: Model | None,
         *,
+        seen: int,
         actor: Actor,
         now: datetime,
     ) -> ActionMessage:
         """Run an action on a row, in the open transaction.
 
-        Roll that back if someone else acted since the form was shown.
+        Roll that back if someone else has acted since the audit log's entry ``seen``.
         """
         message = run()
         key = message.key if row is None else str(row.pk)
         # The row is locked by now, so an earlier action has committed and is in the log.
-        later_entries = _filter_audit_log(
-            target_kind=self.audit_target_kind,
-            target=key,
-            pk__gt=int(request.POST[NEWEST_LOG_ID_FIELD]),
-        )
+        changes = filter_changes(target_kind=self.audit_target_kind, target=key).filter(pk__gt=seen)
         # The entries with this time and actor are those that ``run`` has just written.
-        changes = later_entries.filter(result__in=_RESULTS_THAT_CHANGED).exclude(
-            at=now, actor_name=actor.name
-        )
-        earlier_action = changes.first() if message.changed else None
-        if earlier_action is None:
-            return message
-        params = {
-            "who": earlier_action.actor_name
-            if has_perm(request, "view_operatoraction")
-            else _("Somebody"),
-            "action": earlier_action.action,
-            "span": monitor.format_duration(abs(now - earlier_action.at)),
-        }
-        transaction.set_rollback(True, using=get_config().database)
-        text = _("%(who)s got there first (%(action)s, %(span)s ago). You changed nothing.")
-        return ActionMessage(text % params, changed=False)
+        for entry in changes.exclude(at=now, actor_name=actor.name):
+            if action.conflicts_with(entry, message):
+                text = describe_conflict(request, entry, now=now)
+                transaction.set_rollback(True, using=get_config().database)
+                return ActionMessage(text, changed=False)
+        return message
 
     def _report_and_redirect(
         self,

@@ -17,6 +17,7 @@ from django.http import HttpRequest
 from django.utils.safestring import SafeString, mark_safe
 
 from backwave_django import monitor
+from backwave_django.admin.base.conflicts import parse_audit_log_id
 from backwave_django.core.lifecycle.workflows import WorkflowStatus
 from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.ids import parse_id_or_none
@@ -156,6 +157,11 @@ class KeysetChangeList(ChangeList):
             for size in PAGE_SIZES
         ]
 
+    @property
+    def chosen_page_size(self) -> int | None:
+        """The page size that a search must keep, or ``None`` if it is the default."""
+        return None if self.page_size == self.list_per_page else self.page_size
+
     def _read_page_size(self) -> int:
         requested = self.params.get(PAGE_SIZE_PARAM, "")
         return int(requested) if requested in map(str, PAGE_SIZES) else self.list_per_page
@@ -185,11 +191,8 @@ class AuditLogChangeList(KeysetChangeList):
         rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
         bulk_entry_id = self.params.get(PART_OF_PARAM, "")
         if bulk_entry_id:
-            return (
-                rows.filter(part_of=int(bulk_entry_id))
-                if bulk_entry_id.isdecimal()
-                else rows.none()
-            )
+            entry_id = parse_audit_log_id(bulk_entry_id)
+            return rows.none() if entry_id is None else rows.filter(part_of=entry_id)
         return rows if self.query.strip() else rows.filter(part_of__isnull=True)
 
 

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable
 from datetime import datetime
 from functools import wraps
-from typing import Any
+from typing import Any, Final
 from urllib.parse import unquote as url_decoded
 
 from django.contrib import admin
@@ -30,6 +30,11 @@ from backwave_django.admin.base.permissions import APP_LABEL, is_in_tenant
 from backwave_django.conf import get_config
 from backwave_django.core.errors import StoreUnavailable
 
+#: A browser removes these from a path, even if they are percent-encoded.
+_DOT_SEGMENTS: Final = frozenset({".", ".."})
+#: Django's ``quote`` never produces this, because it escapes each underscore.
+_QUOTED_DOT: Final = "_2E"
+
 
 def _reject_tenants_and_nul_urls(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
     """Make a view respond with 404 in a tenant, and for a URL that contains a NUL character.
@@ -44,6 +49,21 @@ def _reject_tenants_and_nul_urls(view: Callable[..., HttpResponse]) -> Callable[
         return view(request, *args, **kwargs)
 
     return checked_view
+
+
+def quote_key(key: object) -> str:
+    """Return a row's key as a part of a URL, from which ``unquote_key`` gets it back."""
+    text: str = quote(str(key))
+    if text in _DOT_SEGMENTS:
+        return text.replace(".", _QUOTED_DOT)
+    # No URL pattern accepts an empty key. With a space instead, the page reports "not found".
+    return text or " "
+
+
+def unquote_key(text: str) -> str:
+    """Return the key of a row, given its part of a URL."""
+    dots = text.replace(_QUOTED_DOT, ".")
+    return dots if dots in _DOT_SEGMENTS else unquote(text)
 
 
 def demote_outage_to_warning(record: logging.LogRecord) -> bool:
@@ -162,8 +182,7 @@ class ReadOnlyAdmin(admin.ModelAdmin):
         The page belongs to this model, unless ``model`` names another.
         """
         name = f"admin:{APP_LABEL}_{model or self.opts.model_name}_{page}"
-        # No URL pattern accepts an empty key. With a space instead, the page reports "not found".
-        args = [quote(str(key)) or " " for key in keys]
+        args = [quote_key(key) for key in keys]
         return reverse(name, args=args, current_app=self.admin_site.name)
 
     def row_url(self, key: object) -> str:
@@ -211,4 +230,4 @@ class ListOnlyAdmin(ReadOnlyAdmin):
         """Redirect to the list, because rows have no page of their own."""
         if not self.has_view_permission(request):
             raise PermissionDenied
-        return HttpResponseRedirect(self.row_url(unquote(object_id)))
+        return HttpResponseRedirect(self.row_url(unquote_key(object_id)))

@@ -1,6 +1,6 @@
-"""The form that pauses a queue or a job type."""
+"""What the pauses of queues and job types share: their form, and a warning about resuming."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final
 
@@ -9,6 +9,7 @@ from django.contrib.admin import widgets
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from backwave_django import monitor
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.errors import InvalidOption
 
@@ -69,3 +70,13 @@ def resolve_pause_end(values: Mapping[str, Any], *, now: datetime) -> datetime |
     if length == UNTIL_TIME_CHOICE and until is None:
         raise InvalidOption("until", until, _("enter a date and a time"))
     return until
+
+
+def warn_of_global_pause(_target: object) -> Iterator[str]:
+    """Yield a warning if all queues are paused, so that resuming one thing starts no job."""
+    from backwave_django.monitor.schedules import is_global_pause_active  # noqa: PLC0415
+
+    if is_global_pause_active(monitor.database_clock()):
+        yield _(
+            "All queues are paused, so no job starts yet. To end that, run backwave_resume --all."
+        )

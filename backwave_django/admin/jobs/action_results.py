@@ -17,10 +17,26 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.jobs.selection import (
     MAX_LISTED,
 )
-from backwave_django.core.actions import OLD_PARTS, ActionAnswer, ActionResult, WorkflowAnswer
+from backwave_django.core.actions import (
+    OLD_PARTS,
+    WORKFLOW_CANCELLED,
+    ActionAnswer,
+    ActionResult,
+    WorkflowAnswer,
+)
 from backwave_django.monitor.formats import format_number
 
-_DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
+_CANCELLED_DEPENDENT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
+    ActionResult.DONE: lambda number: ngettext(
+        "Cancelled %(count)s dependent job too.", "Cancelled %(count)s dependent jobs too.", number
+    ),
+    ActionResult.REQUESTED: lambda number: ngettext(
+        "%(count)s dependent job is cancelled unless the running job still succeeds.",
+        "%(count)s dependent jobs are cancelled unless the running jobs still succeed.",
+        number,
+    ),
+}
+_REQUEUED_DEPENDENT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.DONE: lambda number: ngettext(
         "%(count)s dependent job is waiting again.",
         "%(count)s dependent jobs are waiting again.",
@@ -29,6 +45,11 @@ _DEPENDENT_RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.CONFLICT: lambda number: ngettext(
         "%(count)s dependent job stays cancelled, because another job has its unique key.",
         "%(count)s dependent jobs stay cancelled, because other jobs have their unique keys.",
+        number,
+    ),
+    ActionResult.REFUSED: lambda number: ngettext(
+        "%(count)s dependent job stays cancelled, because its workflow was cancelled.",
+        "%(count)s dependent jobs stay cancelled, because their workflows were cancelled.",
         number,
     ),
 }
@@ -55,8 +76,25 @@ def format_count(text: str, number: int) -> str:
     return text % {"count": format_number(number)}
 
 
+def describe_cancelled_steps(number: int) -> str:
+    """Return a note on the failed jobs that a requeue skips, as their workflows were cancelled."""
+    text = ngettext(
+        "%(count)s job is left out, because its workflow was cancelled. Retry the workflow "
+        "instead.",
+        "%(count)s jobs are left out, because their workflows were cancelled. Retry the workflows "
+        "instead.",
+        number,
+    )
+    return format_count(text, number)
+
+
 def describe_results(
-    success_text: PluralText, results: Sequence[ActionAnswer], *, has_more: bool, waiting: int = 0
+    action: str,
+    success_text: PluralText,
+    results: Sequence[ActionAnswer],
+    *,
+    has_more: bool,
+    waiting: int = 0,
 ) -> ActionMessage:
     """Return the message that counts an action's results.
 
@@ -67,16 +105,22 @@ def describe_results(
     if len(results) == 1 and results[0].detail and not has_changed:
         return nothing_changed_message(results[0].detail)
     if not results:
-        return nothing_changed_message(_("no matching job needs this change"))
-    counts = operations.tally(results)
+        message = nothing_changed_message(_("no matching job needs this change"))
+        more = [_("More jobs match: repeat the action to continue.")] if has_more else []
+        return ActionMessage(" ".join([message.text, *more]), changed=False)
+    counts = operations.tally(result for result in results if result.detail != WORKFLOW_CANCELLED)
+    cancelled_steps = len(results) - sum(counts.values())
     changed = counts.pop(ActionResult.DONE, 0)
     dependents = operations.tally(operations.dependents_of(results))
     counted_texts = [(success_text, changed)] if changed else []
     counted_texts += [(_RESULT_MESSAGES[result], number) for result, number in counts.items()]
-    counted_texts += [
-        (_DEPENDENT_RESULT_MESSAGES[result], number) for result, number in dependents.items()
-    ]
+    of_dependents = (
+        _CANCELLED_DEPENDENT_MESSAGES if action == "cancel" else _REQUEUED_DEPENDENT_MESSAGES
+    )
+    counted_texts += [(of_dependents[result], number) for result, number in dependents.items()]
     texts = [format_count(plural(number), number) for plural, number in counted_texts]
+    if cancelled_steps:
+        texts.append(describe_cancelled_steps(cancelled_steps))
     if duplicate_count := len(operations.left_out(results)):
         texts.append(
             format_count(_("Unique keys that have succeeded since: %(count)s."), duplicate_count)

@@ -14,17 +14,16 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django import monitor, operations
-from backwave_django.admin.jobs.action_results import format_count
+from backwave_django.admin.jobs.action_results import describe_cancelled_steps, format_count
 from backwave_django.admin.jobs.selection import (
     MAX_LISTED,
     JobSelection,
 )
-from backwave_django.conf import get_config
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.operations.arguments import find_started_at_most_once
+from backwave_django.operations.requeues import find_cancelled_steps
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 
@@ -54,7 +53,7 @@ def warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
     # ``has_saved``, so the database must be asked.
     is_listed = target.selection is None
     may_have_any = is_listed or any(kind.has_at_most_once for kind in target.kinds)
-    if may_have_any and (started := find_started_at_most_once(target.ids())):
+    if may_have_any and (started := find_started_at_most_once(target.job_ids)):
         yield monitor.describe_started_at_most_once(len(started))
     if is_listed or any(kind.has_saved for kind in target.kinds):
         yield from _warn_of_at_most_once_parts(target.find_parts("requeue"))
@@ -64,8 +63,8 @@ def warn_of_at_most_once_members(workflow: monitor.WorkflowDetail) -> Iterator[s
     """Yield warnings about the jobs that a retry or a restart may start a second time."""
     if started := monitor.find_started_at_most_once_members(workflow.record.id):
         yield monitor.describe_started_at_most_once(len(started))
-    members = Job.objects.using(get_config().database).filter(workflow=workflow.record.id)
-    parts = operations.find_parts(members.values_list("pk", flat=True), action="requeue")
+    members = monitor.read_workflow_job_ids(workflow.record.id)
+    parts = operations.find_parts(members, action="requeue")
     yield from _warn_of_at_most_once_parts(parts)
 
 
@@ -95,7 +94,7 @@ def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
         return
     try:
         with statement_timeout():
-            number = operations.count_dependents(target.ids())
+            number = operations.count_dependents(target.job_ids)
     except (StatementTimeout, StoreUnavailable):  # The store calls a timeout unavailable.
         yield _("Dependent jobs that were cancelled as a result are requeued too.")
         return
@@ -106,6 +105,39 @@ def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
             number,
         )
         yield format_count(text, number)
+
+
+def warn_dependents_cancelled(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the waiting dependents that a cancellation ends."""
+    if target.selection is None or any(kind.is_parent for kind in target.kinds):
+        yield from warn_of_waiting_dependents(target.job_ids)
+
+
+def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
+    """Yield a warning if other jobs wait for the success of these."""
+    from backwave_django.operations.cancellations import count_waiting_dependents  # noqa: PLC0415
+
+    try:
+        with statement_timeout():
+            number = count_waiting_dependents(job_ids)
+    except (StatementTimeout, StoreUnavailable):  # The store calls a timeout unavailable.
+        yield _("Dependent jobs that wait for these are cancelled too.")
+        return
+    if number:
+        text = ngettext(
+            "%(count)s dependent job is cancelled too.",
+            "%(count)s dependent jobs are cancelled too.",
+            number,
+        )
+        yield format_count(text, number)
+
+
+def warn_steps_of_cancelled_workflows(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the failed steps of cancelled workflows, which a requeue skips."""
+    if target.selection is not None and not any(kind.has_workflow for kind in target.kinds):
+        return
+    if number := len(find_cancelled_steps(target.job_ids)):
+        yield describe_cancelled_steps(number)
 
 
 def warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:
@@ -124,7 +156,7 @@ def warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:
 def warn_superseded_debounced_jobs(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the debounced jobs after which a newer one has failed too."""
     has_keys = any(kind.has_key for kind in target.kinds)
-    number = len(operations.find_outdated(target.ids())) if has_keys else 0
+    number = len(operations.find_outdated(target.job_ids)) if has_keys else 0
     if number and target.selection is None and target.total == 1:
         yield _("Another failed job with this unique key has newer arguments.")
     elif number:
@@ -138,7 +170,7 @@ def warn_superseded_debounced_jobs(target: JobSelection) -> Iterator[str]:
 def warn_schedule_overlap(target: JobSelection) -> Iterator[str]:
     """Yield a warning if requeued jobs of a schedule with ``no_overlap`` may run together."""
     has_schedules = any(kind.has_schedule for kind in target.kinds)
-    if has_schedules and operations.find_overlaps(target.ids()):
+    if has_schedules and operations.find_overlaps(target.job_ids):
         yield _(
             "Jobs of the same schedule may run at the same time, although the schedule does not "
             "allow overlap. To avoid this, requeue them one at a time while the schedule is idle."

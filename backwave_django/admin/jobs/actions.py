@@ -14,8 +14,9 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from django.db.models import Q
+from django.db.models import OuterRef, Q
 from django.utils.translation import gettext_lazy, ngettext
+from msgspec.structs import replace
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
@@ -27,6 +28,7 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.jobs.action_results import describe_results
 from backwave_django.admin.jobs.action_warnings import (
     warn_cancelled_jobs_excluded,
+    warn_dependents_cancelled,
     warn_dependents_requeued,
     warn_jobs_cannot_start,
     warn_matching_schedules,
@@ -35,6 +37,7 @@ from backwave_django.admin.jobs.action_warnings import (
     warn_of_repeated_work,
     warn_running_jobs,
     warn_schedule_overlap,
+    warn_steps_of_cancelled_workflows,
     warn_steps_skipped_by_cancel,
     warn_superseded_debounced_jobs,
     warn_unfinished_jobs_excluded,
@@ -44,11 +47,16 @@ from backwave_django.admin.jobs.selection import (
     MAX_LISTED,
     MAX_NAMED,
     SEARCH_FILTER_KEY,
+    BoundedJobIds,
     JobSelection,
 )
+from backwave_django.admin.jobs.unaffected import move_skips, run_now_skips
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import quote_for_shell
+from backwave_django.models import Dependency
 from backwave_django.operations import trial_requeues
+from backwave_django.operations.arguments import put_lines_in_order
 
 #: The form fields that are passed to the operation.
 _OPERATION_FIELDS: Final = frozenset(
@@ -64,32 +72,34 @@ _OPERATION_FIELDS: Final = frozenset(
 )
 
 
-def _already_applied_condition(
+def _build_skip_condition(
     name: str, target: JobSelection, options: Mapping[str, Any], now: datetime
 ) -> Q:
-    """Match the jobs that stay selected after an action, and that it would not change again.
-
-    They would inflate the count, and a repeated action would never get past them.
-    """
-    if options.get("with_parts"):  # Their parts may still need the change.
-        return Q()
+    """Match the selected jobs that an action would not change."""
     if name == "move":
-        priority = options["priority"]
-        stored = {"queue": options["queue"], "priority": None if priority is None else -priority}
-        return Q(**{column: value for column, value in stored.items() if value is not None})
-    # Users who pick a job that is already due get the reasons why it does not start.
-    return Q(due_at__lte=now) if name == "run_now" and target.selection is not None else Q()
+        condition = move_skips(queue=options["queue"], priority=options["priority"])
+    elif name == "run_now" and target.selection is None:
+        condition = Q(state=JobState.SCHEDULED.value) & run_now_skips(now=now)
+    else:
+        return Q()
+    if condition and options.get("with_parts"):  # Their parts may still need the change.
+        from backwave_django.monitor.jobs.filters import has_rows_condition  # noqa: PLC0415
+
+        gathers = Dependency.objects.filter(child_id=OuterRef("pk"), kind="gather")
+        return condition & ~has_rows_condition(gathers)
+    return condition
 
 
-def _can_run_now(target: JobSelection) -> bool:
-    """Return whether to offer "Run now" for these jobs.
-
-    At least one must be scheduled. It is not offered for a single job that is in a durable wait.
-    """
-    is_waiting = (
-        target.total == 1 and target.selection is None and monitor.get_open_waits(target.jobs[0])
-    )
-    return bool(target.count_in_states(operations.STATES["run_now"])) and not is_waiting
+def _count_applicable(name: str, target: JobSelection) -> int:
+    """Return how many of the selected jobs an action applies to."""
+    count = target.count_in_states(operations.STATES[name])
+    if name != "run_now" or target.selection is not None or not count:
+        return count
+    # The jobs that were picked one by one are loaded, so this needs no ``run_now_skips``.
+    now = monitor.database_clock()
+    later = [job for job in target.jobs if job.state == JobState.SCHEDULED and job.due_at > now]
+    monitor.prefetch_open_waits(later)
+    return sum(not monitor.get_open_waits(job) for job in later)
 
 
 def _equivalent_management_command(name: str, target: JobSelection, *extra_args: str) -> str:
@@ -134,38 +144,44 @@ def _make_job_action(
 
     ``success_text`` returns its success message for a number of jobs.
     """
-    states = operations.STATES[name]
 
     def run(target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
         from backwave_django.operations import reruns  # noqa: PLC0415
 
         options = _read_operation_options(values)
         filters_for_audit_log = None if target.selection is None else target.filter_values
-        is_applied = _already_applied_condition(name, target, options, actor_and_now["now"])
-        job_ids = target.ids_to_requeue() if name == "requeue" else target.ids(without=is_applied)
+        skips = _build_skip_condition(name, target, options, actor_and_now["now"])
+        ids = target.ids_to_change(without=skips)
+        job_ids = BoundedJobIds(put_lines_in_order(ids) if name == "requeue" else ids)
+        waiting = 0
         is_trial_requeue = name == "requeue" and values.get("number")
         if is_trial_requeue:
-            trial_results, waiting = trial_requeues.start_trial_requeue(
+            results, waiting = trial_requeues.start_trial_requeue(
                 list(job_ids), chosen=target.filter_values, **options, **actor_and_now
             )
-            return describe_results(
-                success_text, trial_results, has_more=job_ids.has_more, waiting=waiting
+        else:
+            planned_ids = reruns.plan_rerun(job_ids).job_ids if name == "rerun" else job_ids
+            results = tuple(
+                operations.on_jobs(
+                    name, planned_ids, chosen=filters_for_audit_log, **options, **actor_and_now
+                )
             )
-        planned_ids = reruns.plan_rerun(job_ids).job_ids if name == "rerun" else job_ids
-        results = tuple(
-            operations.on_jobs(
-                name, planned_ids, chosen=filters_for_audit_log, **options, **actor_and_now
+        has_more = target.has_more or job_ids.has_more
+        if target.move_progress:
+            target.move_progress.record(
+                queue=options["queue"], priority=options["priority"], has_more=has_more
             )
-        )
-        message = describe_results(success_text, results, has_more=job_ids.has_more)
+        message = describe_results(name, success_text, results, has_more=has_more, waiting=waiting)
         if name == "run_now":
-            ids = [job_result.job_id for job_result in results[:MAX_LISTED]]
-            reasons = monitor.blocking_reasons(ids, pauses=target.sees_queues)[:MAX_NAMED]
-            return ActionMessage(" ".join([message.text, *reasons]), changed=message.changed)
+            # Users who pick a job that is already due get the reasons why it does not start.
+            reasons = monitor.blocking_reasons(
+                target.job_ids[:MAX_LISTED], pauses=target.sees_queues
+            )
+            return replace(message, text=" ".join([message.text, *reasons[:MAX_NAMED]]))
         return message
 
     def all_warnings(target: JobSelection) -> Iterator[str]:
-        inapplicable_count = target.total - target.count_in_states(states)
+        inapplicable_count = target.total - _count_applicable(name, target)
         if 0 < inapplicable_count < target.total:
             text = ngettext(
                 "The action does not apply to %(count)d of the jobs.",
@@ -175,9 +191,13 @@ def _make_job_action(
             yield text % {"count": inapplicable_count}
         yield from chain.from_iterable(warning(target) for warning in warnings)
 
-    action_fields.setdefault("applies_to", lambda target: bool(target.count_in_states(states)))
     return Action(
-        name=name, run=run, warnings=all_warnings, form=partial(_build_form, name), **action_fields
+        name=name,
+        run=run,
+        applies_to=lambda target: bool(_count_applicable(name, target)),
+        warnings=all_warnings,
+        form=partial(_build_form, name),
+        **action_fields,
     )
 
 
@@ -188,6 +208,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
         warn_of_at_most_once_jobs,
+        warn_steps_of_cancelled_workflows,
         warn_mixed_error_messages,
         warn_unique_key_already_succeeded,
         warn_superseded_debounced_jobs,
@@ -225,6 +246,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         "cancel",
         lambda number: ngettext("Cancelled %(count)s job.", "Cancelled %(count)s jobs.", number),
         warn_running_jobs,
+        warn_dependents_cancelled,
         warn_steps_skipped_by_cancel,
         permission="cancel_job",
         label=gettext_lazy("Cancel job"),
@@ -239,13 +261,12 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         "run_now",
         lambda number: ngettext("%(count)s job is due now.", "%(count)s jobs are due now.", number),
         warn_jobs_cannot_start,
-        applies_to=_can_run_now,
         permission="run_job_now",
         label=gettext_lazy("Run job now"),
         plural=gettext_lazy("Run jobs now"),
         effect=gettext_lazy(
             "The jobs become due now and wait their turn in their queue. Pauses and limits still "
-            "apply. This does not end a sleep or a wait for an event."
+            "apply. Jobs that are already due, sleep or wait for an event are left out."
         ),
     ),
     _make_job_action(

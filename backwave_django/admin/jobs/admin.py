@@ -9,10 +9,10 @@ Every process imports this module, so it imports the list and the job's page onl
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from django.contrib import admin, messages
-from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
@@ -23,36 +23,30 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from backwave_django import monitor, operations
+from backwave_django import monitor
 from backwave_django.admin.base.actions import (
+    Action,
     ConfirmationDetails,
     RowActionsAdmin,
-    newest_audit_log_id,
     nothing_changed_message,
 )
+from backwave_django.admin.base.conflicts import newest_audit_log_id
 from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
 from backwave_django.admin.base.search import (
-    get_search_term,
     guess_filter_for_term,
     save_search_term,
-    search_term_condition,
 )
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
 from backwave_django.admin.jobs.selection import (
-    MAX_JOBS_PER_ACTION,
-    MAX_LISTED,
-    SEARCH_FILTER_KEY,
     JobSelection,
 )
 from backwave_django.conf import get_config
-from backwave_django.core import bounds
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job
-from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
@@ -78,11 +72,6 @@ LIST_COLUMNS: Final = (
     "schedule",
 )
 _BULK_ACTIONS: Final = tuple(action for action in ACTIONS if action.plural)
-#: The form fields that select all matching jobs, and the time at which they were selected.
-SELECT_ALL_FIELD: Final = "everything"
-AS_OF_FIELD: Final = "as_of"
-#: The Failures page sends this field, so that the action redirects back there.
-FROM_FAILURES_FIELD: Final = "from_failures"
 
 
 class JobAdmin(RowActionsAdmin):
@@ -225,17 +214,19 @@ class JobAdmin(RowActionsAdmin):
             action and not self.has_action_permission(request, action)
         ):
             raise PermissionDenied
+        return self.respond_once(request, partial(self._respond_to_bulk_action, request, action))
+
+    def _respond_to_bulk_action(
+        self, request: HttpRequest, action: Action[JobSelection] | None
+    ) -> HttpResponse:
+        from backwave_django.admin.jobs.list_selection import read_selection  # noqa: PLC0415
+
         problem = _("choose an action")
         if action is not None:
             newest_log_id = newest_audit_log_id()
             now = monitor.database_clock()
             try:
-                selects_all = SELECT_ALL_FIELD in request.POST
-                target = (
-                    self._select_all_matching(request, name, now)
-                    if selects_all
-                    else self._select_checked_jobs(request)
-                )
+                target = read_selection(self, request, action.name, now=now)
             except (UsageError, StatementTimeout) as error:
                 problem = str(error)
             else:
@@ -244,66 +235,6 @@ class JobAdmin(RowActionsAdmin):
                 )
         self.message_user(request, nothing_changed_message(problem).text, messages.WARNING)
         return HttpResponseRedirect(request.get_full_path())
-
-    def _select_checked_jobs(self, request: HttpRequest) -> JobSelection:
-        """Return the jobs ticked in the list.
-
-        Raises ``UsageError`` for none or too many.
-        """
-        ids = {parse_id_or_none(text) for text in request.POST.getlist(ACTION_CHECKBOX_NAME)}
-        rows = self.get_queryset(request).filter(
-            pk__in=[job_id for job_id in ids if job_id is not None]
-        )
-        jobs = list(rows[: bounds.MAX_BATCH + 1])
-        if not 1 <= len(jobs) <= bounds.MAX_BATCH:
-            raise UsageError(_("choose 1 to %(most)d jobs") % {"most": bounds.MAX_BATCH})
-        hidden_fields = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
-        back_url = request.get_full_path()
-        return JobSelection.from_jobs(
-            jobs, back_url=back_url, hidden=hidden_fields, **_view_permissions(request)
-        )
-
-    def _select_all_matching(self, request: HttpRequest, name: str, now: datetime) -> JobSelection:
-        """Return all jobs that the list shows and the action applies to.
-
-        The selection is as of the time when the action was chosen, which the form carries. Raises
-        ``UsageError`` for a condition that cannot be read, and ``StatementTimeout``.
-        """
-        text = request.POST.get(AS_OF_FIELD, "")
-        as_of = (
-            min(now, monitor.parse_datetime_or_age(text, option=AS_OF_FIELD, now=now))
-            if text
-            else now
-        )
-        from backwave_django.admin.jobs.changelist import parse_job_conditions  # noqa: PLC0415
-
-        conditions = parse_job_conditions(request, now=as_of)
-        filters = dict(conditions.texts)
-        rows = self.get_queryset(request)
-        # For users who may search arguments, the conditions already include the search term.
-        if conditions.named is None and (term := get_search_term(request).strip()):
-            rows = rows.filter(search_term_condition(term))
-            filters[SEARCH_FILTER_KEY] = term
-        states = operations.target_states(name, conditions.state)
-        matching = monitor.MatchingJobs(conditions, states=states, jobs=rows)
-        reads_messages = (
-            name == "requeue" and "fingerprint" in filters and can_view_sensitive_data(request)
-        )
-        with statement_timeout():
-            kinds, jobs = matching.count_and_sample(
-                count=MAX_JOBS_PER_ACTION + 1,
-                samples=MAX_LISTED,
-                is_timed=True,
-                messages=reads_messages,
-            )
-        hidden_fields = [(SELECT_ALL_FIELD, "1"), (AS_OF_FIELD, as_of.isoformat())]
-        back_url = request.get_full_path()
-        if FROM_FAILURES_FIELD in request.POST and has_perm(request, "view_failuregroup"):
-            hidden_fields.append((FROM_FAILURES_FIELD, "1"))
-            back_url = self.url("changelist", model="failuregroup")
-        return JobSelection(
-            jobs, kinds, back_url, hidden_fields, matching, filters, **_view_permissions(request)
-        )
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> JobSelection | None:
         """Return a selection of the one job with this ID, or ``None``."""
@@ -392,14 +323,6 @@ class JobAdmin(RowActionsAdmin):
         if job.cause is None or job.state == JobState.SUCCEEDED:
             return cells.EMPTY_CELL
         return getattr(job, "cause_label", "") or monitor.cause_label(job.cause)
-
-
-def _view_permissions(request: HttpRequest) -> dict[str, bool]:
-    return {
-        "sees_queues": has_perm(request, "view_queue"),
-        "sees_arguments": can_view_sensitive_data(request),
-        "sees_schedules": has_perm(request, "view_schedule"),
-    }
 
 
 def _format_cell_with_note(text: str, note: str) -> SafeString:

@@ -14,7 +14,7 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import ActionForm
-from backwave_django.admin.jobs.selection import MAX_JOBS_PER_ACTION, JobSelection
+from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.monitor.formats import format_number
 
@@ -71,6 +71,10 @@ class MoveToQueueForm(_PartsForm):
         queue = self.fields["queue"]
         assert isinstance(queue, forms.ChoiceField)
         queue.choices = [("", _("unchanged")), *names]
+
+    def get_initial_values(self, target: JobSelection) -> dict[str, Any]:
+        """Return the values of the move that this one continues, if there is one."""
+        return dict(target.move_progress.values) if target.move_progress else {}
 
 
 class RequeueForm(_PartsForm):
@@ -143,7 +147,7 @@ class RequeueForm(_PartsForm):
             ("true", _("drop them, and wait again")),
             ("false", _("keep them")),
         ]
-        ids = list(target.ids()) if has_steps else []
+        ids = target.job_ids if has_steps else []
         if not monitor.has_any_parts(ids):
             self.fields.pop("with_parts", None)
         if not monitor.has_any_events(ids):
@@ -195,7 +199,7 @@ def _may_skip_succeeded_duplicates(target: JobSelection) -> bool:
     if target.succeeded_duplicate_count:
         return True
     if target.selection is None:
-        return bool(operations.count_dependents(target.ids()))
+        return bool(operations.count_dependents(target.job_ids))
     return any(kind.is_parent for kind in target.kinds)
 
 
@@ -232,7 +236,7 @@ class DeleteForm(_PartsForm):
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
-        self._expected_count = min(target.count_in_states(TERMINAL_JOB_STATES), MAX_JOBS_PER_ACTION)
+        self._expected_count = target.count_in_states(TERMINAL_JOB_STATES)
         text = _("Type %(number)d to confirm how many jobs will be deleted.")
         self.fields["number"].help_text = text % {"number": self._expected_count}
         if self._expected_count == 1:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.db.models import Q
-from django.utils.html import format_html
+from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 from msgspec import Struct, field
@@ -24,9 +24,9 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.strings import readable_job_name
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
-from backwave_django.operations.arguments import put_lines_in_order
 
 if TYPE_CHECKING:
+    from backwave_django.admin.jobs.unaffected import MoveProgress
     from backwave_django.operations.reruns import RerunPlan
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
@@ -42,9 +42,8 @@ MAX_NAMED: Final = 5
 class BoundedJobIds:
     """The job IDs that one request acts on.
 
-    It yields at most ``MAX_JOBS_PER_ACTION``, for at most ``ACTION_TIME_LIMIT``.
-
-    After an iteration, ``has_more`` tells whether one of these limits has ended it.
+    It yields them for at most ``ACTION_TIME_LIMIT``. After an iteration, ``has_more`` tells whether
+    any are left.
     """
 
     def __init__(self, ids: Iterable[UUID]) -> None:
@@ -56,7 +55,7 @@ class BoundedJobIds:
         for number, job_id in enumerate(self._ids):
             # The time limit applies only between batches.
             ends_batch = number and not number % bounds.MAX_BATCH
-            if number == MAX_JOBS_PER_ACTION or (ends_batch and monotonic() >= deadline):
+            if ends_batch and monotonic() >= deadline:
                 self.has_more = True
                 return
             yield job_id
@@ -66,18 +65,22 @@ class JobSelection(Struct, frozen=True, dict=True):
     """The jobs chosen for an admin action. ``kinds`` counts them; ``jobs`` has the first ones.
 
     ``selection`` is set if the user chose all jobs that match the conditions ``filter_values``.
-    These are counted up to ``MAX_JOBS_PER_ACTION + 1``. ``back_url`` is the URL of the list that
-    the jobs were chosen from, and ``hidden`` holds the form fields that select them again.
+    ``job_ids`` has up to ``MAX_JOBS_PER_ACTION`` of those, and ``has_more`` tells whether further
+    jobs match. ``back_url`` is the URL of the list that the jobs were chosen from, and ``hidden``
+    holds the form fields that select them again.
     ``sees_queues`` is true if the user may see who paused a queue, and why. ``sees_arguments`` and
     ``sees_schedules`` say whether they may see those.
     """
 
     jobs: Sequence[Job]
     kinds: Counter[monitor.JobCountKey]
+    job_ids: Sequence[UUID]
     back_url: str = ""
     hidden: Sequence[tuple[str, str]] = ()
     selection: monitor.MatchingJobs | None = None
     filter_values: Mapping[str, str] = field(default_factory=dict)
+    has_more: bool = False
+    move_progress: MoveProgress | None = None
     sees_queues: bool = False
     sees_arguments: bool = False
     sees_schedules: bool = False
@@ -95,18 +98,18 @@ class JobSelection(Struct, frozen=True, dict=True):
             )
             for job in jobs
         )
-        return cls(jobs, kinds, **options)
+        return cls(jobs, kinds, [job.pk for job in jobs], **options)
 
     @property
     def total(self) -> int:
-        """The number of jobs, counted up to ``MAX_JOBS_PER_ACTION + 1``."""
+        """The number of jobs."""
         return self.kinds.total()
 
     @cached_property
     def succeeded_duplicate_count(self) -> int:
         """The number of jobs whose unique key has succeeded in another job since."""
         has_keys = any(kind.has_key for kind in self.kinds)
-        return len(operations.find_repeats(self.ids())) if has_keys else 0
+        return len(operations.find_repeats(self.job_ids)) if has_keys else 0
 
     @cached_property
     def step_names(self) -> list[str]:
@@ -121,7 +124,7 @@ class JobSelection(Struct, frozen=True, dict=True):
         """What a rerun of the jobs would do."""
         from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415
 
-        return plan_rerun(self.ids())
+        return plan_rerun(self.job_ids)
 
     @cached_property
     def _parts_by_action(self) -> dict[str, list[UUID]]:
@@ -131,50 +134,44 @@ class JobSelection(Struct, frozen=True, dict=True):
     def find_parts(self, action: str) -> list[UUID]:
         """Return the jobs' parts to which an action applies. They are read only once."""
         if action not in self._parts_by_action:
-            self._parts_by_action[action] = operations.find_parts(self.ids(), action=action)
+            self._parts_by_action[action] = operations.find_parts(self.job_ids, action=action)
         return self._parts_by_action[action]
 
     def count_in_states(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""
         return sum(number for kind, number in self.kinds.items() if kind.state in states)
 
-    def ids(self, *, without: Q | None = None) -> BoundedJobIds:
-        """Return the jobs' IDs for this request, except for the jobs that match ``without``."""
-        if self.selection is not None:
-            return BoundedJobIds(self.selection.ids(without=without))
-        ids = [job.pk for job in self.jobs]
-        if without:
-            rows = Job.objects.using(get_config().database).filter(without, pk__in=ids)
-            skipped = set(rows.values_list("pk", flat=True))
-            ids = [job_id for job_id in ids if job_id not in skipped]
-        return BoundedJobIds(ids)
+    def ids_to_change(self, *, without: Q | None = None) -> Iterator[UUID]:
+        """Yield the jobs' IDs for the action itself, except for the jobs that match ``without``.
 
-    def ids_to_requeue(self) -> BoundedJobIds:
-        """Return the jobs' IDs for this request, with the jobs of each line in their order."""
-        ids = self.ids() if self.selection is None else self.selection.ids()
-        return BoundedJobIds(put_lines_in_order(ids))
+        A job that was chosen by conditions must still meet them when its batch has its turn.
+        """
+        if self.selection is not None:
+            return self.selection.ids_among(self.job_ids, without=without)
+        skipped = set[UUID]()
+        if without:
+            rows = Job.objects.using(get_config().database).filter(without, pk__in=self.job_ids)
+            skipped.update(rows.values_list("pk", flat=True))
+        return (job_id for job_id in self.job_ids if job_id not in skipped)
 
     def iter_summary_lines(self) -> Iterator[object]:
-        """Yield lines for the confirmation page: the search, and a summary of the jobs."""
-        if SEARCH_FILTER_KEY in self.filter_values:
-            yield format_html(
-                "{} <code>{}</code>", _("Search:"), self.filter_values[SEARCH_FILTER_KEY]
-            )
+        """Yield lines for the confirmation page: the filters, and a summary of the jobs."""
         if self.selection is not None:
+            yield from self._describe_filters()
             notes = (self.selection.tenant_note, self.selection.describe_unselected_names())
             yield from filter(None, notes)
         if self.selection is not None and self.selection.skipped_masked_arguments:
             yield monitor.describe_skipped_masked_arguments(self.selection.skipped_masked_arguments)
-        if self.total == 1:
+        if self.total == 1 and not self.has_more:
             from backwave_django.monitor.jobs.lines import read_line_labels  # noqa: PLC0415
 
             job = self.jobs[0]
             yield cells.state_badge(job.state, read_line_labels([job]).get(job.pk, ""))
-        elif self.total > MAX_JOBS_PER_ACTION:
+        elif self.has_more:
             text = _(
                 "More than %(most)s jobs match. The action applies to the first %(most)s of them."
             )
-            yield text % {"most": format_number(MAX_JOBS_PER_ACTION)}
+            yield text % {"most": format_number(self.total)}
         elif self.total:
             text = ngettext("%(count)s job", "%(count)s jobs", self.total)
             yield text % {"count": format_number(self.total)}
@@ -183,6 +180,18 @@ class JobSelection(Struct, frozen=True, dict=True):
                 f"{name}: {format_number(number)}"
                 for name, number in self._most_common_values("wire_name")
             )
+
+    def _describe_filters(self) -> Iterator[object]:
+        filters = dict(self.filter_values)
+        if not filters:
+            yield _("No filter is set, so this applies to jobs of all types and queues.")
+        if search := filters.pop(SEARCH_FILTER_KEY, None):
+            yield format_html("{} <code>{}</code>", _("Search:"), search)
+        if filters:
+            conditions = format_html_join(", ", "<code>{}={}</code>", filters.items())
+            yield format_html("{} {}", _("Filters:"), conditions)
+        if self.move_progress and self.move_progress.values:
+            yield _("Jobs that have the queue and priority of your last change are left out.")
 
     def format_sample_jobs(self) -> list[object]:
         """Return the ID, type, state and visible arguments of the first jobs, as HTML."""

@@ -13,7 +13,7 @@ from operator import or_
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, OuterRef, Q, QuerySet
 from django.db.models.functions import Left, Length
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -42,6 +42,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs import ports
 from backwave_django.models import Checkpoint, Job
 from backwave_django.monitor.formats import format_instant, format_number
+from backwave_django.monitor.jobs.filters import has_rows_condition
 from backwave_django.monitor.jobs.lines import read_line_labels
 
 #: The maximum number of steps that a page reads. A job may have a step for each row of a file.
@@ -314,6 +315,14 @@ def read_awaited_events(jobs: Sequence[Job], *, using: str) -> dict[UUID, tuple[
         if (job_id, key) not in sent and wait.until and wait.until > now:
             names[job_id] = (*names.get(job_id, ()), wait.name)
     return names
+
+
+def has_open_wait_condition() -> Q:
+    """Match the scheduled jobs that are paused at a sleep or an event, like ``get_open_waits``."""
+    waits = Checkpoint.objects.filter(
+        job_id=OuterRef("pk"), name=WAITING_CHECKPOINT, run=OuterRef("run")
+    )
+    return Q(run__gt=0, fingerprint__isnull=True) & has_rows_condition(waits)
 
 
 def prefetch_open_waits(jobs: Sequence[Job], *, using: str | None = None) -> None:

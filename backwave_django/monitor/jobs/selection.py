@@ -4,14 +4,14 @@ A *segment* is a part of a list that one index provides in order. A *tenant* is 
 django-tenants, and its jobs have tags that name it.
 """
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import reduce
 from itertools import chain, islice
 from math import inf
-from operator import attrgetter
+from operator import attrgetter, or_
 from time import monotonic  # noqa: TID251 - A search has a time limit.
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
 from django.db.models import (
@@ -137,6 +137,12 @@ class JobCountKey(NamedTuple):
     has_saved: bool = False
     has_schedule: bool = False
     has_at_most_once: bool = False
+    has_workflow: bool = False
+
+
+#: The properties of jobs by their IDs, in the order in which an action takes them.
+CountedJobs: TypeAlias = dict[UUID, JobCountKey]
+_COUNTED_COLUMNS: Final = ("pk", "quoted_payload", *JobCountKey._fields)
 
 
 def _build_count_annotations(*, messages: bool) -> dict[str, Any]:
@@ -149,6 +155,7 @@ def _build_count_annotations(*, messages: bool) -> dict[str, Any]:
         "has_saved": has_rows_condition(saved_progress_queryset().filter(job_id=OuterRef("pk"))),
         "has_schedule": Q(schedule__isnull=False),
         "has_at_most_once": F("at_most_once"),
+        "has_workflow": Q(workflow__isnull=False),
     }
 
 
@@ -171,8 +178,9 @@ class MatchingJobs:
     """The jobs that meet the conditions ``wanted`` and are in one of ``states``.
 
     ``jobs`` limits them to the rows that the user may see, by default those of the current tenant.
-    ``ids`` and ``count_and_sample`` leave out jobs that were enqueued or ended after
-    ``wanted.now``, so that the selection does not grow during an action.
+    ``ids`` and ``count_jobs`` leave out jobs that were enqueued or ended after
+    ``wanted.now``, so that the selection does not grow during an action. They also leave out
+    the jobs that match ``without``.
 
     Jobs that wait for others come first, the newest first, so that cancelling a parent neither
     releases nor ends a selected job before its turn. Ended jobs come oldest first, so that parents
@@ -187,6 +195,7 @@ class MatchingJobs:
         *,
         states: Collection[JobState],
         jobs: QuerySet[Job] | None = None,
+        without: Q | None = None,
         search_batch_size: int = SEARCH_BATCH_SIZE,
     ) -> None:
         tenants = wanted.tenants_matching_about()
@@ -206,7 +215,10 @@ class MatchingJobs:
                 Job.objects.using(get_config().database).only(*_LOADED_COLUMNS)
             )
         selected_states = states if wanted.state is None else {wanted.state} & set(states)
-        self._is_not_newer = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
+        self._is_eligible = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
+        if without:
+            self._is_eligible &= ~without
+        self._states = selected_states
         self.wanted = wanted
         self.now = wanted.now
         self._visible_jobs = jobs
@@ -232,62 +244,104 @@ class MatchingJobs:
         text = self.wanted.texts.get("type")
         return _describe_unselected_names(text) if text else ""
 
-    def count_and_sample(
-        self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
-    ) -> tuple[Counter[JobCountKey], list[Job]]:
-        """Count up to ``count`` selected jobs by type, queue and state, and return ``samples`` too.
+    def count_jobs(
+        self,
+        *,
+        count: int,
+        among: Sequence[UUID] | None = None,
+        is_timed: bool = False,
+        messages: bool = False,
+    ) -> CountedJobs:
+        """Return the first ``count`` selected jobs, each with the properties to count it by.
 
-        This takes a constant number of statements, except in a text search. With
-        ``is_timed``, a slow search raises ``StatementTimeout``. With ``messages``, jobs are also
-        counted by their error message.
+        ``among`` limits them to these IDs, in this order. Without it, this takes a constant number
+        of statements, except in a text search. With ``is_timed``, a slow search raises
+        ``StatementTimeout``. With ``messages``, the properties include the error message.
         """
-        kinds: Counter[JobCountKey] = Counter()
-        jobs: list[Job] = []
         annotations = _build_count_annotations(messages=messages)
-        columns = ("pk", "quoted_payload", *JobCountKey._fields)
         deadline = monotonic() + TIMEOUT_SECONDS if is_timed else inf
+        counted: CountedJobs = {}
+        rows = (
+            self._iter_counted_rows(count, annotations, until=deadline)
+            if among is None
+            else islice(self._iter_rows_among(among, _COUNTED_COLUMNS, annotations), count)
+        )
+        for job_id, payload, *values in rows:
+            kind = JobCountKey(*values)
+            if messages:
+                text = mask_quoted_secrets(kind.message, wire_name=kind.wire_name, payload=payload)
+                kind = kind._replace(message=normalize_error_message(text))
+            counted[job_id] = kind
+        return counted
+
+    def _iter_counted_rows(
+        self, count: int, annotations: Mapping[str, Any], *, until: float
+    ) -> Iterator[Sequence[Any]]:
+        """Yield the ``_COUNTED_COLUMNS`` of up to ``count`` jobs."""
         for rows, segment in self._querysets_with_segments:
-            remaining = count - kinds.total()
-            if remaining <= 0:
+            if count <= 0:
                 break
-            value_rows: Iterable[Sequence[Any]]
             if self._search_filter is None:
                 order = segment.order_by_columns(backwards=False)
                 limited_rows = (
-                    rows.filter(self._is_not_newer, segment.condition)
+                    rows.filter(self._is_eligible, segment.condition)
                     .annotate(**annotations)
-                    .order_by(*order)[:remaining]
+                    .order_by(*order)[:count]
                 )
                 with force_indexes(rows, segment):
-                    value_rows = list(limited_rows.values_list(*columns))
+                    value_rows = list(limited_rows.values_list(*_COUNTED_COLUMNS))
             else:
-                matches = islice(
-                    self._iter_search_matches(rows, segment, until=deadline, **annotations),
-                    remaining,
-                )
-                value_rows = map(attrgetter(*columns), matches)
-            for job_id, payload, *values in value_rows:
-                kind = JobCountKey(*values)
-                message = mask_quoted_secrets(
-                    kind.message, wire_name=kind.wire_name, payload=payload
-                )
-                kind = kind._replace(message=normalize_error_message(message))
-                kinds[kind] += 1
-                if len(jobs) < samples:
-                    jobs.append(
-                        Job(pk=job_id, wire_name=kind.wire_name, queue=kind.queue, state=kind.state)
-                    )
-        return kinds, jobs
+                matches = self._iter_search_matches(rows, segment, until=until, **annotations)
+                value_rows = list(map(attrgetter(*_COUNTED_COLUMNS), islice(matches, count)))
+            count -= len(value_rows)
+            yield from value_rows
 
-    def ids(self, *, without: Q | None = None) -> Iterator[UUID]:
-        """Yield the ID of each job once, except for the jobs that match ``without``.
+    def ids_among(self, job_ids: Sequence[UUID], *, without: Q | None = None) -> Iterator[UUID]:
+        """Yield those of ``job_ids`` that are selected and do not match ``without``, in order.
+
+        The jobs are read lazily, so the caller may change one batch before the next is read.
+        """
+        rows = self._iter_rows_among(job_ids, ("pk", "state"), {}, without=without)
+        return (job_id for job_id, _state in rows)
+
+    def _iter_rows_among(
+        self,
+        job_ids: Sequence[UUID],
+        columns: Sequence[str],
+        annotations: Mapping[str, Any],
+        *,
+        without: Q | None = None,
+    ) -> Iterator[Sequence[Any]]:
+        """Yield the ``columns`` of the selected jobs among ``job_ids``. The first is the ID."""
+        if not self._states:
+            return
+        condition = reduce(or_, map(self.wanted.to_q_for_state, self._states)) & self._is_eligible
+        if without:
+            condition &= ~without
+        # No index serves this expression, so the planner has only the primary key to choose.
+        is_match = Case(When(condition, then=1), default=0)
+        matching = self._visible_jobs.alias(is_match=is_match).filter(is_match=1).order_by()
+        for start in range(0, len(job_ids), bounds.MAX_BATCH):
+            batch = job_ids[start : start + bounds.MAX_BATCH]
+            jobs = matching.filter(pk__in=batch)
+            if self._search_filter is None:
+                rows = list(jobs.annotate(**annotations).values_list(*columns))
+            else:
+                candidates = self._search_filter.prefilter_in_sql(jobs).annotate(**annotations)
+                matches = filter(self._search_filter.accepts, candidates)
+                rows = list(map(attrgetter(*columns), matches))
+            by_id = {row[0]: row for row in rows}
+            yield from (by_id[job_id] for job_id in batch if job_id in by_id)
+
+    def ids(self) -> Iterator[UUID]:
+        """Yield the ID of each job once.
 
         The jobs are read lazily, so the caller may change one batch before the next is read.
         """
         # A job that has not ended can move ahead in its index, or into that of a later state.
         yielded_ids: set[int] = set()
         for rows, segment in self._querysets_with_segments:
-            for job in self._iter_segment_jobs(rows.exclude(without) if without else rows, segment):
+            for job in self._iter_segment_jobs(rows, segment):
                 if job.pk.int not in yielded_ids:
                     yield job.pk
                 if job.terminal_at is None:
@@ -354,7 +408,7 @@ class MatchingJobs:
     def _iter_segment_jobs(self, rows: QuerySet[Job], segment: Segment) -> Iterator[Job]:
         if self._search_filter:
             return self._iter_search_matches(rows, segment)
-        rows = rows.filter(self._is_not_newer)
+        rows = rows.filter(self._is_eligible)
         return chain.from_iterable(iter_row_batches(rows, segment, size=bounds.MAX_BATCH))
 
     def _iter_search_matches(
@@ -368,7 +422,7 @@ class MatchingJobs:
         candidates = self._search_filter.prefilter_in_sql(rows).annotate(**annotations)
         # Only the candidates get this condition. The scan finds the end of each range in ``rows``,
         # and with the condition, it could not do that from the index alone.
-        candidates = candidates.filter(self._is_not_newer)
+        candidates = candidates.filter(self._is_eligible)
         reach = self._search_batch_size
         for _cursor, job in scan_in_bounded_ranges(
             candidates,

@@ -14,6 +14,11 @@
   const IDLE_FACTOR = 10;
   const SWITCHED_OFF = "backwave.live.off";
 
+  // A browser may bring back the whole page as it was left, with a search that was typed for the next.
+  window.addEventListener("pageshow", ({ persisted }) => {
+    if (persisted) for (const form of document.querySelectorAll("form.bw-search")) form.reset();
+  });
+
   const region = () => document.querySelector("[data-bw-live]");
   if (!region() || document.querySelector(".bw-live")) return;
 

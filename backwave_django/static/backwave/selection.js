@@ -2,6 +2,7 @@
    the rows that were there at first, but live.js replaces them and search.js adds more. */
 (() => {
   "use strict";
+  const EVERYTHING = "[name=everything]";
   let last;
 
   const showSelection = () => {
@@ -14,14 +15,20 @@
   };
 
   document.addEventListener("click", ({ target, shiftKey }) => {
-    if (!target.matches("#action-toggle, .action-select")) return;
+    if (!target.matches(`#action-toggle, .action-select, ${EVERYTHING}`)) return;
     const boxes = [...document.querySelectorAll(".action-select")];
-    const all = document.getElementById("action-toggle");
     const ends = [boxes.indexOf(last), boxes.indexOf(target)].sort((a, b) => a - b);
     const range = shiftKey && ends[0] >= 0 ? boxes.slice(ends[0], ends[1] + 1) : [];
-    for (const box of target === all ? boxes : range) box.checked = target.checked;
+    for (const box of target.matches(".action-select") ? range : boxes) box.checked = target.checked;
+    // Without one of its rows, the selection is no longer all matching jobs.
+    if (!target.checked) document.querySelector(EVERYTHING).checked = false;
     last = target;
     showSelection();
   });
-  document.addEventListener("backwave:rows-added", showSelection);
+  document.addEventListener("backwave:rows-added", () => {
+    if (document.querySelector(EVERYTHING).checked) {
+      for (const box of document.querySelectorAll(".action-select")) box.checked = true;
+    }
+    showSelection();
+  });
 })();

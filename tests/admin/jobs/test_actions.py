@@ -213,10 +213,14 @@ def test_unknown_action_does_nothing(admin_client, action):
 
 def test_none_and_too_many_jobs_do_nothing(admin_client):
     many = chosen("cancel", *Job.objects.bulk_create(JobFactory.build_batch(501)))
-    deleted = chosen("cancel", JobFactory.build())
-    for values in ({"action": "cancel"}, deleted, many):
+    for values in ({"action": "cancel"}, many):
         response = admin_client.post(LIST, values, follow=True)
         assert flash_messages(response) == ["Nothing was changed: choose 1 to 500 jobs."]
+
+
+def test_selected_jobs_that_were_deleted_are_reported(admin_client):
+    response = admin_client.post(LIST, chosen("cancel", JobFactory.build()), follow=True)
+    assert flash_messages(response) == ["Nothing was changed: the selected jobs no longer exist."]
 
 
 def test_select_across_acts_only_on_selected_jobs(admin_client):

@@ -7,7 +7,7 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import monitor
-from backwave_django.admin.jobs import admin, selection
+from backwave_django.admin.jobs import selection
 from backwave_django.core import bounds
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, OperatorAction
@@ -42,8 +42,7 @@ def small_batches(monkeypatch):
 
 
 def cap_at(monkeypatch, number):
-    for module in (selection, admin):
-        monkeypatch.setattr(module, "MAX_JOBS_PER_ACTION", number)
+    monkeypatch.setattr(selection, "MAX_JOBS_PER_ACTION", number)
 
 
 def act(client, action, query="", **values):
@@ -66,7 +65,6 @@ def test_each_job_is_changed_once_across_batches_queues_and_repeats(
 ):
     action, state, values, message = ACTIONS[case]
     cap_at(monkeypatch, cap)
-    monkeypatch.setattr("backwave_django.admin.jobs.forms.MAX_JOBS_PER_ACTION", cap)
     PumpFactory.create(queues=["bulk", "default", "mail", "slow"], seen_at=timezone.now())
     common = {"state": state, "due_at": timezone.now() + timedelta(days=1)}
     common["payload"] = '{"args":[4711],"kwargs":{}}'

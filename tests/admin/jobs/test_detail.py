@@ -190,7 +190,9 @@ def test_only_actions_that_are_allowed_and_would_change_the_job_are_offered(logi
     dead, due = dead_job(), JobFactory.create()
     assert offered(login_with(), dead) == []
     assert offered(login_with(*everything), dead) == ["Requeue job", "Delete job"]
-    assert offered(login_with(*everything), due) == [
+    assert offered(login_with(*everything), due) == ["Cancel job", "Change queue or priority"]
+    later = JobFactory.create(due_at=timezone.now() + timedelta(hours=1))
+    assert offered(login_with(*everything), later) == [
         "Cancel job",
         "Run job now",
         "Change queue or priority",

@@ -8,7 +8,7 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
-from backwave_django.admin.jobs import admin, selection
+from backwave_django.admin.jobs import selection
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -125,7 +125,6 @@ def test_request_does_a_bounded_number_of_jobs_and_says_that_there_are_more(
     login_with, monkeypatch
 ):
     monkeypatch.setattr(selection, "MAX_JOBS_PER_ACTION", 5)
-    monkeypatch.setattr(admin, "MAX_JOBS_PER_ACTION", 5)
     many(12)
     client = login_with(*VIEW_PERMISSIONS, "cancel_job")
     assert "More than 5 jobs match. The action applies to the first 5 of them." in checked_html(
@@ -184,7 +183,7 @@ def test_selection_that_takes_too_long_to_find_changes_nothing(admin_client, mon
     def give_up(*args, **kwargs):
         raise StatementTimeout(3)
 
-    monkeypatch.setattr("backwave_django.monitor.MatchingJobs.count_and_sample", give_up)
+    monkeypatch.setattr("backwave_django.monitor.MatchingJobs.count_jobs", give_up)
     response = admin_client.post(LIST, {"action": "cancel", "everything": "1"}, follow=True)
     assert flash_messages(response) == [
         "Nothing was changed: finding the jobs took longer than 3 seconds. Add conditions."

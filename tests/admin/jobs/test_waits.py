@@ -116,7 +116,7 @@ def test_operator_sends_the_event_once(login_with, waiting):
     client, action = login_with(*VIEW_PERMISSIONS, "send_job_event"), url(waiting, "send_event")
     assert "Send event" in checked_html(client.get(url(waiting)))
     name = client.get(action).context["form"].initial["name"]
-    assert "Not valid JSON" in checked_html(confirm_action(client, action, name=name, value="no"))
+    assert "Not valid JSON" in checked_html(confirm_action(client, action, name=name, value="{"))
     mistyped = checked_html(confirm_action(client, action, name="aproval", value="1"))
     assert "”, not for “aproval”" in mistyped
     answers = [
@@ -135,7 +135,7 @@ def test_operator_sends_an_event_without_a_value(login_with, waiting):
         login_with(*VIEW_PERMISSIONS, "send_job_event"),
         url(waiting, "send_event"),
         name="<b>approval",
-        value=" ",
+        value="null",
     )
     assert (waiting.wait(60).state, waiting.output) == ("succeeded", None)
 

@@ -61,7 +61,9 @@ def test_list_shows_rule_zone_state_next_run_and_last_outcome(login_with):
     planned(cron="0 2 * * *", timezone="Europe/Zurich")
     ticks = [timezone.now() - timedelta(days=days) for days in (1, 2)]
     for tick, state in zip(ticks, ("dead_lettered", "succeeded"), strict=True):
-        JobFactory.create(schedule="nightly", scheduled_for=tick, state=state)
+        JobFactory.create(
+            schedule="nightly", scheduled_for=tick, state=state, created_at=timezone.now()
+        )
     text = checked_html(login_with(*VIEW).get(LIST))
     for words in ("At 02:00 every day", "0 2 * * * Europe/Zurich", "active", "dead-lettered"):
         assert words in text

@@ -160,7 +160,7 @@ def test_no_statement_counts_skips_or_sorts_all_jobs(state):
     Job.objects.bulk_create(JobFactory.build_batch(20))
     with CaptureQueriesContext(connection) as captured:
         wanted = JobConditions({"type": "shop.*", "since": "2d"}, T0)
-        MatchingJobs(wanted, states={state}).count_and_sample(count=10, samples=1)
+        MatchingJobs(wanted, states={state}).count_jobs(count=10)
     for sql in (each["sql"] for each in captured):
         assert "LIMIT" in sql
         assert not any(word in sql.upper() for word in ("OFFSET", "DISTINCT", "COUNT("))

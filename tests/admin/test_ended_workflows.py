@@ -1,0 +1,230 @@
+"""A workflow that was cancelled, or has lost a step, stays stopped, and its page says so."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import timedelta
+from threading import Barrier
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import connections
+from django.urls import reverse
+
+import backwave_django as backwave
+from backwave_django import operations
+from backwave_django.models import Job
+from backwave_django.testing import Harness
+from tests.admin.conftest import checked_html
+from tests.support.admin.forms import Form
+from tests.support.admin.job_list import LIST
+from tests.support.factories import DependencyFactory, JobFactory, LeaseFactory, WorkflowFactory
+
+pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db, pytest.mark.database(each=True)]
+
+WORKFLOWS = reverse("admin:backwave_workflow_changelist")
+broken, done = set(), []
+
+
+@backwave.job("ended.work")
+def work(name):
+    if name in broken:
+        raise backwave.GiveUp("the gateway is down")
+    done.append(name)
+
+
+@backwave.job("ended.gather")
+def gather():
+    backwave.current().gather("parts", [work.s("charge"), work.options(delay=3600).s("later")])
+
+
+@pytest.fixture
+def harness():
+    broken.add("charge")
+    done.clear()
+    with Harness(raises=False) as opened:
+        yield opened
+
+
+def url(page, flow):
+    return reverse(f"admin:backwave_workflow_{page}", args=[flow.id])
+
+
+def fail_at_charge(harness, *, with_side_step=False):
+    """Return a workflow whose charge has failed, in an outage that is over now."""
+    with backwave.workflow("checkout") as flow:
+        flow.add(work.s("check"), name="check")
+        charge = flow.add(work.s("charge"), name="charge")
+        flow.add(work.s("ship"), after=charge, name="ship")
+        if with_side_step:
+            flow.add(work.options(delay=3600).s("side"), name="side")
+    harness.run_until_idle()
+    broken.clear()
+    done.clear()
+    return backwave.WorkflowHandle(flow.id)
+
+
+@pytest.mark.parametrize("with_side_step", [False, True])
+def test_no_requeue_charges_a_cancelled_order(admin_client, harness, capsys, with_side_step):
+    flow = fail_at_charge(harness, with_side_step=with_side_step)
+    charge = flow.steps["charge"]
+    assert Form(admin_client, url("cancel", flow)).send(reason="refunded").startswith("Cancelled")
+    JobFactory.create(state="dead_lettered", queue="other")
+    form = Form.for_jobs(admin_client, f"{LIST}?state=dead_lettered", "requeue")
+    left_out = "1 job is left out, because its workflow was cancelled."
+    assert left_out in form.text
+    assert "dependent job" not in form.text
+    assert form.send().startswith(f"Requeued 1 job. {left_out}")
+    assert "its workflow was cancelled" in charge.requeue(actor="bob").detail
+    for arguments in ([str(charge.id)], ["--type=ended.work"]):
+        with suppress(CommandError):
+            call_command("backwave_requeue", *arguments)
+        assert "workflow was cancelled" in capsys.readouterr().out
+    harness.run_until_idle()
+    assert done == []
+
+
+def test_retry_lifts_the_mark(harness):
+    flow = fail_at_charge(harness)
+    assert [flow.cancel(actor="maria").result for _ in range(2)] == ["done", "refused"]
+    broken.add("charge")
+    assert flow.retry(backwave.RetryScope.FAILED, actor="maria").result == "done"
+    harness.run_until_idle()
+    broken.clear()
+    flow.steps["charge"].requeue(actor="bob")
+    harness.run_until_idle()
+    assert done == ["charge", "ship"]
+
+
+def test_requeuing_a_cancelled_step_lifts_the_mark(harness):
+    flow = fail_at_charge(harness, with_side_step=True)
+    flow.cancel(actor="maria")
+    names = ["ship", "charge", "side", "charge"]
+    results = [flow.steps[name].requeue(actor="bob").result for name in names]
+    assert results == ["refused", "refused", "done", "done"]
+
+
+def test_requeue_of_an_outside_parent_leaves_a_cancelled_workflow_alone(harness):
+    charge = work.enqueue("charge")
+    with backwave.workflow("shipping") as flow:
+        flow.add(work.s("ship"), after=charge)
+    harness.run_until_idle()
+    broken.clear()
+    operations.cancel_workflow(flow.id, actor="maria")
+    assert [each.result for each in charge.requeue(actor="bob").dependents] == ["refused"]
+    harness.run_until_idle()
+    assert done == ["charge"]
+
+
+def test_cancellation_with_parts_marks_their_workflow_until_they_are_taken_up_again(harness):
+    with backwave.workflow("batch") as flow:
+        flow.add(gather.s(), name="gather")
+    harness.run_until_idle()
+    broken.clear()
+    operations.cancel_workflow(flow.id, with_parts=True, actor="maria")
+    part = Job.objects.get(state="dead_lettered")
+    assert operations.requeue(part.pk, actor="bob")[0].result == "refused"
+    operations.requeue(flow.steps["gather"], with_parts=True, actor="maria")
+    harness.run_until_idle()
+    assert sorted(done) == ["charge", "later"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_cancellation_and_requeue_at_the_same_time_leave_no_job_waiting():
+    together = Barrier(2, timeout=30)
+
+    def act(operation, target):
+        together.wait()
+        try:
+            operation(target, actor="maria")
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(2) as people:
+        for _ in range(10):
+            charge = JobFactory.create(workflow=WorkflowFactory.create().pk, state="dead_lettered")
+            both = [operations.cancel_workflow, operations.requeue]
+            list(people.map(act, both, [charge.workflow, charge.pk]))
+    assert not Job.objects.filter(terminal_at=None).exists()
+
+
+def test_order_is_not_shipped_after_its_failed_charge_was_deleted(admin_client, harness):
+    flow = fail_at_charge(harness)
+    ship = flow.steps["ship"]
+    assert operations.delete(flow.steps["charge"], actor="maria")[0].result == "done"
+    for scope in backwave.RetryScope:
+        assert flow.retry(scope, actor="maria").result == "refused"
+    assert "was deleted" in ship.requeue(actor="maria").detail
+    harness.run_until_idle()
+    assert done == []
+    assert operations.delete(ship, actor="maria")[0].result == "done"
+    assert flow.refresh().status == backwave.progress_of(flow)["state"] == "failed"
+    with pytest.raises(backwave.JobFailed, match="has been deleted"):
+        flow.wait(1, raises=True)
+    page = checked_html(admin_client.get(url("change", flow)))
+    assert "A job that did not succeed was deleted." in page
+    for status, count in (("succeeded", 0), ("failed", 1)):
+        assert (
+            len(admin_client.get(WORKFLOWS, {"status": status}).context["cl"].result_list) == count
+        )
+
+
+@pytest.mark.parametrize("is_in_workflow", [False, True])
+def test_plain_dependent_of_a_deleted_failure_never_starts(harness, is_in_workflow):
+    charge = work.enqueue("charge")
+    if is_in_workflow:
+        with backwave.workflow("shipping") as flow:
+            ship = flow.add(work.s("ship"), after=charge)
+    else:
+        ship = work.options(after=charge).enqueue("ship")
+    harness.run_until_idle()
+    operations.delete(charge, actor="maria")
+    assert operations.requeue(ship.id, actor="maria")[0].result == "refused"
+    if is_in_workflow:
+        assert operations.restart_workflow(flow.id, actor="maria").result == "refused"
+    harness.advance(timedelta(minutes=5))
+    assert done == []
+
+
+def test_deleted_success_changes_nothing(harness):
+    flow = backwave.chain(work.s("check"), work.s("charge"), work.s("ship")).enqueue()
+    harness.run_until_idle()
+    broken.clear()
+    operations.delete(Job.objects.get(state="succeeded").pk, actor="maria")
+    flow.retry(backwave.RetryScope.FAILED, actor="maria")
+    harness.run_until_idle()
+    assert (done, flow.refresh().status) == (["check", "charge", "ship"], "succeeded")
+
+
+def test_page_says_that_a_step_still_runs(admin_client):
+    flow = WorkflowFactory.create()
+    running = LeaseFactory.create(job__workflow=flow.pk).job
+    waiting = JobFactory.create(workflow=flow.pk, state="awaiting", pending_parents=1)
+    DependencyFactory.create(parent=running, child=waiting)
+    operations.cancel_workflow(flow.pk, actor="maria")
+    page = checked_html(admin_client.get(url("change", flow)))
+    assert "Being cancelled" in page
+    assert "1 job was asked to stop, and is still running." in page
+    assert "Retry workflow" not in page
+    assert "being cancelled" in checked_html(admin_client.get(WORKFLOWS))
+
+
+def test_page_names_the_parts_that_go_on_and_offers_to_cancel_them(admin_client, harness):
+    with backwave.workflow("batch") as flow:
+        flow.add(gather.s())
+    harness.run_until_idle()
+    operations.cancel_workflow(flow.id, actor="maria")
+    page = checked_html(admin_client.get(url("change", flow)))
+    assert "Being cancelled" in page
+    assert "1 part is still running or waiting:" in page
+    assert str(Job.objects.get(state="scheduled").pk) in page
+    assert Form(admin_client, url("cancel", flow)).send(reason="x") == "The action included 1 part."
+    assert "Being cancelled" not in checked_html(admin_client.get(url("change", flow)))
+
+
+def test_page_and_retry_form_use_words_that_need_no_explanation(admin_client, harness):
+    flow = fail_at_charge(harness)
+    assert "33% (1/3 succeeded)" in checked_html(admin_client.get(url("change", flow)))
+    form = Form(admin_client, url("retry", flow)).send_mistake(drop_events="on", reason="x")
+    assert "To drop events, choose “failed jobs and all jobs after them”." in form.text
+    form.send(drop_events="")
+    assert "<div>Waits for charge</div>" in checked_html(admin_client.get(url("change", flow)))
