@@ -11,6 +11,7 @@ from django.http import HttpRequest
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
+from msgspec.structs import replace
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
@@ -22,15 +23,16 @@ from backwave_django.admin.base.actions import (
     nothing_changed_message,
 )
 from backwave_django.admin.base.pages import SinglePageListAdmin
-from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end
+from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end, warn_of_global_pause
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.run_form import RunJobForm, bind_form_arguments
+from backwave_django.conf import get_config
 from backwave_django.core.actions import Actor
 from backwave_django.core.settings.fields import format_value
 from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.ids import parse_id_or_none
-from backwave_django.models import JobType
+from backwave_django.models import Job, JobType, OperatorAction
 
 #: The maximum number of types in the list.
 MAX_SHOWN: Final = 200
@@ -44,10 +46,36 @@ def _run_job_now(
             _("this job type cannot be run here: its code needs schedulable=True")
         )
     call = bind_form_arguments(view.admin_runnable_job_type, values)
-    job_id = operations.run_job_type(view.name, call.args, call.kwargs, **actor_and_now)
-    return ActionMessage(
-        _("Enqueued a job of type %(type)s.") % {"type": view.name}, key=str(job_id)
+    handle = operations.run_job_type(view.name, call.args, call.kwargs, **actor_and_now)
+    if handle.created:
+        text = _("Enqueued a job of type %(type)s.") % {"type": view.name}
+        return ActionMessage(text, key=str(handle.id))
+    jobs = Job.objects.using(get_config().database)
+    if jobs.filter(
+        pk=handle.id, if_duplicate__in=["replace", "debounce"], terminal_at=None
+    ).exists():
+        text = _(
+            "No job was added. A waiting job has the same unique key, and gets your arguments."
+        )
+        return ActionMessage(text, key=str(handle.id))
+    message = nothing_changed_message(_("another job already has this unique key"))
+    return replace(message, key=str(handle.id))
+
+
+def _is_same_run(entry: OperatorAction, message: ActionMessage) -> bool:
+    """Return whether an entry's action has enqueued a job with the new job's arguments."""
+    if entry.action != "run" or not message.key or entry.after["job"] == message.key:
+        return False
+    jobs = Job.objects.using(get_config().database)
+    first, second = (
+        jobs.filter(pk=job_id).values_list("payload", flat=True).first()
+        for job_id in (entry.after["job"], message.key)
     )
+    return first == second
+
+
+def _changes_pause(entry: OperatorAction, _message: ActionMessage) -> bool:
+    return entry.action != "run"
 
 
 RUN_NOW_ACTION: Final[Action[monitor.JobTypeView]] = Action(
@@ -57,6 +85,7 @@ RUN_NOW_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     effect=gettext_lazy("This enqueues one job, which is due now."),
     applies_to=lambda view: view.admin_runnable_job_type is not None,
     form=RunJobForm,
+    conflicts_with=_is_same_run,
     run=_run_job_now,
 )
 
@@ -75,7 +104,8 @@ def _resume_job_type(
 ) -> ActionMessage:
     if not operations.resume_job_type(view.name, **actor_and_now):
         return nothing_changed_message(_("the job type is not paused"))
-    return ActionMessage(_("Resumed job type %(type)s.") % {"type": readable_job_name(view.name)})
+    text = _("Resumed job type %(type)s.") % {"type": readable_job_name(view.name)}
+    return ActionMessage(" ".join([text, *warn_of_global_pause(view)]))
 
 
 PAUSE_ACTION: Final[Action[monitor.JobTypeView]] = Action(
@@ -91,15 +121,18 @@ PAUSE_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     warnings=lambda view: monitor.schedule_backlog_warnings(view.name),
     form=PauseForm,
     reason_required=True,
+    conflicts_with=_changes_pause,
     run=_pause_job_type,
 )
 RESUME_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     name="resume",
     permission="pause_jobtype",
     label=gettext_lazy("Resume job type"),
-    effect=gettext_lazy("Jobs of this type start again immediately, in their usual order."),
+    effect=gettext_lazy("This ends the pause of this type. Its jobs keep their usual order."),
     applies_to=lambda view: view.pause is not None,
     reason_required=True,
+    warnings=warn_of_global_pause,
+    conflicts_with=_changes_pause,
     run=_resume_job_type,
 )
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
-from uuid import UUID
 
 from backwave_django.core.actions import (
     Actor,
 )
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.operations.arguments import (
     create_audit_log_entry,
     run_in_write_transaction,
@@ -30,8 +30,8 @@ def run_job_type(
     actor: Actor | str,
     reason: str = "",
     now: datetime | None = None,
-) -> UUID:
-    """Enqueue one job of a type that users may run, and return its ID.
+) -> JobHandle:
+    """Enqueue one job of a type that users may run, and return its handle.
 
     The audit log names the job, but not its arguments. Raises ``UnknownJobType`` if the job type
     does not exist or is not ``schedulable``, and what ``enqueue`` raises.
@@ -42,14 +42,16 @@ def run_job_type(
     return enqueue_as_operator(call, actor=actor, now=now)
 
 
-def enqueue_as_operator(call: Signature[Any], *, actor: Actor, now: datetime | None = None) -> UUID:
+def enqueue_as_operator(
+    call: Signature[Any], *, actor: Actor, now: datetime | None = None
+) -> JobHandle:
     """Enqueue one job, and name it in the audit log, which tells it from the jobs of the code."""
     at = to_time(now)
 
-    def enqueue_and_log() -> UUID:
+    def enqueue_and_log() -> JobHandle:
         handle = call.enqueue()
         after = {"job": str(handle.id), **({} if handle.created else {"duplicate": True})}
         create_audit_log_entry("run", "job_type", actor, at=at, target=call.wire_name, after=after)
-        return handle.id
+        return handle
 
     return run_in_write_transaction(enqueue_and_log)

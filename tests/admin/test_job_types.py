@@ -186,7 +186,7 @@ def test_empty_fields_leave_their_arguments_to_the_function(login_with):
     assert response.redirect_chain[-1][0] == LIST, "who may not see jobs stays with their types"
     job = Job.objects.get()
     call = export.decode(job.payload, job.payload_version)
-    assert call.kwargs == {"order": 42, "day": date(2027, 3, 1), "dry_run": False}
+    assert call.kwargs == {"order": 42, "day": date(2027, 3, 1)}
 
 
 @pytest.mark.parametrize(

@@ -11,13 +11,20 @@ from msgspec.structs import replace
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import Action, ActionMessage, nothing_changed_message
+from backwave_django.admin.base.pauses import warn_of_global_pause
 from backwave_django.admin.schedules.forms import (
     ScheduleForm,
     schedulable_types,
 )
 from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.schedule_arguments import build_operator_schedule_spec
+from backwave_django.core.schedules.rules import add_dates
+from backwave_django.core.schedules.schedule import ScheduleSpec
+from backwave_django.jobs.schedule_arguments import (
+    build_operator_schedule_spec,
+    parse_schedule_rule,
+)
+from backwave_django.models import Schedule
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
@@ -54,37 +61,49 @@ def _save_schedule(
 
     This changes the schedule ``view``, or creates a schedule if ``view`` is ``None``.
     """
-    from backwave_django.admin.schedules.arguments import restore_schedule_arguments  # noqa: PLC0415
-
     row = None if view is None else view.schedule
-    every = values["every"].strip()
-    spec = build_operator_schedule_spec(
-        name=values["name"],
-        wire_name=values["wire_name"],
-        # The form has no arguments if the user may not see them. The stored ones are kept then.
-        arguments=values["arguments"]
-        if row is None or "arguments" in values
-        else restore_schedule_arguments(row),
-        cron=values["cron"].strip() or None,
-        every=monitor.parse_duration(every, option="every") if every else None,
-        timezone=values["timezone"].strip(),
-        start_at=values["start_at"] or None,
-        end_at=values["end_at"] or None,
-        queue=values["queue"].strip() or None,
-        priority=values["priority"],
-        catch_up=values["catch_up"],
-        no_overlap=values["no_overlap"],
-    )
+    spec = _build_spec(row, values)
     if (
         row is None
         and monitor.read_schedule_view(spec.name, clock=actor_and_now["now"]) is not None
     ):
         raise InvalidOption("name", spec.name, _("a schedule with this name already exists"))
-    if row is not None and "arguments" not in values:
-        spec = replace(spec, payload=row.payload, payload_version=row.payload_version)
     return _describe_result(
         operations.save_schedule(spec, **actor_and_now), _("Saved schedule %(schedule)s.")
     )
+
+
+def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec:
+    """Return the schedule that a form describes. ``row`` is the one that it changes."""
+    from backwave_django.admin.schedules.arguments import restore_schedule_arguments  # noqa: PLC0415
+    from backwave_django.monitor.schedules import to_schedule_row  # noqa: PLC0415
+
+    every_text = values["every"].strip()
+    cron = values["cron"].strip() or None
+    every = monitor.parse_duration(every_text, option="every") if every_text else None
+    timezone = values["timezone"].strip()
+    dates = {"start_at": values["start_at"] or None, "end_at": values["end_at"] or None}
+    policies = {"catch_up": values["catch_up"], "no_overlap": values["no_overlap"]}
+    if row is not None and values["wire_name"] not in schedulable_types():
+        rule = add_dates(parse_schedule_rule(cron, every, timezone), **dates)
+        return replace(to_schedule_row(row).spec, rule=rule, **policies)
+    # The form has no arguments if the user may not see them. The stored ones are kept then.
+    kept = row if "arguments" not in values else None
+    spec = build_operator_schedule_spec(
+        name=values["name"],
+        wire_name=values["wire_name"],
+        arguments=values["arguments"] if kept is None else restore_schedule_arguments(kept),
+        cron=cron,
+        every=every,
+        timezone=timezone,
+        queue=values["queue"].strip() or None,
+        priority=values["priority"],
+        **dates,
+        **policies,
+    )
+    if kept is None:
+        return spec
+    return replace(spec, payload=kept.payload, payload_version=kept.payload_version)
 
 
 def _warn_if_no_schedulable_types(_view: monitor.ScheduleView | None) -> list[str]:
@@ -131,6 +150,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
             "not run later."
         ),
         applies_to=lambda view: not view.schedule.enabled and view.schedule.retired_at is None,
+        warnings=warn_of_global_pause,
         reason_required=True,
         run=_make_action_handler(
             operations.resume_schedule, gettext_lazy("Resumed schedule %(schedule)s.")

@@ -6,6 +6,7 @@ from typing import Any
 from django import forms
 from django.utils.translation import gettext as _
 
+from backwave_django.admin.argument_fields import SHOWN_AS_TEXT
 from backwave_django.core.errors import InvalidOption, ValueDoesNotFit
 from backwave_django.jobs.masking.values import mask_call
 from backwave_django.jobs.payload.codec import (
@@ -65,10 +66,9 @@ def restore_masked_arguments(submitted: object, row: Schedule) -> object:
 
 
 def _restore(submitted: object, shown: Any, stored: Any) -> object:
-    """Restore the secrets in one value, given what the form showed and what is stored for it."""
-    if MASK not in repr(submitted):
-        return submitted
-    if submitted == shown:
+    """Restore what the form could not show of one value: its secrets, and types such as times."""
+    has_mask = MASK in repr(submitted)
+    if submitted == shown and (has_mask or isinstance(stored, SHOWN_AS_TEXT)):
         return stored
     if isinstance(submitted, dict) and isinstance(shown, dict) and shown.keys() == stored.keys():
         return {
@@ -83,6 +83,8 @@ def _restore(submitted: object, shown: Any, stored: Any) -> object:
             else _restore(item, shown[origin], stored[origin])
             for item, origin in zip(submitted, origins, strict=True)
         ]
+    if not has_mask:
+        return submitted
     message = _(
         "A value with %(mask)s was changed or moved, so its secret cannot be kept. Undo that "
         "change, or type the whole value, including the secret."

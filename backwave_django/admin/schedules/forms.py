@@ -12,9 +12,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor
+from backwave_django.admin.argument_fields import JsonField, coerce_json_arguments
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.admin.base.permissions import can_view_sensitive_data
-from backwave_django.admin.run_form import JsonField, coerce_json_arguments
 from backwave_django.core import bounds
 from backwave_django.core.cron import MAX_EXPRESSION_CHARS, load_timezone
 from backwave_django.core.errors import InvalidOption, UnknownJobType, UsageError
@@ -118,6 +118,13 @@ class ScheduleForm(ActionForm):
         choice.choices = [(name, name) for name in schedulable_types()]
         if target is not None:
             self.fields["name"].disabled = True
+            stored_type = target.schedule.wire_name
+            if stored_type not in schedulable_types():
+                label = _("%(type)s (no longer schedulable)") % {"type": stored_type}
+                choice.choices = [
+                    (stored_type, label),
+                    *((name, name) for name in schedulable_types()),
+                ]
             if not can_view_sensitive_data(request):
                 # Users who may not see the arguments leave them as they are.
                 del self.fields["arguments"]
@@ -163,8 +170,11 @@ class ScheduleForm(ActionForm):
         """Return the arguments with their secrets, and with the types that the job declares."""
         from backwave_django.operations.json_arguments import find_plain_parameters  # noqa: PLC0415
 
-        job_type = registry.find(self.cleaned_data.get("wire_name", ""))
+        wire_name = self.cleaned_data.get("wire_name", "")
+        job_type = registry.find(wire_name)
         arguments = self.cleaned_data["arguments"]
+        if wire_name not in schedulable_types():  # The schedule keeps its call; see ``clean``.
+            return arguments
         stored: object = (), {}
         if self._target is not None:
             from backwave_django.admin.schedules import arguments as saved  # noqa: PLC0415
@@ -181,6 +191,15 @@ class ScheduleForm(ActionForm):
             plain=find_plain_parameters(job_type),
             on_notes=self.notes.extend,
         )
+
+    def clean(self) -> None:
+        """Refuse changes to the job of a schedule whose type is no longer schedulable."""
+        wire_name = self.cleaned_data.get("wire_name")
+        if wire_name is None or wire_name in schedulable_types():
+            return
+        text = _("This job type is no longer schedulable, so you can only change when it runs.")
+        for name in {"arguments", "queue", "priority"}.intersection(self.changed_data):
+            self.add_error(name, text)
 
     def clean_queue(self) -> str:
         """Refuse a queue that nothing uses, unless the schedule has it already."""

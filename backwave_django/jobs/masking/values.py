@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime, time
 from itertools import filterfalse, starmap
 from typing import Any, Final
 
@@ -49,7 +50,9 @@ def mask_top_level(
 
 def _mask_scalar(value: object, mask_string: Callable[[str], str]) -> object:
     try:
-        text = value if isinstance(value, str) else repr(value)
+        # A time is shown as its string. Its ``repr()`` has a zone's ``key=``, like a secret.
+        shown = str(value) if isinstance(value, datetime | time) else value
+        text = shown if isinstance(shown, str) else repr(shown)
     except Exception:  # Sentry's events may contain any object of the project.
         return f"<{type(value).__name__}>"
     masked = mask_string(text)

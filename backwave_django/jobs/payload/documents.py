@@ -10,11 +10,18 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.strings import strip_invisible
 
 
-def read_json(document: str | bytes, *, option: str) -> Any:
+class WrittenFloat(float):
+    """A number of a JSON text that remembers its digits, in case it is meant as a ``Decimal``."""
+
+    text: str
+
+
+def read_json(document: str | bytes, *, option: str, keeps_digits: bool = False) -> Any:
     """Return the value of a JSON text. Bytes are UTF-8, UTF-16 or UTF-32.
 
     Raises ``InvalidOption`` that names the cause, also for input that Python would silently
-    misread: a name that an object has twice, and a number that is not finite.
+    misread: a name that an object has twice, and a number that is not finite. With
+    ``keeps_digits``, each float is a ``WrittenFloat``, which ``resolve_decimals`` must replace.
     """
     try:
         text = document if isinstance(document, str) else document.decode(detect_encoding(document))
@@ -23,7 +30,7 @@ def read_json(document: str | bytes, *, option: str) -> Any:
         return json.loads(
             strip_invisible(text),
             object_pairs_hook=_build_dict_without_duplicates,
-            parse_float=_parse_finite_float,
+            parse_float=_parse_written_float if keeps_digits else _parse_finite_float,
             parse_constant=_parse_finite_float,
         )
     except RecursionError:
@@ -44,4 +51,10 @@ def _build_dict_without_duplicates(pairs: list[tuple[str, object]]) -> dict[str,
 def _parse_finite_float(text: str) -> float:
     if not isfinite(number := float(text)):
         raise ValueError(f"{text[:20]} is not a finite number")
+    return number
+
+
+def _parse_written_float(text: str) -> WrittenFloat:
+    number = WrittenFloat(_parse_finite_float(text))
+    number.text = text
     return number

@@ -103,7 +103,7 @@ class Command(DatabaseCommand):
                 job_type, options["arguments"], plain=find_plain_parameters(job_type)
             )
             (job_args, job_kwargs), scalar_notes = convert_json_scalars(job_type, arguments)
-            job_id = enqueue_as_operator(
+            handle = enqueue_as_operator(
                 job_type.options(**overrides).s(*job_args, **job_kwargs),
                 actor=actor_from_options({"actor": "", "reason": ""}),
             )
@@ -111,4 +111,4 @@ class Command(DatabaseCommand):
             raise CommandError(str(error)) from error
         for note in (*notes, *scalar_notes):
             self.stderr.write(note)
-        self.stdout.write(str(job_id))
+        self.stdout.write(str(handle.id))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import backwave_django as backwave
-from backwave_django.admin.run_form import _build_argument_fields
+from backwave_django.admin.argument_fields import build_argument_fields
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.testing import Harness
 from tests.support.tasks.framework import task
@@ -55,7 +55,7 @@ def test_each_kind_of_job_runs():
 
 
 def test_form_knows_the_types_that_are_imported():
-    assert type(_build_argument_fields(function)["times"]).__name__ == "IntegerField"
+    assert type(build_argument_fields(function)["times"]).__name__ == "IntegerField"
 
 
 def test_context_without_its_default_is_refused():

@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import backwave_django as backwave
-from backwave_django.admin.run_form import coerce_json_arguments
+from backwave_django.admin.argument_fields import coerce_json_arguments
 from tests.support.scale import SCALE
 
 CLASSES = """

@@ -9,7 +9,7 @@ from django.core.exceptions import ValidationError
 from pydantic import BaseModel
 
 import backwave_django as backwave
-from backwave_django.admin.run_form import coerce_json_arguments
+from backwave_django.admin.argument_fields import coerce_json_arguments
 from backwave_django.admin.schedules.arguments import read_stored_call
 from backwave_django.core.errors import WrongArguments
 from backwave_django.models import Schedule
