@@ -9,14 +9,12 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
-from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import gettext_lazy
 
 from backwave_django.admin.base.pages import ReadOnlyAdmin
-from backwave_django.admin.display import cells
+from backwave_django.admin.display import audit, cells
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import OperatorAction
-from backwave_django.monitor.formats import format_number
 
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
@@ -26,7 +24,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
     """The audit log, newest first. You can search for a job's ID or a queue's name."""
 
     change_list_template = "admin/backwave/operatoraction/change_list.html"
-    list_display = ("at_text", "actor_name", "source", "action", "what", "reason", "result")
+    list_display = ("at_text", "actor_name", "source", "action", "what", "reason", "result_text")
     list_display_links = ("at_text",)
     search_fields = ("target",)
     fields = (
@@ -67,22 +65,18 @@ class OperatorActionAdmin(ReadOnlyAdmin):
     @admin.display(description=gettext_lazy("target"))
     def what(self, entry: OperatorAction) -> SafeString | str:
         """Return an entry's target, with a link if that is a job, a failure or many jobs."""
+        text = audit.describe_target(entry)
         if entry.target_kind == "jobs":
-            # The entry of a bulk action has the number of jobs for each result.
-            number = sum(entry.after.values())
-            text = ngettext("%(count)s job", "%(count)s jobs", number) % {
-                "count": format_number(number)
-            }
             url = f"{self.url('changelist')}?part_of={entry.pk}"
-            return format_html('<a href="{}">{}</a>', url, text)
-        if entry.target_kind == "failure":
+        elif entry.target_kind == "failure":
             url = f"{self.url('changelist', model='failuregroup')}#failure-{entry.target}"
-            return format_html(
-                '<a href="{}">{} {}</a>', url, _("failure"), entry.before["wire_name"]
-            )
-        if entry.target_kind != "job":
-            return f"{entry.target_kind} {entry.target}"
-        if not entry.target:
-            return _("a deleted job")
-        url = self.url("change", entry.target, model="job")
-        return format_html('<a href="{}">{} {}</a>', url, _("job"), entry.target)
+        elif entry.target_kind == "job" and entry.target:
+            url = self.url("change", entry.target, model="job")
+        else:
+            return text
+        return format_html('<a href="{}">{}</a>', url, text)
+
+    @admin.display(description=gettext_lazy("result"))
+    def result_text(self, entry: OperatorAction) -> str:
+        """Return an entry's result, with the number of jobs for each if they differ."""
+        return audit.describe_result(entry)

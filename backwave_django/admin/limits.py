@@ -33,6 +33,7 @@ from backwave_django.core.limits.keys import (
     LimitChange,
     LimitSpec,
     apply_limit_change,
+    is_pattern,
     parse_queue_key,
 )
 from backwave_django.core.limits.rates import is_strict, parse_stored_rate
@@ -231,7 +232,9 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     def describe_target(self, target: monitor.LimitView, *, clock: datetime) -> ConfirmationDetails:
         """Return the sources of the current limit, and how many jobs are running under it."""
         running = ngettext("%(count)d job running", "%(count)d jobs running", target.running)
-        notes = [*monitor.describe_limits(target), running % {"count": target.running}]
+        notes = monitor.describe_limits(target)
+        if not is_pattern(target.key):  # Jobs run under the keys that it matches, one limit each.
+            notes.append(running % {"count": target.running})
         return ConfirmationDetails(Limit(pk=target.key), notes)
 
     def _build_list_row(
@@ -245,6 +248,7 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         ]
         return {
             "view": view,
+            "is_pattern": is_pattern(view.key),
             "name": view.key if queue is None else _("Queue %(queue)s") % {"queue": queue},
             "notes": [*monitor.describe_limits(view), *unknown_key_warnings(view)],
             "next_start": cells.relative_time_html(max(starts)) if starts else None,

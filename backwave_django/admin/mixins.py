@@ -94,6 +94,8 @@ def _jobs_section_context(
     site: admin.AdminSite, request: HttpRequest, reference: str
 ) -> dict[str, Any]:
     """Return the template context for the jobs about the row that ``reference`` names."""
+    from backwave_django.monitor.jobs.details import MAX_JOBS_PER_SUBJECT  # noqa: PLC0415
+
     pauses = has_perm(request, "view_queue")
     clock = monitor.database_clock()
     related_jobs: Sequence[monitor.JobWithStateReason] | None = None
@@ -114,6 +116,7 @@ def _jobs_section_context(
             _build_job_row(site, related_job, clock, labels, texts)
             for related_job in related_jobs or ()
         ],
+        "is_full": len(related_jobs or ()) == MAX_JOBS_PER_SUBJECT,
         # The link to the full list of these jobs.
         "every": f"{changelist_url}?{urlencode({'about': reference})}",
         "live": any(related_job.job.terminal_at is None for related_job in related_jobs or ()),

@@ -5,7 +5,6 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
-from django.contrib.admin.utils import quote
 from django.http import HttpRequest
 from django.urls import reverse
 from django.utils.http import urlencode
@@ -14,13 +13,14 @@ from django.utils.translation import ngettext
 from msgspec import Struct
 
 from backwave_django import monitor
+from backwave_django.admin.base.pages import quote_key
 from backwave_django.admin.base.permissions import (
     APP_LABEL,
     can_view_sensitive_data,
     get_visible_dashboard_sections,
     has_perm,
 )
-from backwave_django.admin.display import cells, history
+from backwave_django.admin.display import audit, cells, history
 from backwave_django.admin.display.charts import recent_runs_chart
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
@@ -208,7 +208,13 @@ class _DashboardBuilder:
                 for view in overview.schedules
             ],
             "actions": [
-                (cells.relative_time_html(entry.at, now=clock), entry) for entry in overview.actions
+                (
+                    cells.relative_time_html(entry.at, now=clock),
+                    entry,
+                    audit.describe_target(entry),
+                    audit.describe_result(entry),
+                )
+                for entry in overview.actions
             ],
         }
 
@@ -376,7 +382,6 @@ class _DashboardBuilder:
     def _admin_url(self, model: str, page: str, *keys: object) -> str:
         return reverse(
             f"admin:{APP_LABEL}_{model}_{page}",
-            # No URL pattern accepts an empty key, so a space stands in for it.
-            args=[quote(str(key)) or " " for key in keys],
+            args=[quote_key(key) for key in keys],
             current_app=getattr(self._request, "current_app", None),
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
 
@@ -32,7 +32,21 @@ def _drain_pump(
     if not operations.drain(view.pump.pk, **actor_and_now):
         return nothing_changed_message(_("the pump has stopped"))
     text = _("Asked pump %(pump)s to shut down. The shutdown begins at its next heartbeat.")
-    return ActionMessage(text % {"pump": view.pump})
+    return ActionMessage(" ".join([text % {"pump": view.pump}, *_warn_of_other_pumps(view)]))
+
+
+def _warn_of_other_pumps(view: monitor.PumpView) -> Iterator[str]:
+    """Yield a warning for each pump that stops with this one, because they share a process."""
+    from backwave_django.monitor import pumps  # noqa: PLC0415
+
+    running = pumps.count_leases_by_pump()
+    for other in pumps.find_pumps_of_same_process(view.pump, clock=monitor.database_clock()):
+        text = ngettext(
+            "Pump %(pump)s stops too, because it is in the same process. It runs %(count)d job.",
+            "Pump %(pump)s stops too, because it is in the same process. It runs %(count)d jobs.",
+            running[other.pump.pk],
+        )
+        yield text % {"pump": other.pump, "count": running[other.pump.pk]}
 
 
 DRAIN_ACTION: Final[Action[monitor.PumpView]] = Action(
@@ -41,10 +55,11 @@ DRAIN_ACTION: Final[Action[monitor.PumpView]] = Action(
     label=gettext_lazy("Shut down pump"),
     effect=gettext_lazy(
         "The pump stops starting new jobs and waits for its running jobs until the shutdown "
-        "timeout. It then releases the rest, without using up an attempt, and exits. A supervisor "
-        "may restart it."
+        "timeout. It then releases the rest, without using up an attempt, and its process exits. "
+        "A supervisor may restart it."
     ),
     applies_to=lambda view: view.is_claiming,
+    warnings=_warn_of_other_pumps,
     reason_required=True,
     run=_drain_pump,
 )
@@ -62,13 +77,14 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         Pumps that take jobs are first, and those that have stopped are listed separately.
         """
         from backwave_django.monitor.health.deploys import killed_worker_alerts  # noqa: PLC0415
-        from backwave_django.monitor.pumps import PumpLiveness  # noqa: PLC0415
+        from backwave_django.monitor.pumps import PumpLiveness, count_leases_by_pump  # noqa: PLC0415
 
         views = sorted(monitor.read_pump_views(clock=clock), key=lambda view: not view.is_claiming)
         alerts = list(killed_worker_alerts(views))
         if not can_view_sensitive_data(request):
             monitor.redact_pump_errors(views)
         claiming = [view for view in views if view.is_claiming]
+        running = count_leases_by_pump()
         rows = [
             (
                 view,
@@ -76,6 +92,7 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
                 cells.relative_time_html(view.pump.seen_at, now=clock),
                 cells.relative_time_html(view.expires_at, now=clock),
                 cells.relative_time_html(view.pump.started_at, now=clock),
+                running[view.pump.pk],
                 format_number(view.pump.succeeded),
                 format_number(view.pump.failed),
                 self.get_action_buttons(request, view, view.pump),
@@ -88,7 +105,7 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
             "stopped_pumps": [row for row in rows if row[0].liveness is stopped],
             "alerts": alerts,
             "live": len(claiming),
-            "executing": sum(view.pump.executing for view in claiming),
+            "executing": sum(running[view.pump.pk] for view in claiming),
             "slots": sum(view.pump.pool_size for view in claiming),
         }
 
@@ -101,11 +118,15 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
 
     def describe_target(self, target: monitor.PumpView, *, clock: datetime) -> ConfirmationDetails:
         """Describe a pump for the confirmation page: its state, heartbeat and running jobs."""
-        running = ngettext("%(count)d job running", "%(count)d jobs running", target.pump.executing)
+        from backwave_django.monitor.pumps import count_leases_by_pump  # noqa: PLC0415
+
+        count = count_leases_by_pump()[target.pump.pk]
+        running = ngettext("%(count)d job running", "%(count)d jobs running", count) % {
+            "count": count
+        }
         heartbeat = format_html(
             "{}: {}", _("Last heartbeat"), cells.relative_time_html(target.pump.seen_at)
         )
-        running = running % {"count": target.pump.executing}
         return ConfirmationDetails(
             target.pump, [cells.pump_status_badge(target), heartbeat, running]
         )

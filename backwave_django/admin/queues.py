@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
 
@@ -19,14 +19,16 @@ from backwave_django.admin.base.actions import (
     ActionMessage,
     ConfirmationDetails,
     RowActionsAdmin,
+    nothing_changed_message,
 )
 from backwave_django.admin.base.pages import SinglePageListAdmin
-from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end
+from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end, warn_of_global_pause
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.limits import SET_QUEUE_LIMIT_ACTION
 from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
+from backwave_django.core.limits.windows import Window
 from backwave_django.models import Queue
 
 
@@ -53,21 +55,42 @@ class WindowForm(ActionForm):
 def _pause_queue(
     queue: monitor.QueueView, values: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> ActionMessage:
-    operations.pause(queue.name, until=resolve_pause_end(values, now=now), actor=actor, now=now)
+    until = resolve_pause_end(values, now=now)
+    operations.pause(queue.name, until=until, actor=actor, now=now)
+    row = monitor.read_queue_view(queue.name, clock=now).queue_row
+    if row is not None and row.paused_until != until:
+        return nothing_changed_message(_("the queue is already paused for longer"))
     return ActionMessage(_("Paused queue %(queue)s.") % {"queue": queue.name})
 
 
 def _resume_queue(
     queue: monitor.QueueView, _values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
+    if not queue.has_own_pause:
+        return nothing_changed_message(_("the queue has no pause of its own"))
     operations.resume(queue.name, **actor_and_now)
-    return ActionMessage(_("Resumed queue %(queue)s.") % {"queue": queue.name})
+    text = _("Resumed queue %(queue)s.") % {"queue": queue.name}
+    return ActionMessage(" ".join([text, *_warn_of_other_obstacles(queue)]))
+
+
+def _warn_of_other_obstacles(queue: monitor.QueueView) -> Iterator[str]:
+    """Yield what keeps the jobs of a queue from starting after its own pause has ended."""
+    if queue.name != bounds.ALL_QUEUES:
+        yield from warn_of_global_pause(queue)
+    if queue.window is not None and queue.opens_at is not None:
+        yield monitor.describe_closed_window(
+            queue.name, queue.window, queue.opens_at, clock=queue.clock
+        )
 
 
 def _set_queue_window(
     queue: monitor.QueueView, values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
-    operations.open_queue(queue.name, values["window"].strip() or None, **actor_and_now)
+    window = values["window"].strip() or None
+    stored = queue.queue_row.window if queue.queue_row else None
+    if stored == (window and str(Window.parse(window))):
+        return nothing_changed_message(_("this window is already set"))
+    operations.open_queue(queue.name, window, **actor_and_now)
     return ActionMessage(_("Changed the window of queue %(queue)s.") % {"queue": queue.name})
 
 
@@ -89,7 +112,8 @@ ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
         name="resume",
         permission="pause_queue",
         label=gettext_lazy("Resume queue"),
-        effect=gettext_lazy("Jobs in this queue start again immediately."),
+        effect=gettext_lazy("This ends the pause of this queue. Its limits still apply."),
+        warnings=_warn_of_other_obstacles,
         applies_to=lambda queue: queue.has_own_pause,
         reason_required=True,
         run=_resume_queue,

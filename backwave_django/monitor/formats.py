@@ -143,7 +143,8 @@ def format_approximate_duration(duration: timedelta) -> str:
 
 def format_duration(duration: timedelta) -> str:
     """Return a duration in its two largest units, such as ``2 h 5 min``."""
-    seconds = duration.total_seconds()
+    # The difference between two clocks may be slightly negative.
+    seconds = max(duration.total_seconds(), 0)
     if seconds < MINUTE:
         omit_decimals = seconds >= MIN_SECONDS_WITHOUT_DECIMALS or seconds == int(seconds)
         return _("%(seconds)s s") % {

@@ -6,14 +6,16 @@ of a pump's process.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import permutations
+from operator import attrgetter
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from django.db.models import Count
 from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 
@@ -27,7 +29,7 @@ from backwave_django.core.lifecycle.leases import (
     is_pump_running,
 )
 from backwave_django.logs import warn_once
-from backwave_django.models import Pump
+from backwave_django.models import Lease, Pump
 
 #: Registry rows of dead pumps are purged after a day; a page shows no more than this anyway.
 MAX_PUMPS = 500
@@ -91,17 +93,20 @@ class PumpView(NamedTuple):
     @property
     def killed_after(self) -> timedelta | None:
         """How long after the start of its shutdown this pump was killed, if it was."""
-        pump = self.pump
+        since = self.pump.stopping_since
+        return self.pump.seen_at - since if since and self.was_killed else None
+
+    @property
+    def was_killed(self) -> bool:
+        """Whether this pump counts as stopped, although it never finished a shutdown."""
         # Either nobody has recorded the pump's end, or its replacement has recorded its death.
-        has_died = pump.stopped_at is None or pump.problem == PUMP_DIED_MESSAGE
-        if pump.stopping_since and has_died and self.liveness is PumpLiveness.STOPPED:
-            return pump.seen_at - pump.stopping_since
-        return None
+        has_died = self.pump.stopped_at is None or self.pump.problem == PUMP_DIED_MESSAGE
+        return has_died and self.liveness is PumpLiveness.STOPPED
 
     @property
     def label(self) -> Promise:
         """The pump's state as a label, such as "running" or "heartbeat late"."""
-        return LIVENESS_LABELS[self.liveness]
+        return _("did not stop cleanly") if self.was_killed else LIVENESS_LABELS[self.liveness]
 
     def serves(self, queue: str) -> bool:
         """Return whether this pump claims from ``queue``."""
@@ -167,6 +172,24 @@ def read_pump_view(pump_id: UUID, *, clock: datetime) -> PumpView | None:
     """Return one pump, or ``None`` when its registry row was purged."""
     pump = Pump.objects.using(get_config().database).filter(pk=pump_id).first()
     return None if pump is None else build_pump_view(pump, clock=clock)
+
+
+def count_leases_by_pump() -> Counter[UUID]:
+    """Return how many jobs each pump holds now. A pump's own count is as old as its heartbeat."""
+    leases = Lease.objects.using(get_config().database).order_by().values_list("pump_id")
+    return Counter(dict(leases.annotate(count=Count("pk"))))
+
+
+def find_pumps_of_same_process(pump: Pump, *, clock: datetime) -> list[PumpView]:
+    """Return the other pumps that still run in a pump's process."""
+    process = attrgetter("hostname", "pid", "boot_id", "pid_namespace")
+    return [
+        view
+        for view in read_pump_views(clock=clock)
+        if view.pump.pk != pump.pk
+        and process(view.pump) == process(pump)
+        and view.liveness not in ENDED_PUMP_STATES
+    ]
 
 
 def _determine_liveness(pump: Pump, lease_duration: timedelta, *, clock: datetime) -> PumpLiveness:

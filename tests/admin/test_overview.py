@@ -96,7 +96,7 @@ def test_page_shows_queues_running_jobs_schedules_and_actions(login_with):
         "imports.rows",
         "2 h",
         "nightly",
-        "ops: pause reports",
+        "ops: pause queue reports",
     ):
         assert words in text, words
     assert reverse("admin:backwave_queue_resume", args=["reports"]) in text

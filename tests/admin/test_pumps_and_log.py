@@ -17,7 +17,7 @@ from backwave_django.models import OperatorAction, Pump
 from backwave_django.pumps.identity import get_process_identity
 from backwave_django.pumps.plans import pump_info
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html, confirm_action, flash_messages
-from tests.support.factories import JobFactory, OperatorActionFactory, PumpFactory
+from tests.support.factories import JobFactory, LeaseFactory, OperatorActionFactory, PumpFactory
 
 pytestmark = pytest.mark.django_db
 
@@ -33,8 +33,10 @@ def test_page_shows_running_pumps_first_with_their_health(login_with):
     now = timezone.now()
     PumpFactory.create(hostname="halted-1", health="halted", problem="no such column", seen_at=now)
     PumpFactory.create(hostname="gone-1", seen_at=now - timedelta(hours=2))
-    PumpFactory.create(hostname="late-1", seen_at=now - timedelta(seconds=50), executing=3)
-    PumpFactory.create(hostname="live-1", seen_at=now, executing=2, succeeded=12345)
+    late = PumpFactory.create(hostname="late-1", seen_at=now - timedelta(seconds=50))
+    live = PumpFactory.create(hostname="live-1", seen_at=now, succeeded=12345)
+    for pump, count in ((late, 3), (live, 2)):
+        LeaseFactory.create_batch(count, pump_id=pump.pk)
     text = checked_html(login_with("view_pump", "view_job_sensitive").get(PUMPS))
     assert "2 pumps running" in text
     assert "5 of 40 slots in use" in text

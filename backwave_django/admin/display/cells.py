@@ -75,7 +75,8 @@ def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> Sa
 
 def pump_status_badge(view: monitor.PumpView) -> SafeString:
     """Return the HTML badge of a pump's state, such as "running" or "halted"."""
-    return badge(f"pulse-{view.liveness}", PUMP_STATUS_ICONS[view.liveness], view.label)
+    kind = "gone" if view.was_killed else view.liveness
+    return badge(f"pulse-{kind}", PUMP_STATUS_ICONS[kind], view.label)
 
 
 def relative_time_html(moment: datetime | None, *, now: datetime | None = None) -> SafeString | str:

@@ -84,7 +84,8 @@ class Diagram(Struct, frozen=True):
     """A diagram of boxes and lines, which a template draws as SVG.
 
     Each line is an SVG path and a CSS class. ``texts`` are labels with their positions. ``cut`` is
-    true if some jobs or attempts were left out.
+    true if some jobs or attempts were left out. ``left_out`` counts the jobs that found no room in
+    their columns.
     """
 
     width: str
@@ -93,6 +94,7 @@ class Diagram(Struct, frozen=True):
     lines: tuple[tuple[str, str], ...]
     texts: tuple[tuple[str, str, str], ...] = ()
     cut: bool = False
+    left_out: int = 0
 
 
 def draw_workflow_diagram(
@@ -134,6 +136,7 @@ def draw_workflow_diagram(
         boxes=tuple(boxes),
         lines=tuple(_build_edge_svg_paths(graph.edges, positions)),
         cut=len(visible_columns) < len(columns) or len(graph.nodes) == monitor.MAX_NODES,
+        left_out=sum(map(len, visible_columns)) - len(positions),
     )
 
 

@@ -32,6 +32,7 @@ from backwave_django.models import (
 )
 from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
 from backwave_django.monitor.jobs.checkpoints import SavedSteps, read_saved_steps
+from backwave_django.monitor.jobs.durations import measure_attempt
 from backwave_django.monitor.jobs.explain import (
     JobStartConditions,
     blocking_limits,
@@ -73,7 +74,7 @@ class AttemptDetail(NamedTuple):
         """How long the job function ran, or ``None`` if it never started."""
         if self.outcome.started_at is None:
             return None
-        return self.outcome.finished_at - self.outcome.started_at
+        return measure_attempt(self.outcome.started_at, self.outcome.finished_at)
 
 
 class RelatedJob(NamedTuple):

@@ -1,11 +1,16 @@
 """How long finished jobs ran."""
 
 from collections.abc import Iterable
-from datetime import timedelta
+from datetime import datetime, timedelta
 from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.models import Job, Outcome
+
+
+def measure_attempt(started_at: datetime, finished_at: datetime) -> timedelta:
+    """Return how long an attempt ran. Its times may come from two clocks, which can disagree."""
+    return max(finished_at - started_at, timedelta(0))
 
 
 def read_last_attempt_durations(jobs: Iterable[Job]) -> dict[UUID, timedelta]:
@@ -20,7 +25,7 @@ def read_last_attempt_durations(jobs: Iterable[Job]) -> dict[UUID, timedelta]:
         .values_list("job_id", "run", "started_at", "finished_at")
     )
     return {
-        job_id: finished_at - started_at
+        job_id: measure_attempt(started_at, finished_at)
         for job_id, run, started_at, finished_at in rows
         if started_at and run == last_runs[job_id]
     }
