@@ -12,6 +12,7 @@ urlpatterns = [
     path("export/<uuid:job_id>/progress", views.export_progress, name="export-progress"),
     path("export/<uuid:job_id>/orders.csv", views.export_file, name="export-file"),
     path("reply/", views.reply, name="reply"),
-    path("reply/progress", views.reply_progress, name="reply-progress"),
-    path("reply/review", views.reply_review, name="reply-review"),
+    path("reply/<uuid:job_id>/", views.reply, name="reply"),
+    path("reply/<uuid:job_id>/progress", views.reply_progress, name="reply-progress"),
+    path("reply/<uuid:job_id>/review", views.reply_review, name="reply-review"),
 ]

@@ -14,6 +14,8 @@ class OrderLineInline(admin.TabularInline):
 
     model = OrderLine
     extra = 0
+    # A job writes this. As a field of the form, its old value would be saved again.
+    readonly_fields = ["shipped_at"]
 
 
 @admin.register(Order)
@@ -24,6 +26,7 @@ class OrderAdmin(BackwaveJobsAdminMixin, admin.ModelAdmin):
     list_select_related = ["customer"]
     search_fields = ["number", "customer__name", "customer__email"]
     date_hierarchy = "placed_at"
+    readonly_fields = ["receipt_sent_at"]  # A job writes this too.
     inlines = [OrderLineInline]
 
 

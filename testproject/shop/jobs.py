@@ -81,7 +81,12 @@ def approve_and_ship(order_id: int, ctx: backwave.JobContext = backwave.context(
     return sum(part.state == "succeeded" for part in parts)
 
 
-@backwave.job("shop.ship", retry=SOON)
+def about_order_of_line(line_id: int) -> Order:
+    """Say that a job is about the order that has this line."""
+    return Order(pk=OrderLine.objects.get(pk=line_id).order_id)
+
+
+@backwave.job("shop.ship", retry=SOON, about=about_order_of_line)
 def ship(line_id: int) -> None:
     """Note that a line has left the warehouse."""
     OrderLine.objects.filter(pk=line_id, shipped_at=None).update(shipped_at=timezone.now())
@@ -101,11 +106,14 @@ async def ask_carrier() -> None:
 
 @backwave.job("shop.export_orders", queue="default")
 def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
-    """Return the 500 newest orders as CSV, and report how far that is."""
+    """Return all orders as CSV, and report how far that is.
+
+    An output has at most 1 MiB, or about 35,000 orders. A larger shop would write a file instead.
+    """
     file = io.StringIO()
     rows = csv.writer(file)
     rows.writerow(["number", "placed", "total"])
-    for order in ctx.track(Order.objects.order_by("-placed_at")[:500]):
+    for order in ctx.track(Order.objects.prefetch_related("lines")):
         # A spreadsheet would run "=1+1" as a formula, and turn "007" into 7.
         number = order.number if order.number[:1].isalpha() else f"'{order.number}"
         rows.writerow([number, order.placed_at.date(), order.total])

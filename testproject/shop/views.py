@@ -1,6 +1,7 @@
 """Pages that follow a job: an export with a progress bar, and a reply that needs a review."""
 
 from contextlib import suppress
+from typing import Any
 from uuid import UUID
 
 from django import forms
@@ -25,29 +26,35 @@ def export(request: HttpRequest, job_id: UUID | None = None) -> HttpResponse:
             unique=f"export:{owner}", if_duplicate="allow", tags={"owner": owner}
         )
         return redirect("export", once.enqueue().id)
-    return render(request, "shop/export.html", {"job": job_id and _own_export(request, job_id)})
+    return render(
+        request, "shop/export.html", {"job": job_id and _own_job(request, export_orders, job_id)}
+    )
 
 
 @signed_in
 def export_progress(request: HttpRequest, job_id: UUID) -> JsonResponse:
     """Return the export's progress, for the bar on its page."""
-    return JsonResponse(backwave.progress_of(_own_export(request, job_id)))
+    return JsonResponse(backwave.progress_of(_own_job(request, export_orders, job_id)))
 
 
 @signed_in
 def export_file(request: HttpRequest, job_id: UUID) -> HttpResponse:
     """Send the finished export."""
-    handle = _own_export(request, job_id)
+    handle = _own_job(request, export_orders, job_id)
     if handle.state != "succeeded":
         raise Http404
     headers = {"Content-Disposition": 'attachment; filename="orders.csv"'}
     return HttpResponse(handle.output, content_type="text/csv", headers=headers)
 
 
-def _own_export(request: HttpRequest, job_id: UUID) -> backwave.JobHandle:
+def _own_job(
+    request: HttpRequest, job_type: backwave.JobType[..., Any], job_id: UUID
+) -> backwave.JobHandle:
+    """Return a job of this type, if the user has started it."""
     handle = backwave.JobHandle(job_id)
     with suppress(backwave.JobGone):
-        if handle.record.tags.get("owner") == str(request.user.pk):
+        is_own = handle.record.tags.get("owner") == str(request.user.pk)
+        if is_own and handle.record.type == job_type.wire_name:
             return handle
     raise Http404
 
@@ -58,19 +65,20 @@ class ComplaintForm(forms.Form):
 
 
 @signed_in
-def reply(request: HttpRequest) -> HttpResponse:
-    """Show the last reply of this session; a POST starts a new one."""
+def reply(request: HttpRequest, job_id: UUID | None = None) -> HttpResponse:
+    """Show a reply; a POST starts a new one. Each has its own URL, so two tabs never mix."""
     form = ComplaintForm(request.POST or None)
     if form.is_valid():
-        request.session["reply"] = str(draft_reply.enqueue(Complaint(**form.cleaned_data)).id)
-        return redirect("reply")
-    return render(request, "shop/reply.html", {"form": form, "started": "reply" in request.session})
+        owned = draft_reply.options(tags={"owner": str(request.user.pk)})
+        return redirect("reply", owned.enqueue(Complaint(**form.cleaned_data)).id)
+    job = job_id and _own_job(request, draft_reply, job_id)
+    return render(request, "shop/reply.html", {"form": form, "job": job})
 
 
 @signed_in
-def reply_progress(request: HttpRequest) -> JsonResponse:
+def reply_progress(request: HttpRequest, job_id: UUID) -> JsonResponse:
     """Return the draft so far, and whether it is ready for its review."""
-    handle = _own_reply(request)
+    handle = _own_job(request, draft_reply, job_id)
     return JsonResponse(
         {
             "draft": handle.progress and handle.progress.data,
@@ -83,17 +91,9 @@ def reply_progress(request: HttpRequest) -> JsonResponse:
 
 @signed_in
 @require_POST
-def reply_review(request: HttpRequest) -> HttpResponse:
+def reply_review(request: HttpRequest, job_id: UUID) -> HttpResponse:
     """Send the user's verdict to the job."""
     verdict = Verdict.APPROVED if "approve" in request.POST else Verdict.DISCARDED
-    if not _own_reply(request).send("review", verdict).accepted:
+    if not _own_job(request, draft_reply, job_id).send("review", verdict).accepted:
         return HttpResponse("This reply was decided otherwise, or is no longer open.", status=409)
-    return redirect("reply")
-
-
-def _own_reply(request: HttpRequest) -> backwave.JobHandle:
-    """Return the job from the session, so that users see their own jobs only."""
-    try:
-        return backwave.JobHandle(request.session["reply"]).refresh()
-    except (KeyError, backwave.JobGone):
-        raise Http404 from None
+    return redirect("reply", job_id)

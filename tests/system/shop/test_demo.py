@@ -17,6 +17,11 @@ pytestmark = pytest.mark.cost("long")
 MANAGE = ROOT / "testproject" / "manage.py"
 SECONDS = 150
 TIMEOUTS = "print(backwave.find_jobs(type='shop.track_parcel')[0].history().attempts)"
+WAITING_REPORT = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
+SHUT_DOWN_PUMPS = (
+    "from backwave_django.models import Pump; "
+    "[backwave.operations.drain(pump.pk, actor='a') for pump in Pump.objects.all()]"
+)
 WORKFLOW_STATUS = (
     "from backwave_django.models import Workflow; "
     "print(backwave.WorkflowHandle(Workflow.objects.get(name__startswith='fulfil').pk).status)"
@@ -80,6 +85,11 @@ def test_demo_refuses_to_keep_a_private_server(tmp_path):
     assert "--keep goes with SQLite" in done.stderr
 
 
+def assert_pump_is_replaced(shell, served):
+    shell(SHUT_DOWN_PUMPS)
+    assert any("Starting a new one" in line for line in served.stdout)
+
+
 @pytest.mark.database("sqlite")
 @pytest.mark.timeout(400)
 def test_served_demo_has_its_six_scenes_and_each_can_be_acted_on(tmp_path):
@@ -117,9 +127,11 @@ def test_served_demo_has_its_six_scenes_and_each_can_be_acted_on(tmp_path):
             until(lambda: count("type='shop.charge', state='succeeded'") == 32, seconds=90)
             until(lambda: shell(WORKFLOW_STATUS) == "succeeded", seconds=90)
             until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
-            waiting = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
-            until(lambda: shell(f"print({waiting}.explain()[0].code)") == "limit", seconds=90)
+            until(
+                lambda: shell(f"print({WAITING_REPORT}.explain()[0].code)") == "limit", seconds=90
+            )
             until(lambda: "in ask_carrier" in shell(TIMEOUTS), seconds=90)
+            assert_pump_is_replaced(shell, served)
         finally:
             served.terminate()
         assert served.wait(SECONDS) == 0

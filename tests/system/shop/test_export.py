@@ -4,6 +4,9 @@ from django.core.management import call_command
 
 from backwave_django.models import Job
 from backwave_django.testing import Harness
+from testproject.shop.jobs import export_orders
+from testproject.shop.models import Customer, Order
+from tests.support.factories import T0
 
 pytestmark = pytest.mark.django_db
 
@@ -23,3 +26,12 @@ def test_user_starts_an_export_follows_it_and_gets_the_file(admin_client):
     admin_client.force_login(User.objects.create(username="eve"))
     for view in ("", "progress", "orders.csv"):
         assert admin_client.get(page + view).status_code == 404
+
+
+def test_export_has_all_orders():
+    customer = Customer.objects.create()
+    Order.objects.bulk_create(
+        Order(number=f"W-{number}", customer=customer, placed_at=T0) for number in range(831)
+    )
+    with Harness():
+        assert len(export_orders.enqueue().wait(60).output.splitlines()) == 1 + 831

@@ -29,3 +29,22 @@ def test_user_watches_the_draft_and_approves_it(live_server, admin_client, tmp_p
         browser.click_and_wait("[name=approve]")
         browser.wait_for("document.querySelector('output').value === 'The reply was approved.'")
         assert browser.run(f"{REVIEW}.hidden && {DRAFT}.endsWith('way.')")
+
+
+@pytest.mark.cost("long")
+def test_page_outlasts_a_lost_request_and_approves_its_own_reply(
+    live_server, admin_client, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(JobContext, "wait", lambda *_: None)
+    with launch_browser(tmp_path) as browser, RunningNode():
+        browser.log_in(admin_client.cookies, live_server.url)
+        browser.call("Network.setBlockedURLs", urls=["*/progress"])
+        browser.open(f"{live_server.url}/reply/")
+        browser.click_and_wait("#start button")
+        admin_client.post("/reply/", {"customer": "Other tab", "product": "cup"})
+        browser.wait_for("document.querySelector('output').value.includes('Trying again')")
+        browser.call("Network.setBlockedURLs", urls=[])
+        browser.wait_for(f"!{REVIEW}.hidden")
+        browser.click_and_wait("[name=approve]")
+        browser.wait_for("document.querySelector('output').value === 'The reply was approved.'")
+        assert browser.run(DRAFT).startswith("Dear Ada")

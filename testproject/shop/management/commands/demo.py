@@ -7,7 +7,8 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -112,15 +113,17 @@ class Command(BaseCommand):
         with _admin(environ, options["port"]):
             self._say(where)
             self._work(environ, options)
-            with (
-                Path(environ["SHOP_VAR_DIR"], "pumps.log").open("ab") as log,
-                _running(environ, "runpumps", stdout=log, stderr=log) as pumps,
-            ):
+            with Path(environ["SHOP_VAR_DIR"], "pumps.log").open("ab") as log, ExitStack() as stack:
+                start_pumps = partial(_running, environ, "runpumps", stdout=log, stderr=log)
+                pumps = stack.enter_context(start_pumps())
                 self._say("The payment gateway now goes down for about 15 s, while orders arrive.")
                 _manage(environ, "set_scenes")
                 self._say(f"{TOUR.format(address=address)}\n{where}\nCtrl-C ends the demo.")
                 with suppress(KeyboardInterrupt):
-                    _wait_for(pumps, "runpumps")
+                    while True:  # As a supervisor would, after "Shut down pump" in the admin.
+                        _wait_for(pumps, "runpumps")
+                        self._say("The pump has shut down. Starting a new one.")
+                        pumps = stack.enter_context(start_pumps())
             self._say("Stopped.")
 
     def _say(self, line: str) -> None:
