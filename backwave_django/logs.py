@@ -53,7 +53,8 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
 
         If ``msg`` puts the last value on a line of its own, as for a stack, that value keeps its
         line breaks. A string passed as ``stack`` becomes the record's ``stack_info`` instead, which
-        keeps it out of the subject of Django's error email.
+        keeps it out of the subject of Django's error email. In an attempt, so does the masked
+        traceback of a current exception that quotes a secret.
         """
         try:
             if sentry_scope := sys.modules.get("sentry_sdk.scope"):
@@ -61,10 +62,14 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
             if args and self.logger.isEnabledFor(level):
                 last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
                 args = (*map(_escape_value, args[:-1]), last_arg)
-            if not (stack := kwargs.pop("stack", "")):
+            stack = kwargs.pop("stack", "")
+            if kwargs.get("exc_info") is True and (job_log := current_job_log.get()):
+                stack = find_masked_traceback(sys.exception(), job_log.secrets.mask_traceback)
+            if not stack:
                 self.logger.log(level, msg, *args, stacklevel=2, **kwargs)
             elif self.logger.isEnabledFor(level):
                 file, line, function, _ = self.logger.findCaller(stacklevel=2)
+                kwargs.pop("exc_info", None)
                 kwargs["sinfo"] = _escape_value(stack, keep_line_breaks=True)
                 record = self.logger.makeRecord(
                     self._name, level, file, line, msg, args, None, function, **kwargs
@@ -75,6 +80,13 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
                 self._has_failed = True
                 with suppress(Exception):  # the standard error stream may be closed
                     traceback.print_exc()
+
+
+def find_masked_traceback(error: BaseException | None, mask: Callable[[str], str]) -> str | None:
+    """Return the traceback of ``error`` as ``mask`` leaves it, or ``None`` if it has no secret."""
+    text = "".join(traceback.format_exception(error)).rstrip() if error is not None else ""
+    masked = mask(text)
+    return None if masked == text else masked
 
 
 @cache

@@ -31,6 +31,7 @@ from tests.mail.conftest import send_through_jobs
 from tests.support.pumps.attempts import temporary_job_type
 from tests.support.sentry.inbox import IS_VERSION_2
 from tests.support.sentry.jobs import ONCE, TOKEN
+from tests.support.tasks.framework import task
 from tests.tools.admin_tour.pages import url
 
 pytestmark = [
@@ -429,3 +430,16 @@ def test_the_projects_span_callback_still_runs(init_sentry, inbox):
     sentry_sdk.flush()
     assert [span.name for span in inbox.spans("http.client")] == [f"GET {MASK}"] * 2
     assert all(span.name.isupper() for span in inbox.spans("queue.process"))
+
+
+def refuse_token(token):
+    raise backwave.GiveUp(f"{token} was refused")
+
+
+def test_task_whose_log_record_is_masked_is_reported_once(init_sentry, inbox):
+    init_sentry()
+    with Harness(raises=False) as harness:
+        task(backwave.job_options("secrets.refuse_token")(refuse_token)).enqueue(TOKEN)
+        harness.run_until_idle()
+    (event,) = inbox.events
+    assert event["exception"]["values"][-1]["value"] == f"{MASK} was refused"

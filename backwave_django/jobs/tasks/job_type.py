@@ -8,8 +8,6 @@ from dataclasses import asdict
 from datetime import datetime
 from typing import Any, ParamSpec, TypeVar
 
-from django.dispatch import Signal
-
 from backwave_django.core.errors import UnserializableValue
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.jobs import ports
@@ -32,6 +30,7 @@ from backwave_django.jobs.tasks.results import (
     result_from_history,
     set_return_value,
 )
+from backwave_django.jobs.tasks.signal_logging import send_task_signal
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -91,14 +90,14 @@ class TaskSignalSender:
     def on_start(self, ctx: JobContext, *, at: datetime) -> None:
         """Send ``task_started``, for each attempt."""
         ctx.task_result = self._build_running_result(ctx, at=at)
-        self._send_signal(self._signals.task_started, ctx.task_result)
+        send_task_signal(self._signals.task_started, ctx)
 
     def on_success(self, ctx: JobContext, value: object, *, at: datetime) -> None:
         """Send ``task_finished``."""
         if ctx.task_result is not None:
             set_return_value(ctx.task_result, value)
             mark_result_finished(ctx.task_result, status=TaskResultStatus.SUCCESSFUL, at=at)
-            self._send_signal(self._signals.task_finished, ctx.task_result)
+            send_task_signal(self._signals.task_finished, ctx)
 
     def on_final_failure(self, ctx: JobContext, failure: Failure, *, at: datetime) -> None:
         """Send ``task_finished`` for a failed task.
@@ -109,7 +108,7 @@ class TaskSignalSender:
             error = asdict(failure_to_task_error(failure))
             ctx.task_result.errors.append(framework_of_task(self._task).base.TaskError(**error))
             mark_result_finished(ctx.task_result, status=TaskResultStatus.FAILED, at=at)
-            self._send_signal(self._signals.task_finished, ctx.task_result)
+            send_task_signal(self._signals.task_finished, ctx)
 
     def _build_running_result(self, ctx: JobContext, *, at: datetime) -> TaskResult[..., Any]:
         # The lease knows all about a first attempt. Only a task that looks at its context can see
@@ -120,9 +119,6 @@ class TaskSignalSender:
             if history is not None:
                 return result_from_history(task, history, backend=task.backend)
         return build_attempt_result(task, ctx, *decode_call_as_passed(ctx.leased.payload), at=at)
-
-    def _send_signal(self, signal: Signal, result: TaskResult[..., Any]) -> None:
-        signal.send_robust(type(result.task.get_backend()), task_result=result)
 
 
 def _with_our_backend(task: Task[P, R]) -> Task[P, R]:

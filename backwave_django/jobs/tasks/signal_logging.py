@@ -1,0 +1,71 @@
+"""Makes the errors that Django logs while it sends a task's signals safe for the attempt.
+
+Django logs a failed task with its exception, and likewise a receiver that raises. By default, both
+records are mailed to ``ADMINS``, which causes two problems:
+
+- The exception may quote a secret of the task.
+- With ``MAILERS``, the handler raises if the mail server is down. ``send_robust()`` then logs that,
+  raises again, and skips the remaining receivers.
+"""
+
+import logging
+from contextvars import ContextVar
+from functools import cache
+from typing import Final
+
+from django.dispatch import Signal
+
+from backwave_django.jobs.masking.quotes import get_attempt_secrets
+from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.logs import IS_FINAL_FAILURE, SafeLogger, find_masked_traceback
+
+logger = SafeLogger("backwave.job")
+
+_TASK_LOGGERS: Final = ("django.tasks", "django_tasks")
+#: The attempt whose signal is being sent.
+_sender: Final[ContextVar[JobContext | None]] = ContextVar("backwave_signal_sender", default=None)
+
+
+def send_task_signal(signal: Signal, ctx: JobContext) -> None:
+    """Send ``signal`` with the attempt's result to all receivers. Their errors are only logged."""
+    _install_filter()
+    result = ctx.task_result
+    token = _sender.set(ctx)
+    try:
+        signal.send_robust(type(result.task.get_backend()), task_result=result)
+    finally:
+        _sender.reset(token)
+
+
+@cache
+def _install_filter() -> None:
+    for name in (*_TASK_LOGGERS, "django.dispatch"):
+        logging.getLogger(name).addFilter(_handle_safely)
+
+
+def _handle_safely(record: logging.LogRecord) -> bool:
+    """Pass an error to the handlers here, because only so can a filter catch their exceptions."""
+    ctx = _sender.get()
+    if ctx is None or record.levelno < logging.ERROR:
+        return True
+    try:
+        _mask(record, ctx)
+        logging.getLogger(record.name).callHandlers(record)
+    except Exception as error:
+        # Without a traceback, which would include the task's own exception.
+        logger.warning("job %s: a handler of %s failed: %r", ctx.job_id, record.name, error)
+    return False
+
+
+def _mask(record: logging.LogRecord, ctx: JobContext) -> None:
+    secrets = get_attempt_secrets(ctx.leased)
+    error = record.exc_info[1] if record.exc_info else None
+    if (traceback := find_masked_traceback(error, secrets.mask_traceback)) is None:
+        return
+    # The message may quote the exception. As a stack, the traceback stays out of a mail's subject.
+    if (message := secrets.mask(record.getMessage())) != record.getMessage():
+        record.msg, record.args = message, ()
+    record.exc_info, record.stack_info = None, traceback
+    if record.name in _TASK_LOGGERS:
+        # Without the exception, only these tell Sentry that it already has this failure.
+        vars(record).update({IS_FINAL_FAILURE: True, "job_type": ctx.wire_name})
