@@ -1,0 +1,74 @@
+"""The check of logging filters that may redact a project's logs, but not the stored ones."""
+
+import logging
+from collections.abc import Iterator
+from importlib.util import find_spec
+from typing import Final
+
+from django.core import checks
+
+from backwave_django import conf
+from backwave_django.checks.settings import CheckMessages, register_config_check
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
+
+#: The classes of filters that are known to redact nothing. Their subclasses might.
+_HARMLESS_FILTERS: Final = {
+    "logging.Filter",
+    "django.utils.log.RequireDebugFalse",
+    "django.utils.log.RequireDebugTrue",
+    "backwave_django.pumps.joblog.JobFilter",
+}
+
+
+@register_config_check
+def check_stored_logs_filtered(config: conf.Config) -> CheckMessages:
+    """Report filters on the handlers of jobs' lines, if the stored logs have no filter."""
+    loggers = logging.root.manager.loggerDict.copy()
+    if config.history != "detail" or getattr(loggers.get("backwave.stored_logs"), "filters", None):
+        return
+    names = {
+        repr(handler.name or type(handler).__name__)
+        for logger in (logging.root, *loggers.values())
+        if isinstance(logger, logging.Logger)
+        for handler in _iter_handlers(logger)
+        if _may_redact(handler) and _is_logger_of_project(logger)
+    }
+    if names:
+        yield checks.Error(
+            "Filters on these log handlers do not apply to the stored logs of jobs: "
+            f"{', '.join(sorted(names))}.",
+            hint='If a filter redacts anything, add it to the "backwave.stored_logs" logger in '
+            "LOGGING too. If none does, silence this check.",
+            id="backwave.E102",
+        )
+
+
+def _iter_handlers(logger: logging.Logger) -> Iterator[logging.Handler]:
+    """Yield the handlers that a logger's lines reach, also behind a queue or a buffer."""
+    pending = list(logger.handlers)
+    while pending:
+        handler = pending.pop()
+        yield handler
+        pending += getattr(getattr(handler, "listener", None), "handlers", ())
+        if isinstance(target := getattr(handler, "target", None), logging.Handler):
+            pending.append(target)
+    if logger.propagate and logger.parent is not None:
+        yield from _iter_handlers(logger.parent)
+
+
+def _may_redact(handler: logging.Handler) -> bool:
+    classes = {f"{type(each).__module__}.{type(each).__name__}" for each in handler.filters}
+    return not classes <= _HARMLESS_FILTERS
+
+
+def _is_logger_of_project(logger: logging.Logger) -> bool:
+    """Return false for a library's logger, such as ``django.server``, which jobs do not use."""
+    package = get_top_level_package(logger.name)
+    if any(get_top_level_package(job_type.module) == package for job_type in registry.all()):
+        return True
+    try:
+        spec = find_spec(package)
+    except (ImportError, ValueError):  # A logger can have any name.
+        return True
+    return spec is None or not is_library_file(spec.origin or "")
