@@ -25,6 +25,7 @@ from backwave_django import (
     monitor,
     operations,
 )
+from backwave_django.checks.databases import SQLITE_DEFAULT_OPTIONS
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.schedules.schedule import ScheduleSyncStatus
 from backwave_django.jobs import ports
@@ -52,6 +53,7 @@ def set_up_backwave(app: AppConfig) -> None:
 
     This links jobs to the store, connects signal receivers, and imports the job modules.
     """
+    _set_default_sqlite_options()
     ports.swap_ports(_build_ports())
     registry.built_in[REQUEUE_REMAINING_JOB_TYPE.wire_name] = REQUEUE_REMAINING_JOB_TYPE
     registry.uses_django_tasks = _uses_backwave_task_backend()
@@ -67,6 +69,15 @@ def set_up_backwave(app: AppConfig) -> None:
         from backwave_django.celery_broker.source import install_celery_integration  # noqa: PLC0415
 
         install_celery_integration()
+
+
+def _set_default_sqlite_options() -> None:
+    """Make the writers of an SQLite database with jobs wait for each other, instead of failing."""
+    if get_setting_problems() or connections[get_config().database].vendor != "sqlite":
+        return
+    database = connections.settings[get_config().database]
+    # This is a new dict, because other aliases may share the project's.
+    database["OPTIONS"] = SQLITE_DEFAULT_OPTIONS | database["OPTIONS"]
 
 
 def _build_ports() -> ports.Ports:

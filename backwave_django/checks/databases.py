@@ -1,6 +1,5 @@
 """Checks of the databases that store jobs and that job functions use."""
 
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -23,6 +22,11 @@ SUPPORTED_VENDORS: Final = ("postgresql", "mysql", "sqlite")
 MIN_SQLITE_VERSION = (3, 35)
 #: Python's default is 5 s, which a pool full of short transactions already exceeds.
 MIN_SQLITE_TIMEOUT_SECONDS: Final = 20
+#: In Django's default mode, a transaction that reads and then writes fails instead of waiting.
+SQLITE_DEFAULT_OPTIONS: Final[dict[str, object]] = {
+    "transaction_mode": "IMMEDIATE",
+    "timeout": MIN_SQLITE_TIMEOUT_SECONDS,
+}
 #: The first psycopg with raw cursors.
 MIN_PSYCOPG_VERSION = (3, 2)
 
@@ -157,7 +161,7 @@ _TEST_DATABASE_PREFIX: Final = "file:memorydb_"
 
 
 def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> CheckMessages:
-    options = database_settings["OPTIONS"]
+    options = SQLITE_DEFAULT_OPTIONS | database_settings["OPTIONS"]
     where = f'DATABASES["{alias}"]'
     name = str(database_settings["NAME"])
     if name.startswith(_TEST_DATABASE_PREFIX):
@@ -178,17 +182,12 @@ def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> 
             "daylight saving time, you can silence this check.",
             id="backwave.W048",
         )
-    missing: dict[str, object] = {}
-    if str(options.get("transaction_mode", "")).upper() != "IMMEDIATE":
-        missing["transaction_mode"] = "IMMEDIATE"
-    if _sqlite_timeout_seconds(options) < MIN_SQLITE_TIMEOUT_SECONDS:
-        missing["timeout"] = MIN_SQLITE_TIMEOUT_SECONDS
-    if "journal_mode=wal" not in str(options.get("init_command", "")).lower().replace(" ", ""):
-        missing["init_command"] = "PRAGMA journal_mode=WAL;"
-    if missing:
+    is_immediate = str(options["transaction_mode"]).upper() == "IMMEDIATE"
+    if not is_immediate or _sqlite_timeout_seconds(options) < MIN_SQLITE_TIMEOUT_SECONDS:
         yield checks.Warning(
             f'{where} is not set up for multiple threads, and can fail with "database is locked".',
-            hint=f'Add this to its "OPTIONS": {json.dumps(missing)}',
+            hint='Remove "transaction_mode" and any timeout below '
+            f'{MIN_SQLITE_TIMEOUT_SECONDS} seconds from its "OPTIONS".',
             id="backwave.W002",
         )
 

@@ -2,7 +2,6 @@
 
 import ast
 import copy
-import json
 import sys
 from pkgutil import iter_modules
 
@@ -173,28 +172,17 @@ def test_job_type_with_a_served_queue_is_clean(job_types):
         assert check_unserved_queues() == []
 
 
-def test_sqlite_without_wal_and_immediate_is_warned_about(databases):
-    databases(ENGINE="django.db.backends.sqlite3", NAME="/tmp/x.sqlite3")  # noqa: S108 - not opened
-    (warning,) = check_database_settings()
-    assert warning.id == "backwave.W002"
-    advised = json.loads(str(warning.hint).partition(": ")[2])
-    assert set(advised) == {"init_command", "timeout", "transaction_mode"}
-    databases(ENGINE="django.db.backends.sqlite3", NAME="x.sqlite3", OPTIONS=advised)
-    assert check_database_settings() == []
-
-
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        ({}, ["backwave.W002"]),
+        ({}, []),
+        ({"transaction_mode": "DEFERRED"}, ["backwave.W002"]),
         ({"timeout": 5}, ["backwave.W002"]),
-        ({"timeout": 20, "pragma": "PRAGMA busy_timeout = 100"}, ["backwave.W002"]),
-        ({"pragma": "PRAGMA busy_timeout = 30000"}, []),
+        ({"timeout": 20, "init_command": "PRAGMA busy_timeout = 100"}, ["backwave.W002"]),
+        ({"init_command": "PRAGMA busy_timeout = 30000"}, []),
     ],
 )
-def test_sqlite_with_a_short_wait_for_its_lock_is_warned_about(databases, options, expected):
-    options = {"transaction_mode": "IMMEDIATE", **options}
-    options["init_command"] = f"PRAGMA journal_mode=WAL; {options.pop('pragma', '')}"
+def test_sqlite_that_does_not_wait_for_its_lock_is_warned_about(databases, options, expected):
     databases(ENGINE="django.db.backends.sqlite3", NAME="x.sqlite3", OPTIONS=options)
     assert ids(check_database_settings()) == expected
 

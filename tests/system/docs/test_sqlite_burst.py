@@ -1,35 +1,78 @@
-"""The README's SQLite settings under a burst of jobs that write."""
+"""SQLite under a burst of jobs that write, in a project that has only installed the app."""
 
-import re
-import threading
+import os
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
 
 import pytest
+
+pytestmark = pytest.mark.database("sqlite")
+
+SETTINGS = """
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}
+"""
+BURST = """
+import time
+import django
+django.setup()
 from django.contrib.auth.models import Group
-from django.db import connection, transaction
-
+from django.core.management import call_command
+from django.db import transaction
 import backwave_django as backwave
-from backwave_django.core.groups import PumpStopConditions
-from backwave_django.models import Outcome
-from tests.support.paths import ROOT
-from tests.support.pumps.running import RunningNode
 
-
-@backwave.job("readme.write", retry=backwave.Retry(max_attempts=1))
-def write(number: int) -> None:
+@backwave.job("burst.write", retry=backwave.Retry(max_attempts=1))
+def write(number):
     with transaction.atomic():
-        Group.objects.create(name=str(number))
-        threading.Event().wait(0.5)
+        Group.objects.update_or_create(name=str(number))
+        time.sleep({seconds})
+
+call_command("migrate", verbosity=0)
+write.enqueue_many([(number,) for number in range({count})])
+call_command("runpumps", "--drain")
+"""
+SHOW_OPTIONS = """
+import django
+django.setup()
+from django.db import connections
+print([connections[alias].settings_dict["OPTIONS"] for alias in connections])
+"""
 
 
-@pytest.mark.cost("long")
-@pytest.mark.database("sqlite")
-@pytest.mark.django_db(transaction=True)
-def test_twenty_jobs_that_hold_the_lock_for_half_a_second_succeed(monkeypatch):
-    (lines,) = re.findall(r"(?ms)^DATABASES.*?^}", (ROOT / "README.md").read_text())
-    databases = {"default": {}}
-    exec(lines, {"DATABASES": databases})  # noqa: S102 - the README's own lines
-    monkeypatch.setitem(connection.settings_dict, "OPTIONS", databases["default"]["OPTIONS"])
-    write.enqueue_many([(number,) for number in range(20)])
-    with RunningNode(stop=PumpStopConditions(when_idle=True), POOL_SIZE=20) as running:
-        running.join()
-    assert list(Outcome.objects.values_list("kind", flat=True)) == ["succeeded"] * 20
+def run(code, place, more_settings=""):
+    (place / "burst_settings.py").write_text(SETTINGS + more_settings)
+    environ = {**os.environ, "DJANGO_SETTINGS_MODULE": "burst_settings"}
+    done = subprocess.run(
+        [sys.executable, "-c", code],
+        cwd=place,
+        env=environ,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@pytest.mark.parametrize(
+    ("count", "seconds"),
+    [(100, 0), pytest.param(20, 0.5, marks=pytest.mark.cost("long"))],
+    ids=["many", "slow"],
+)
+def test_each_job_succeeds_at_its_first_attempt(tmp_path, count, seconds):
+    run(BURST.format(count=count, seconds=seconds), tmp_path)
+    with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as database:
+        kinds = [kind for (kind,) in database.execute("SELECT kind FROM backwave_outcome")]
+        assert database.execute("PRAGMA journal_mode").fetchone() == ("wal",)
+    assert kinds == ["succeeded"] * count
+
+
+def test_options_of_the_project_and_of_other_databases_are_kept(tmp_path):
+    more_settings = (
+        'DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}\n'
+        'DATABASES["other"] = {**DATABASES["default"], "NAME": "other.sqlite3"}\n'
+    )
+    own = {"transaction_mode": "DEFERRED"}
+    assert run(SHOW_OPTIONS, tmp_path, more_settings).strip() == str([own | {"timeout": 20}, own])

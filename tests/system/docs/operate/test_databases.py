@@ -4,26 +4,12 @@ from urllib.parse import urlsplit
 
 import pytest
 from django.db import connection
-from django.db.utils import ConnectionHandler
 
 from backwave_django import conf
-from backwave_django.checks.databases import check_database_settings
 from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - a fixture
 from tests.system.docs.pages import Guide, assert_shows
 
 GUIDE = Guide("operate/databases.md")
-
-
-def test_options_of_sqlite_end_the_warning(project, settings, monkeypatch, tmp_path):
-    def warnings(databases):
-        handler = ConnectionHandler(databases)
-        monkeypatch.setattr("backwave_django.checks.databases.connections", handler)
-        return [each.id for each in check_database_settings()]
-
-    databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db"}}
-    assert warnings(databases) == ["backwave.W002"]
-    project.run(GUIDE.block("IMMEDIATE"), DATABASES=databases)
-    assert warnings(databases) == []
 
 
 @pytest.mark.database("mysql")

@@ -196,8 +196,9 @@ def test_metrics_and_status_show_processes_that_grow_and_die():
     assert "1,024 MB" in status
 
 
-def test_check_warns_of_sqlite_without_options(monkeypatch, tmp_path):
+def test_check_warns_of_sqlite_with_a_short_timeout(monkeypatch, tmp_path):
     databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db"}}
+    databases["default"]["OPTIONS"] = {"timeout": 5}
     monkeypatch.setattr(
         "backwave_django.checks.databases.connections", ConnectionHandler(databases)
     )
