@@ -1,7 +1,7 @@
 """``BACKWAVE["ALERTS"]``: check for problems, and report them as ``core.incidents`` decides.
 
 The check is not a job, because stopped pumps could not run it. Each ``runpumps`` command checks
-once a minute. If none does, web processes take over.
+once a minute. If none does, web processes take over, but only if the setting names a recipient.
 
 A *report* tells the recipient that a problem has begun or is over. It stays in the *outbox*, which
 is part of the stored alert state, until it has been delivered.

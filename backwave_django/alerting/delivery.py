@@ -9,6 +9,7 @@ from inspect import isawaitable, signature
 from typing import Final
 
 from asgiref.sync import async_to_sync
+from django.conf import settings
 from django.db import connections
 from django.utils.module_loading import import_string
 
@@ -30,6 +31,13 @@ class DeliveryFailed(Exception):
 
 class DeliveryRefused(DeliveryFailed):
     """The project's function has raised an exception, perhaps because of only one alert."""
+
+
+def get_alert_recipient() -> str | None:
+    """Return whom running workers notify: ``ALERTS``, or without that key the admins, if any."""
+    if "ALERTS" in getattr(settings, "BACKWAVE", {}):
+        return get_config().alerts
+    return ADMINS if settings.ADMINS else None
 
 
 def deliver(
@@ -62,7 +70,7 @@ def deliver(
         raise DeliveryFailed(f"no response within {DELIVERY_TIMEOUT.total_seconds():g} seconds")
     if (error := call.exception()) is not None:
         # Only a project's own function counts as refusing. An email to the admins just fails.
-        error_class = DeliveryFailed if get_config().alerts == ADMINS else DeliveryRefused
+        error_class = DeliveryFailed if get_alert_recipient() == ADMINS else DeliveryRefused
         raise error_class(f"{type(error).__name__}: {error}") from error
     on_delivered()
 
@@ -83,8 +91,8 @@ def _send(reports: Sequence[Report[Alert]], now: datetime) -> None:
     from backwave_django.mail.backend import send_directly  # noqa: PLC0415 - optional
 
     send_directly.set(True)  # Mail bypasses the queue, which may be broken.
-    recipient = get_config().alerts
-    assert recipient is not None, "only projects with the setting check"
+    recipient = get_alert_recipient()
+    assert recipient is not None, "only projects with a recipient check"
     if recipient == ADMINS:
         mail_admins(reports, now=now)
         return

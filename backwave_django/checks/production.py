@@ -147,8 +147,9 @@ def _find_open_points(config: conf.Config) -> CheckMessages:
         )
     if config.alerts is None:
         yield checks.Info(
-            "ALERTS is not set, so nobody is told about dead-lettered jobs or stopped workers.",
-            hint='Set BACKWAVE["ALERTS"] to "admins", unless you monitor jobs in another way.',
+            "ALERTS names no recipient, so nobody is told if all workers stop.",
+            hint='Set ADMINS, and set BACKWAVE["ALERTS"] to "admins", unless you monitor jobs in '
+            "another way. By default, only running workers email ADMINS about problems.",
             id="backwave.I005",
         )
     if config.workers_may_be_absent is None:

@@ -322,7 +322,8 @@ class Config(StoreSettings, JobDefaults):
         meaning=(
             "Who [is notified of problems]"
             "(../how-to/operate/monitor.md#email-alerts-for-failed-jobs-and-stopped-workers): "
-            '`"admins"`, or the dotted path of a function that receives a list of alerts.'
+            '`"admins"`, or the dotted path of a function that receives a list of alerts. '
+            "Without this key, only running workers email `ADMINS`. `None` turns that off."
         ),
     )
     max_wait: Mapping[str, timedelta] = setting(

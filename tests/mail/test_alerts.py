@@ -3,7 +3,6 @@
 import socket
 import threading
 from contextlib import suppress
-from dataclasses import replace
 from datetime import timedelta
 from io import StringIO
 
@@ -390,11 +389,34 @@ def test_process_with_pumps_checks(transactional_db, monkeypatch):
     monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 0.05)
     monkeypatch.setattr(notices, "ALERT_CHECK_INTERVAL", timedelta(0))
     broken[0].enqueue()
-    running = RunningNode()
-    running.node._config = replace(running.node._config, alerts=f"{__name__}.report")
-    with running:
+    with RunningNode():
         until(lambda: any(alert.code == "failing" for each in reports for alert in each))
     join_checkers()
+
+
+def test_workers_mail_the_admins_by_default(transactional_db, monkeypatch, settings, mailoutbox):
+    monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 0.05)
+    monkeypatch.setattr(notices, "ALERT_CHECK_INTERVAL", timedelta(0))
+    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.BACKWAVE = {}
+    broken[0].enqueue()
+    with RunningNode():
+        until(lambda: mailoutbox)
+    join_checkers()
+    assert mailoutbox[0].to == ["ops@example.com"]
+    assert "alerts.broken0" in mailoutbox[0].subject
+    assert not request_finished.disconnect(dispatch_uid="backwave.alerts")
+    with pytest.raises(CommandError, match="ALERTS"):
+        call_command("backwave_status", "--notify")
+
+
+@pytest.mark.parametrize(("ours", "admins"), [({"ALERTS": None}, ["ops@example.com"]), ({}, [])])
+def test_workers_do_not_check_without_a_recipient(transactional_db, settings, ours, admins):
+    settings.ADMINS, settings.BACKWAVE = admins, ours
+    handle = idle.enqueue()
+    with RunningNode():
+        handle.wait(60)
+        assert "backwave-alerts" not in [thread.name for thread in threading.enumerate()]
 
 
 def test_web_process_takes_over_a_late_check(transactional_db, monkeypatch):

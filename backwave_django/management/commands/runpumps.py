@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from backwave_django import telemetry
 from backwave_django.alerting import checking_alerts_in_background
+from backwave_django.alerting.delivery import get_alert_recipient
 from backwave_django.api_suggestions import append_flag_suggestions
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import format_settings_help
@@ -410,7 +411,7 @@ def _start_supervisor_threads(
     """
     if not isinstance(runner, Supervisor):
         return
-    if config.alerts is not None:
+    if get_alert_recipient() is not None:
         stack.enter_context(checking_alerts_in_background())
     if config.hints and plan.prefork is not None:
         stack.enter_context(listening_for_hints(config, runner.wake))

@@ -19,6 +19,7 @@ from django.db.utils import Error as DatabaseError
 
 from backwave_django import private_apis
 from backwave_django.alerting import checking_alerts_in_background
+from backwave_django.alerting.delivery import get_alert_recipient
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.errors import ConfigurationError, StoreError
@@ -226,7 +227,7 @@ class Node:
         # A pool's main process listens for its children.
         listens = self._config.hints and self._plan.prefork is None
         stack.enter_context(forward_hints_to_pumps(self._config, self.pumps, listens=listens))
-        if self._config.alerts is not None and self._plan.checks_alerts:
+        if get_alert_recipient() is not None and self._plan.checks_alerts:
             stack.enter_context(checking_alerts_in_background())
 
     @property
