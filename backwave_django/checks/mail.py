@@ -11,6 +11,7 @@ from django.utils.log import AdminEmailHandler
 
 from backwave_django import conf
 from backwave_django.checks.settings import (
+    CHECK_TAG,
     CheckMessages,
     find_import_problems,
     register_config_check,
@@ -19,6 +20,10 @@ from backwave_django.conf.config import ADMINS
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 
 BACKWAVE_EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
+_DEVELOPMENT_BACKENDS = {
+    f"django.core.mail.backends.{name}.EmailBackend"
+    for name in ("console", "dummy", "filebased", "locmem")
+}
 
 
 @register_config_check
@@ -42,6 +47,25 @@ def check_email_backend_settings(config: conf.Config) -> CheckMessages:
                 hint=f'Add "{effective_queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
                 id="backwave.W022",
             )
+
+
+@checks.register(CHECK_TAG, deploy=True)
+def check_mail_is_delivered(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report a development backend behind the default mailer, which hides it from Django."""
+    mailers: Any = getattr(settings, "MAILERS", {}) if django.VERSION >= (6, 1) else {}
+    default = mailers.get("default", {})
+    alias = default.get("OPTIONS", {}).get("using")
+    backend = mailers.get(alias, {}).get("BACKEND")
+    if default.get("BACKEND") != BACKWAVE_EMAIL_BACKEND or backend not in _DEVELOPMENT_BACKENDS:
+        return []
+    return [
+        checks.Error(
+            f'Jobs send email with MAILERS["{alias}"], which has a development-only backend '
+            f"({backend}).",
+            hint="Use a backend that delivers email, such as the SMTP backend.",
+            id="backwave.E103",
+        )
+    ]
 
 
 def is_mail_queued(config: conf.Config) -> bool:

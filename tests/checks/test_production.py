@@ -59,6 +59,18 @@ def test_queued_mail_without_keys_is_named_on_deploy(settings):
     assert plain_mail_levels() == []
 
 
+@pytest.mark.skipif(django.VERSION < (6, 1), reason="it has no such check of its own")
+def test_queued_mail_that_is_only_printed_fails_on_deploy(settings):
+    def levels(*, deploy=True):
+        messages = checks.run_checks(tags=["backwave"], include_deployment_checks=deploy)
+        return [message.level for message in messages if message.id == "backwave.E103"]
+
+    send_through_jobs(settings, SMTP_BACKEND)
+    assert levels() == []
+    send_through_jobs(settings, "django.core.mail.backends.console.EmailBackend")
+    assert (levels(), levels(deploy=False)) == ([checks.ERROR], [])
+
+
 def reuse_messages():
     messages = checks.run_checks(tags=["backwave"], include_deployment_checks=True)
     return [message for message in messages if message.id == "backwave.I097"]
