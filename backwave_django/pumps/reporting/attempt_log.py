@@ -157,7 +157,7 @@ class AttemptLogger(AttemptObserver):
             fields = failure_log_fields(job, pump=self.pump, is_final=level == logging.ERROR)
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
             secrets = get_attempt_secrets(job)
-            reason = f": {secrets.mask_quotes(event.failure.message)}"
+            reason = f": {secrets.mask(event.failure.message)}"
         # Error trackers group lines by this text, so the words are not an argument.
         message = f"job %s (%s) {phrase}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
         if end.kind is OutcomeKind.TIMED_OUT and end.sample is not None:
@@ -200,7 +200,7 @@ class AttemptLogger(AttemptObserver):
         if is_logged or not limiter.try_acquire():
             return
         job = end.job
-        traceback = get_attempt_secrets(job).mask_quotes(failure.traceback)
+        traceback = get_attempt_secrets(job).mask_traceback(failure.traceback)
         # Handlers would fail on text that cannot be encoded as UTF-8, and would print a secret
         # that the traceback masks.
         printable = is_printable(error) and MASK not in traceback

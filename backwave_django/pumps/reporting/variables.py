@@ -30,9 +30,9 @@ def log_error_without_secrets(
     job: LeasedJob,
     extra: Mapping[str, object] | None = None,
 ) -> None:
-    """Log ``error``, but only as a masked traceback if it quotes a secret of ``job``."""
+    """Log ``error``, but only as a masked traceback if it quotes a secret."""
     secrets = get_attempt_secrets(job)
-    traceback = secrets.mask_quotes(failure_from_exception(error, job).traceback)
+    traceback = secrets.mask_traceback(failure_from_exception(error, job).traceback)
     if MASK in traceback:
         logger.error(f"{message}\n%s", *values, traceback, extra=extra)  # noqa: G004 - it is a format string
         return

@@ -1,5 +1,7 @@
 """Errors that quote a job's secret, in Backwave's log and in the stored traceback."""
 
+from contextlib import contextmanager
+
 import pytest
 from django.db import transaction
 
@@ -8,6 +10,8 @@ from backwave_django.models import Outcome
 from tests.support.pumps.atomic import drained
 
 pytestmark = pytest.mark.django_db(transaction=True)
+
+CREDENTIAL = "sk4eC39HqLyjWD"
 
 
 def refuse(token: str) -> None:
@@ -44,3 +48,39 @@ def test_a_traceback_keeps_the_files_and_functions_that_a_secret_happens_to_name
     assert "bot********/send" in message
     assert f'File "{__file__}"' in message
     assert "botreporting/send" in Outcome.objects.get().traceback
+
+
+@pytest.mark.parametrize(
+    ("quoted", "shown"),
+    [
+        ("https://example.com/?api_key={}&page=2", "https://example.com/?api_key=********&page=2"),
+        ("https://ada:{}@example.com/", "https://********@example.com/"),
+    ],
+    ids=["query", "password"],
+)
+@pytest.mark.parametrize("place", ["function", "on_commit", "carried value"])
+def test_a_credential_that_is_no_argument_is_masked_in_the_log(
+    place, quoted, shown, *, caplog, settings, monkeypatch
+):
+    def fetch():
+        raise OSError(f"401 for url: {quoted.format(CREDENTIAL)}")
+
+    @contextmanager
+    def applied(_value):
+        yield
+        fetch()
+
+    def call_api():
+        if place == "function":
+            fetch()
+        elif place == "on_commit":
+            transaction.on_commit(fetch)
+
+    if place == "carried value":
+        monkeypatch.setitem(globals(), "applied", applied)
+        carry = {"value": ("os.getpid", f"{__name__}.applied")}
+        settings.BACKWAVE = {**settings.BACKWAVE, "CARRY": carry}
+    backwave.job("secrets.call_api", atomic=True)(call_api).enqueue()
+    drained()
+    assert f"OSError: 401 for url: {shown}" in caplog.text
+    assert CREDENTIAL not in caplog.text
