@@ -220,10 +220,12 @@ def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
                     id="backwave.W024",
                 )
     else:
-        yield checks.Warning(
+        # The ID has a W so that projects which have silenced it go on working.
+        yield checks.Error(
             "django_tenants is installed, but jobs carry no tenant: they run in the public schema.",
             hint='In BACKWAVE["CARRY"], set "tenant" to '
-            '("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema").',
+            '("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema"). '
+            "If each of your jobs enters its schema itself, silence this check.",
             id="backwave.W021",
         )
 

@@ -1,7 +1,8 @@
 """Refuses an enqueue whose unique key belongs to a job of another tenant (django-tenants).
 
 Backwave does not add the tenant to a key, because new keys would then not match those of stored
-jobs. So two tenants can collide on one key.
+jobs. So two tenants can collide on one key. The public schema counts as a tenant here, and owns
+all jobs that carry none.
 """
 
 import json
@@ -19,9 +20,9 @@ from backwave_django.core.errors import InvalidOption, UnknownParent
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.runtime.carried import tenant_tags
-from backwave_django.jobs.tags import CARRY_TAG_PREFIX, InsertJobs
+from backwave_django.jobs.tags import InsertJobs
 from backwave_django.models import Job
-from backwave_django.store.tenant_jobs import other_tenants_job_ids
+from backwave_django.store.tenant_jobs import extract_tenant_tags, other_tenants_job_ids
 
 
 def insert_with_tenant_checks(
@@ -44,9 +45,7 @@ def insert_with_tenant_checks(
                 *(other_tenants_job_ids(pk__in=foreign, tags__contains=tags) for tags in public)
             ):
                 raise UnknownParent(sorted(foreign))
-    # A job's tenant is in a tag that it carries over from the code that enqueues it. Without such a
-    # tag and a unique key, there is nothing to compare.
-    if not any(job.unique_key is not None and CARRY_TAG_PREFIX in job.tags for job in jobs):
+    if all(job.unique_key is None for job in jobs):
         return insert(jobs)
     rows = Job.objects.using(get_config().database)
     # Debouncing overwrites the tags of the waiting job, so those are read before.
@@ -108,15 +107,22 @@ def _raise_if_tenants_differ(
     """Raise if a new job and the stored job with its unique key have different tenants."""
     if not collisions:
         return
-    names = {tenants.TENANT_ID_TAG, *tenant_tags()}
-    public = {None, tenants.public_schema()}
+    with tenants.in_commit_callback_tenant():
+        own_tags = tenant_tags()
     for job, stored_id in collisions:
+        if (stored_tags := stored.get(stored_id)) is None:
+            continue  # It has just been purged.
         new_tags = json.loads(job.tags)
-        stored_tags = stored.get(stored_id, {})
-        for name in names:
-            if len({new_tags.get(name), stored_tags.get(name)} - public) > 1:
-                hint = (
-                    "another tenant's job has this key: put the tenant's ID into it, or enqueue "
-                    "a job for all tenants in the public schema"
-                )
-                raise InvalidOption("unique", job.unique_key, hint)
+        # The public schema has no tags of its own, so there the jobs' tags name the tenant.
+        names = own_tags or extract_tenant_tags(stored_tags) | extract_tenant_tags(new_tags)
+        # Jobs of earlier releases lack the tenant's ID, so only their carried tags are compared.
+        if any(
+            new_tags.get(name) != stored_tags.get(name)
+            for name in names
+            if name in stored_tags or name != tenants.TENANT_ID_TAG
+        ):
+            hint = (
+                "another tenant's job has this key, or a job of the public schema: put the "
+                "schema's name into the key"
+            )
+            raise InvalidOption("unique", job.unique_key, hint)

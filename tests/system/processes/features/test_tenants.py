@@ -54,6 +54,12 @@ def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
         assert seen["who"] == {name: ["Tenant", f"{name}.test"] for name in living}
 
 
+def test_each_kind_of_job_runs_in_its_tenant_with_only_carry_set(child_environ):
+    seen, log = told(child_environ, "running_each_kind")
+    kinds = seen.pop("kinds")
+    assert seen == {"acme": kinds, "globex": kinds, "public": []}, log
+
+
 @pytest.mark.cost("slow")
 def test_running_job_stops_when_somebody_else_deletes_its_tenant(child_environ):
     seen, log = told(child_environ, "dropping")
@@ -81,7 +87,7 @@ def test_each_tenant_has_its_own_saved_schedules_and_a_shared_hold_is_logged(chi
 
 def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ):
     seen, log = told(child_environ, "colliding")
-    assert seen == {"acme": ["first"], "globex": ["own"], "public": []}, log
+    assert seen == {"acme": ["first"], "globex": ["own"], "public": ["public"]}, log
 
 
 @pytest.mark.cost("long")
@@ -144,8 +150,9 @@ def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
 
 
 @pytest.mark.not_on_pool("starts no worker")
-def test_check_warns_if_jobs_carry_no_tenant(child_environ):
-    assert "backwave.W021" in manage(child_environ, "check", RECIPE="none").stderr
+def test_check_fails_if_jobs_carry_no_tenant(child_environ):
+    with pytest.raises(AssertionError, match=r"backwave\.W021"):
+        manage(child_environ, "check", RECIPE="none")
 
 
 def tried(environ, story):

@@ -39,6 +39,7 @@ from tests.system.processes.tenants.jobs import (
     reset,
     who,
 )
+from tests.system.processes.tenants.kinds import ENQUEUE_BY_KIND
 from tests.system.processes.tenants.models import Domain, Tenant
 
 LIVE_TENANTS = ("acme", "globex", "public")
@@ -102,6 +103,15 @@ def running(tenants):
         "lost": list(lost.order_by().values_list("state", "run").distinct()),
         "who": {name: who_handles[name].output for name in LIVE_TENANTS},
     }
+
+
+def running_each_kind(tenants):
+    for name in ("acme", "globex"):
+        with tenant_context(tenants[name]):
+            for kind, enqueue in ENQUEUE_BY_KIND.items():
+                enqueue(kind)
+    drain()
+    return {"kinds": sorted(ENQUEUE_BY_KIND), **read_group_names(*LIVE_TENANTS)}
 
 
 def dropping(_tenants):
@@ -215,7 +225,13 @@ def colliding(tenants):
         child.options(unique="globex:receipt:1", if_duplicate="allow_after_failure").enqueue("own")
         gathering = gather_receipt.enqueue()
     assert waiting.history().arguments == {"name": "three"}
-    assert plain.enqueue("public").id == first.id
+    shared = child.options(unique="report", if_duplicate="reject")
+    assert shared.enqueue("public").id == shared.enqueue("again").id
+    for schema, call in (("public", plain), ("public", replacing), ("acme", shared)):
+        # Without the tenant's row, a job of the public schema carries no tenant at all.
+        for context in (schema_context(schema), tenant_context(tenants[schema])):
+            with context, pytest.raises(backwave.InvalidOption, match="another tenant's job"):
+                call.enqueue("crossing")
     drain()
     assert "another tenant's job" in Job.objects.get(pk=gathering.id).outcomes.get().message
     return read_group_names("acme", "globex", "public")

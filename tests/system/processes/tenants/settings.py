@@ -1,6 +1,7 @@
 import os
 from typing import Any
 
+import django
 import environ
 
 from tests.support.pool_types import apply_pool_type
@@ -69,3 +70,14 @@ if BACKWAVE["CARRY"]:
         "django.utils.translation.override",
     )
 TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
+_EMAIL_BACKENDS = (
+    "backwave_django.mail.EmailBackend",
+    "tests.system.processes.tenants.kinds.WritingEmailBackend",
+)
+if django.VERSION >= (6, 1):
+    MAILERS = {
+        "default": {"BACKEND": _EMAIL_BACKENDS[0], "OPTIONS": {"using": "real"}},
+        "real": {"BACKEND": _EMAIL_BACKENDS[1]},
+    }
+else:
+    EMAIL_BACKEND, BACKWAVE["MAIL"] = _EMAIL_BACKENDS[0], {"BACKEND": _EMAIL_BACKENDS[1]}
