@@ -120,6 +120,9 @@ PRIVATE_NAMES: Final = (
     ),
     # Django and asgiref
     *_apis_from_paths(
+        "the async ORM fails inside a job's asyncio.run()", "asyncio._set_running_loop"
+    ),
+    *_apis_from_paths(
         "enqueues, transactions or the connections of jobs may fail",
         *(
             f"django.db.backends.base.base:BaseDatabaseWrapper.{name}"
@@ -131,6 +134,7 @@ PRIVATE_NAMES: Final = (
                 "closed_in_transaction",
                 "commit",
                 "connect",
+                "dec_thread_sharing",
                 "ensure_connection",
                 "errors_occurred",
                 "execute_wrappers",
@@ -184,7 +188,8 @@ PRIVATE_NAMES: Final = (
         "django_tasks.base:TaskResult._return_value",
     ),
     *_apis_from_paths(
-        "async jobs use ThreadSensitiveContext(executor)",
+        "async jobs use ThreadSensitiveContext(executor), and asyncio.run() in a job shares a "
+        "connection with other jobs",
         "asgiref.sync:SyncToAsync.context_to_thread_executor",
         "asgiref.sync:SyncToAsync.thread_sensitive_context",
     ),

@@ -29,6 +29,7 @@ from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.task_groups import cancel_leftover_tasks
 from backwave_django.pumps.forks import exit_if_forked
 from backwave_django.pumps.sessions.connections import AttemptConnections
+from backwave_django.pumps.sessions.own_loops import this_thread, use_helper_threads
 
 if TYPE_CHECKING:
     import svcs
@@ -152,6 +153,8 @@ class AttemptScopes:
     def _call_and_clean_up(self, call: Callable[[AttemptServices], T]) -> T:
         # The decimal context is mutable, and all copies of the thread's variables would share it.
         decimal.setcontext(decimal.getcontext().copy())
+        use_helper_threads()
+        this_thread.has_attempt = True
         services = AttemptServices(self._new_container)
         result = None
         try:
@@ -162,6 +165,8 @@ class AttemptScopes:
             exit_if_forked(self._pid)
             # A failure to close does not change the outcome.
             services.close()
+            if this_thread.helper is not None:
+                this_thread.helper.end()
             if self._connections is not None:
                 self._connections.end_attempt(has_failed=not isinstance(result, _ORDERLY_ENDS))
             if self._should_close_caches:

@@ -1,0 +1,147 @@
+"""Synchronous jobs that use the async ORM inside ``asyncio.run()``."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+
+import pytest
+from asgiref.sync import sync_to_async
+from django.contrib.auth.models import Group
+from django.db import connection, connections, transaction
+
+import backwave_django as backwave
+from backwave_django.core.groups import PumpStopConditions
+from backwave_django.testing import Harness
+from tests.support.pumps.running import RunningNode
+from tests.support.waiting import PATIENCE_SECONDS
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.database(each=True)]
+
+#: How long an abandoned call gives its job to overtake it. A correct job never does.
+HEAD_START_SECONDS = 0.2
+
+
+def run(function, **options):
+    """Run one attempt of ``function`` in a pump, and return its state and the stored names."""
+    job_type = backwave.job("own_loops.job", retry=backwave.Retry(max_attempts=1), **options)
+    handle = job_type(function).enqueue()
+    with RunningNode(stop=PumpStopConditions(when_idle=True), POOL_SIZE=1) as node:
+        node.join()
+    return handle.refresh().state, sorted(Group.objects.values_list("name", flat=True))
+
+
+def write(name):
+    Group.objects.create(name=name)
+
+
+def abandon_call(*, rolls_back):
+    """Leave a call behind in the middle of its transaction, as ``asyncio.wait_for`` does."""
+    has_begun, has_loop_ended = threading.Event(), threading.Event()
+
+    def call():
+        with transaction.atomic():
+            write("abandoned")
+            has_begun.set()
+            assert has_loop_ended.wait(PATIENCE_SECONDS)
+            threading.Event().wait(HEAD_START_SECONDS)
+            transaction.set_rollback(rolls_back)
+
+    async def give_up():
+        task = asyncio.ensure_future(sync_to_async(call)())
+        await asyncio.to_thread(has_begun.wait, PATIENCE_SECONDS)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(task, 0.001)
+
+    asyncio.run(give_up())
+    has_loop_ended.set()
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("rolls_back", [False, True])
+@pytest.mark.parametrize("then", ["query", "atomic", "on_commit", "old cursor", "return"])
+def test_job_waits_for_a_call_that_has_outlived_its_loop(then, rolls_back, atomic):
+    def job():
+        with connection.cursor() as cursor:
+            abandon_call(rolls_back=rolls_back)
+            if then == "old cursor":
+                cursor.execute("INSERT INTO auth_group (name) VALUES ('own')")
+        if then == "query":
+            write("own")
+        elif then == "atomic":
+            with transaction.atomic():
+                write("own")
+        elif then == "on_commit":
+            transaction.on_commit(partial(write, "own"))
+
+    expected = ["abandoned"] * (not rolls_back) + ["own"] * (then != "return")
+    assert run(job, atomic=atomic) == ("succeeded", expected)
+
+
+def test_failed_atomic_job_rolls_back_a_call_that_has_outlived_its_loop():
+    def job():
+        abandon_call(rolls_back=False)
+        raise ValueError
+
+    assert run(job, atomic=True) == ("dead_lettered", [])
+
+
+def test_failed_atomic_job_rolls_back_its_async_writes():
+    def job():
+        asyncio.run(Group.objects.acreate(name="async"))
+        raise ValueError
+
+    assert run(job, atomic=True) == ("dead_lettered", [])
+
+
+def test_loops_and_the_job_see_each_others_uncommitted_writes():
+    def count():
+        return asyncio.run(Group.objects.acount())
+
+    def job():
+        write("first")
+        asyncio.run(Group.objects.acreate(name=f"after {count()}"))
+        write(f"after {Group.objects.count()}")
+        write(f"after {asyncio.run(sync_to_async(count)())}")
+
+    assert run(job, atomic=True) == ("succeeded", ["after 1", "after 2", "after 3", "first"])
+
+
+def test_connection_that_one_job_has_lost_does_not_fail_the_next():
+    def lose():
+        connection.ensure_connection()
+        connection.connection.close()
+
+    @backwave.job("own_loops.lose")
+    def losing():
+        asyncio.run(sync_to_async(lose)())
+
+    def job():
+        asyncio.run(Group.objects.acreate(name="next"))
+
+    losing.enqueue()
+    assert run(job) == ("succeeded", ["next"])
+
+
+def test_loop_on_another_thread_of_the_job_does_not_get_its_connection():
+    def job():
+        find = sync_to_async(lambda: connections["default"])
+        with ThreadPoolExecutor(1) as thread:
+            found = thread.submit(copy_context().run, asyncio.run, find()).result()
+        assert found is not connections["default"]
+
+    assert run(job) == ("succeeded", [])
+
+
+def test_job_in_a_harness_uses_the_transaction_of_its_test():
+    @backwave.job("own_loops.count")
+    def count():
+        return asyncio.run(Group.objects.acount())
+
+    with transaction.atomic(), Harness() as harness:
+        write("uncommitted")
+        handle = count.enqueue()
+        harness.run_until_idle()
+        assert handle.refresh().output == 1
