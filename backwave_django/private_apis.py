@@ -156,6 +156,11 @@ PRIVATE_NAMES: Final = (
         "the transaction of a TestCase counts as one of the project's",
         "django.db.transaction:Atomic._from_testcase",
     ),
+    *_apis_from_paths(
+        "the admin's dashboard and its Failures page fail",
+        "django.contrib.admin.sites.all_sites",
+        "django.db.models.sql.query:Query.has_filters",
+    ),
     *_apis_from_paths("the health and metrics views fail", "django.utils.log.log_response"),
     *_apis_from_paths(
         "ctx.chunks() fails for querysets", "django.db.models:QuerySet._iterable_class"

@@ -27,6 +27,7 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.base.pages import ListOnlyAdmin, SinglePageListAdmin
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
+from backwave_django.admin.base.visibility import can_view_all_errors
 from backwave_django.admin.display import cells
 from backwave_django.admin.job_types import PAUSE_ACTION, RESUME_ACTION
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
@@ -128,9 +129,8 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         all_failures = monitor.read_failure_groups(now=clock)
         rows = sorted(all_failures, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.read_trial_requeues(rows)
-        messages = (
-            monitor.read_failure_messages(rows) if rows and can_view_sensitive_data(request) else {}
-        )
+        sees_texts = can_view_all_errors([self.admin_site], request)
+        messages = monitor.read_failure_messages(rows) if rows and sees_texts else {}
         samples = monitor.read_failure_samples(messages)
         paused = monitor.paused_types(clock=clock) if rows else {}
         errors: dict[str, list[FailureListRow]] = {}
@@ -145,7 +145,8 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
             "errors": [_build_error_group(error, list_rows) for error, list_rows in errors.items()],
             "left_out": len(all_failures) - len(rows),
             "sees_jobs": has_perm(request, "view_job"),
-            "sees_texts": can_view_sensitive_data(request),
+            "sees_texts": sees_texts,
+            "has_permissions_for_texts": can_view_sensitive_data(request),
         }
 
     def get_target(

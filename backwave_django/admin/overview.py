@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
+from django.contrib.admin.sites import AdminSite, all_sites
 from django.http import HttpRequest
 from django.urls import reverse
 from django.utils.http import urlencode
@@ -16,10 +17,10 @@ from backwave_django import monitor
 from backwave_django.admin.base.pages import quote_key
 from backwave_django.admin.base.permissions import (
     APP_LABEL,
-    can_view_sensitive_data,
     get_visible_dashboard_sections,
     has_perm,
 )
+from backwave_django.admin.base.visibility import can_view_all_errors
 from backwave_django.admin.display import audit, cells, history
 from backwave_django.admin.display.charts import recent_runs_chart
 from backwave_django.conf import get_config
@@ -99,7 +100,7 @@ def dashboard_context(request: HttpRequest) -> dict[str, Any]:
             overview = monitor.read_overview(
                 clock=monitor.database_clock(),
                 span=history.get_requested_span(request, default="1h"),
-                sensitive=can_view_sensitive_data(request),
+                sensitive=can_view_all_errors(_find_admin_sites(request), request),
                 show_job_types=visible_sections["jobs"],
             )
     except StatementTimeout:
@@ -108,6 +109,12 @@ def dashboard_context(request: HttpRequest) -> dict[str, Any]:
         "sees": visible_sections,
         **_DashboardBuilder(request, overview, visible_sections).context(),
     }
+
+
+def _find_admin_sites(request: HttpRequest) -> list[AdminSite]:
+    """Return the admin site of the request, or all sites if the dashboard is on another page."""
+    name = getattr(request, "current_app", None)
+    return [site for site in all_sites if site.name == name] or list(all_sites)
 
 
 def _is_about_failed_jobs(alert: Alert) -> bool:

@@ -11,7 +11,7 @@ from django.http import HttpRequest
 from msgspec import Struct
 
 from backwave_django import monitor
-from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
+from backwave_django.admin.base.permissions import can_view_sensitive_data
 from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
 from backwave_django.core.lifecycle.progress import JobReport
@@ -79,13 +79,12 @@ def _build_rows(
 ) -> Iterator[WorkflowJobRow]:
     jobs = [member.job for member in members]
     waits = monitor.read_wait_labels(jobs, clock=clock)
-    sees_messages = can_view_sensitive_data(request)
-    sees_arguments = sees_messages and has_perm(request, "view_job")
+    sees_data = can_view_sensitive_data(request)
     visible = filter_visible_jobs(site, request, jobs)
-    errors = read_last_errors(visible, messages=sees_messages)
+    errors = read_last_errors(visible, messages=sees_data)
     ids = [job.pk for job in visible]
-    previews = read_payload_and_error_previews(ids) if sees_arguments else {}
-    progress = _read_progress(visible, with_messages=sees_messages)
+    previews = read_payload_and_error_previews(ids) if sees_data else {}
+    progress = _read_progress(visible, with_messages=sees_data)
     for member in members:
         job = member.job
         payload, _message = previews.get(job.pk, (None, None))

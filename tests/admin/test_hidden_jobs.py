@@ -93,3 +93,26 @@ def test_page_of_a_workflow_asks_no_job_admin_for_a_user_who_may_not_view_jobs(
     workflow = run(backwave.parallel(*calls()).enqueue)
     page = page_of(login_with("view_workflow"), "backwave_workflow", workflow.id)
     assert "tests.hidden.pay" in page
+
+
+@pytest.mark.parametrize("address", ["/admin/backwave/", "/admin/backwave/failuregroup/"])
+def test_pages_about_all_jobs_quote_no_error_if_any_job_may_be_hidden(
+    admin_client, monkeypatch, address
+):
+    run(pay.options(queue="payroll").s("Hidden Hanna").enqueue)
+    page = admin_client.get(address).text
+    assert "tests.hidden.pay" in page
+    assert "Hanna" not in page
+    assert "Your account lacks" not in page
+    monkeypatch.undo()
+    assert "no account for Hidden Hanna" in admin_client.get(address).text
+
+
+def test_user_who_may_not_view_jobs_sees_none_of_their_errors(login_with):
+    workflow = run(backwave.parallel(*calls()).enqueue)
+    client = login_with("view_workflow", "view_failuregroup", "view_job_sensitive")
+    pages = [page_of(client, "backwave_workflow", workflow.id)]
+    pages += [client.get(f"/admin/backwave/{path}").text for path in ("", "failuregroup/")]
+    for page in pages:
+        assert "tests.hidden.pay" in page
+        assert "no account" not in page

@@ -37,7 +37,7 @@ def test_page_shows_running_pumps_first_with_their_health(login_with):
     live = PumpFactory.create(hostname="live-1", seen_at=now, succeeded=12345)
     for pump, count in ((late, 3), (live, 2)):
         LeaseFactory.create_batch(count, pump_id=pump.pk)
-    text = checked_html(login_with("view_pump", "view_job_sensitive").get(PUMPS))
+    text = checked_html(login_with("view_pump", "view_job", "view_job_sensitive").get(PUMPS))
     assert "2 pumps running" in text
     assert "5 of 40 slots in use" in text
     for words in ("no such column", "leases expire", "12,345", "halted", "gone", "late"):

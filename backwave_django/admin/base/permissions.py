@@ -43,4 +43,9 @@ def get_visible_dashboard_sections(request: HttpRequest) -> dict[str, bool]:
 
 def can_view_sensitive_data(request: HttpRequest) -> bool:
     """Return whether the user may see payloads, outputs, messages and tracebacks."""
-    return get_config().expose_sensitive and has_perm(request, "view_job_sensitive")
+    return (
+        get_config().expose_sensitive
+        and has_perm(request, "view_job_sensitive")
+        # A project's ``JobAdmin`` hides jobs only from the users who may view jobs at all.
+        and has_perm(request, "view_job")
+    )
