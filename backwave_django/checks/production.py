@@ -170,7 +170,7 @@ def _find_open_points(config: conf.Config) -> CheckMessages:
         yield checks.Info(
             "SECRET_KEYS is not set, so queued email is stored as plain text, including password "
             "reset links.",
-            hint='Set BACKWAVE["SECRET_KEYS"] to encrypt it. Otherwise, anyone with the '
-            "view_job_sensitive permission or a copy of the database can read it.",
+            hint='Set BACKWAVE["SECRET_KEYS"] to encrypt it. Otherwise, anyone with a copy of '
+            "the database can read it.",
             id="backwave.I100",
         )

@@ -184,7 +184,7 @@ class JobSecrets:
 
     @cached_property
     def _declared_forms(self) -> list[str]:
-        """The forms of the declared secrets, and of the body of a mail."""
+        """The forms of the declared secrets, and of the bodies of a mail."""
         if not self.hides_variables:
             return []
         arguments = self._arguments
@@ -199,6 +199,8 @@ class JobSecrets:
         whole = {str(value) for value in values if type(value) in {str, int}}
         if self._wire_name == MAIL_TYPE and isinstance(mail := arguments.get("message"), dict):
             values.append(mail.get("body"))
+            with suppress(TypeError, ValueError, KeyError):  # A payload may have been edited.
+                values += [content for content, *_type in mail["alternatives"]]
         return [*list_forms(_iter_strings(values)), *filter(str.strip, whole)]
 
     @cached_property

@@ -7,7 +7,7 @@ from datetime import datetime, time
 from itertools import filterfalse, starmap
 from typing import Any, Final
 
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.masking.names import (
     build_secret_stem_regex,
     is_secret,
@@ -21,6 +21,8 @@ _TEXT_TYPES: Final = (str, bytes)
 _SEQUENCE_TYPES: Final = (list, tuple)
 #: What the first item of a pair must look like to count as a name, such as that of an HTTP header.
 _PAIR_NAME_PATTERN: Final = re.compile(r":?[\w.\[\]-]{1,100}")
+#: The extra attributes of a mail that only label it. Any other may hold its text or its links.
+_MAIL_LABELS: Final = frozenset({"metadata", "tags", "template_id"})
 
 
 def mask_secrets(value: object, mask_string: Callable[[str], str] = mask_text) -> Any:
@@ -68,17 +70,42 @@ def mask_call(
     """Return the arguments of a job with their secrets masked.
 
     A positional argument is masked by the name of its parameter. A declared secret is masked even
-    if it is not encrypted, because the job was enqueued before it was declared.
+    if it is not encrypted, because the job was enqueued before it was declared. So are the
+    contents of a mail.
     """
     declared = get_declared_secret_names(wire_name)
 
     def mask(name: str, value: object) -> object:
+        if wire_name == MAIL_TYPE and isinstance(value, dict):
+            value = _mask_mail_contents(value)
         return MASK if name in declared or is_secret(name, value) else mask_nested(value)
 
     return (
         [mask(name, value) for name, value in name_positional_arguments(wire_name, args).items()],
         {name: mask(name, value) for name, value in kwargs.items()},
     )
+
+
+def _mask_mail_contents(mail: dict[str, object]) -> dict[str, object]:
+    """Return the fields of a mail without its bodies and attachments, as they may reset a password.
+
+    Unlike other secrets, these still reach the SQL of a search, whose time may so depend on them.
+    Otherwise each search would have to read every mail.
+    """
+
+    def mask(name: str, value: object) -> object:
+        match name, value:
+            case "body", _:
+                return MASK
+            case "alternatives" | "attachments", list(parts):
+                # Each part has its content first, and then its file name or type.
+                return [[MASK, *part[1:]] if isinstance(part, list) else MASK for part in parts]
+            case "more", dict(extra):
+                return {key: item if key in _MAIL_LABELS else MASK for key, item in extra.items()}
+            case _:
+                return value
+
+    return {name: mask(name, value) for name, value in mail.items()}
 
 
 def get_declared_secret_names(wire_name: str) -> Sequence[str]:
