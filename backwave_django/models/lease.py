@@ -36,7 +36,7 @@ class Lease(PartiallyIndexedModel):
     active_at = models.DateTimeField(null=True)
     #: For a suspect, a value of ``TrialStage``.
     trial = models.CharField(max_length=16, null=True)  # noqa: DJ001
-    #: The timeout of an exclusive job whose function is still running, as JSON.
+    #: The timeout of a job whose function is still running, as JSON.
     pending_timeout = models.TextField(null=True)  # noqa: DJ001 - NULL is "has not timed out"
     #: The frames of the attempt's last stack sample, and when that was taken.
     stack = models.TextField(null=True)  # noqa: DJ001 - NULL is "not sampled"

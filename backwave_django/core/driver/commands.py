@@ -200,7 +200,7 @@ class ReplaceSlot(Struct, frozen=True, kw_only=True):
 
 
 class WarnOfOverlap(Struct, frozen=True, kw_only=True):
-    """Log that an exclusive job's lease ends, although its function is still running."""
+    """Log that a timed-out job's lease ends, although its function is still running."""
 
     lease_id: UUID
 

@@ -50,12 +50,27 @@ class Driver:
     Between steps, all of this is true:
 
     - Running and waiting jobs, plus those that an unanswered claim may bring, fit into the pool.
+      The exception is a claim while callbacks hold every slot, whose jobs never start.
     - Heartbeats renew the lease of each job in a slot, and of each unreported outcome.
     - The driver keeps an outcome until the store returns ``applied`` or ``stale``, or a heartbeat
       finds its lease lost.
     - The driver issues no store command while another is unanswered.
     - However slow the store is, the pump gets to read its inbox; see ``rounds``.
     - ``wake_at`` is at or before every deadline.
+
+    A pump stops in one of these ways:
+
+    ============  ==============================  ==============================================
+    State         Begins with                     Ends with
+    ============  ==============================  ==============================================
+    finishing     a stop condition, such as       ``Exit``, once its jobs have ended, however
+                  idleness (``_on_claimed``)      long they take (``_is_finished``)
+    draining      a request to shut down          ``Exit``, once its jobs have ended, or after
+                                                  it has released them (``_advance_drain``)
+    awaiting      nothing else left to do; see    ``Exit``, once they have ended, or after the
+    callbacks     ``callbacks``                   shutdown timeout (``_is_finished``)
+    halted        an error                        ``Halt``, at once
+    ============  ==============================  ==============================================
     """
 
     def __init__(self, config: DriverConfig, *, now: datetime) -> None:
@@ -523,6 +538,7 @@ class Driver:
             self._permits.refund(self._held.never_started.pop(), now=self._now)
         if self._permits:
             commands += self._permits.refuse_hopeless(self._must_stop_waiting, now=self._now)
+        self._give_up_on_timed_out_functions()
         self._update_wait_for_callbacks()
         if self._drain_ends_at is not None:
             commands += self._cut_drain_short_if_asked(self._drain_ends_at)
@@ -533,12 +549,19 @@ class Driver:
         commands = self._slots.enforce_timeouts(now=self._now)
         if commands:
             self._pacing.request_poll(now=self._now)  # a replaced slot is a free slot
-            # A report would end the lease, which an exclusive job keeps while its function runs. So
-            # a heartbeat writes its timeout into the lease, in case this pump ends first.
+            # A report would end the lease, which a job keeps while its function runs. So a
+            # heartbeat writes its timeout into the lease, in case this pump ends first.
             # A timeout that has finished exactly now is one that this step has caused.
             if any(each.finished_at == self._now for each in self._held.pending_timeouts()):
                 self._contact.record_hint(now=self._now)
         return commands
+
+    def _give_up_on_timed_out_functions(self) -> None:
+        """Report the timeouts that are still withheld when nothing else delays the pump's exit."""
+        held = self._held
+        if held.withheld and (self.draining or self._expects_no_jobs()) and held.is_empty():
+            for lease_id in tuple(held.withheld):
+                held.buffer_withheld(lease_id)
 
     def _update_wait_for_callbacks(self) -> None:
         """Count down the shutdown timeout while only callbacks keep the pump from stopping."""
@@ -620,6 +643,7 @@ class Driver:
         commands = self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))
         if left := tuple(self._held.left_to_expire):
             # Unless a heartbeat has recorded the shutdown, these jobs would count as lost.
+            timeouts = tuple(each for each in timeouts if each.lease_id in left)
             heartbeat = c.Heartbeat(leases=left, timeouts=timeouts, renews=False, is_stopping=True)
             commands += self._in_flight.issue((heartbeat,))
         return commands

@@ -60,11 +60,15 @@ class WaitingSuspect(Struct):
 
 
 class WithheldOutcome(Struct):
-    """The timeout of a function that is still running. It is reported at ``until`` regardless."""
+    """The timeout of a function that is still running. It is reported at ``until`` regardless.
+
+    Unless it ``is_awaited``, a pump that has nothing else to do reports it and exits.
+    """
 
     outcome: Outcome
     until: datetime
     is_exclusive: bool
+    is_awaited: bool
 
 
 class HeldLeases:
@@ -75,9 +79,8 @@ class HeldLeases:
     Only then does a lease stay in ``running`` while its outcome waits to be recorded. The lease of
     a suspect begins in ``waiting``.
 
-    If a job is exclusive or has its own process, its timeout is ``withheld`` until its function has
-    ended. The job keeps its lease meanwhile, even after it has lost its slot, so neither its retry
-    nor the next job under its limit can start.
+    A timeout is ``withheld`` until its function has ended. The job keeps its lease meanwhile, even
+    after it has lost its slot, so neither its retry nor the next job under its limit can start.
     """
 
     def __init__(self, *, pool_size: int) -> None:
@@ -119,8 +122,8 @@ class HeldLeases:
             self.buffered[lease_id] = withheld.outcome
 
     def pending_timeouts(self) -> tuple[Outcome, ...]:
-        """Return the withheld timeouts that must outlive this pump, and so go into the leases."""
-        return tuple(each.outcome for each in self.withheld.values() if each.is_exclusive)
+        """Return the withheld timeouts, which go into the leases in case this pump ends first."""
+        return tuple(each.outcome for each in self.withheld.values())
 
     def release_waiting(
         self, lease_ids: Iterable[UUID], *, due_at: datetime | None = None, now: datetime
@@ -172,8 +175,9 @@ class HeldLeases:
         return (*self.buffered.values(), *self.busy.values(), *withheld)
 
     def is_empty(self) -> bool:
-        """Return whether the pump has no outcome to report, now or from a running attempt."""
-        has_outcomes = self.buffered or self.busy or self.withheld
+        """Return whether the pump has no outcome to wait for, now or from a running attempt."""
+        awaited = self.withheld and any(each.is_awaited for each in self.withheld.values())
+        has_outcomes = self.buffered or self.busy or awaited
         return not (has_outcomes or self.waiting or any(self.iter_active_attempts()))
 
 
@@ -415,8 +419,7 @@ class Slots:
                 self._schedule_timeout_check(withheld.until)
                 continue
             self._held.buffer_withheld(lease_id)
-            if withheld.is_exclusive:
-                yield c.WarnOfOverlap(lease_id=lease_id)
+            yield c.WarnOfOverlap(lease_id=lease_id)
 
     def request_progress_heartbeat(self, *, now: datetime) -> None:
         """Bring the next progress heartbeat forward, if one is planned."""
@@ -484,19 +487,33 @@ class Slots:
             started_at=attempt.started_at,
             now=now,
         )
-        if job.is_exclusive or attempt.has_own_process:
-            # Reporting the timeout ends the lease, and lets the next job start beside this one. But
-            # a function that never returns must not block the others for ever. They wait for one
-            # lease duration, as they would for a pump that had frozen.
-            wait = self._config.lease_duration if job.is_exclusive else timedelta(0)
-            if attempt.has_own_process:  # It is killed within the grace period.
-                wait = max(wait, TIMEOUT_GRACE_PERIOD)
-            self._held.withheld[job.lease_id] = WithheldOutcome(
-                outcome, now + wait, job.is_exclusive
-            )
-        else:
-            self._held.buffered[job.lease_id] = outcome
+        self._withhold(outcome, attempt, now=now)
         return commands
+
+    def _withhold(self, timeout: Outcome, attempt: RunningAttempt, *, now: datetime) -> None:
+        """Keep the lease, because reporting would let the retry start beside the function.
+
+        A function that never returns must not block the retry and other jobs for ever. They wait
+        for one lease duration, as they would for a pump that had frozen.
+        """
+        wait = self._config.lease_duration
+        if attempt.has_own_process:  # It is killed within the grace period.
+            wait = max(wait, TIMEOUT_GRACE_PERIOD)
+        is_exclusive = attempt.job.is_exclusive
+        # A pump that stops when idle waits only if it could then run the retry or the next job.
+        # Otherwise its exit ends the function. The other pumps of its process may delay that exit.
+        next_poll_at = now + self._config.poll_interval
+        has_prompt_retry = timeout.due_at is not None and timeout.due_at <= next_poll_at
+        stop = self._config.stop
+        is_awaited = (
+            not (stop.when_idle or stop.once)
+            or has_prompt_retry
+            or is_exclusive
+            or attempt.has_own_process
+        )
+        self._held.withheld[timeout.lease_id] = WithheldOutcome(
+            timeout, now + wait, is_exclusive, is_awaited
+        )
 
     def _schedule_timeout_check(self, deadline: datetime | None) -> None:
         if deadline is not None and (self.next_check_at is None or deadline < self.next_check_at):

@@ -4,7 +4,6 @@ A job is exclusive if it has a concurrency limit, a unique key, or a schedule wi
 Its lease is then also a lock that keeps other jobs from starting. So while its function may still
 be running, the lease does not end early:
 
-- After a timeout, the pump keeps the lease until the function ends, for up to ``LEASE_DURATION``.
 - At the end of a shutdown, the pump does not release the lease. It expires after the exit.
 - No other pump takes the job over from a stopping pump that only seems to have been killed.
 """

@@ -140,7 +140,7 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
     logs: tuple[tuple[UUID, str], ...] = ()
     #: New stack samples, each with the leases of the attempts that were found there.
     stacks: tuple[tuple[StackSample, tuple[UUID, ...]], ...] = ()
-    #: The timeouts of exclusive jobs whose functions are still running.
+    #: The timeouts of the jobs whose functions are still running.
     timeouts: tuple[Outcome, ...] = ()
     #: The leases of those among them whose own code has a transaction open.
     in_transaction: frozenset[UUID] = frozenset()

@@ -631,7 +631,7 @@ def _describe_live_lease(lease: Lease, pump: Pump, clock: datetime) -> str:
     if lease.pending_timeout:
         return _(
             "The job has timed out, but its function is still running in pump %(pump)s. It keeps "
-            "its lock until the function ends, for up to LEASE_DURATION."
+            "its lease until the function ends, for up to LEASE_DURATION."
         )
     if lease.trial == TrialStage.WAITING:
         return _(

@@ -236,9 +236,11 @@ class AttemptRunner:
 
     async def _arun_and_notify(self, assignment: Assignment) -> e.AttemptEnded:
         event = await self._arun_on_event_loop(assignment)
-        # Cancelling a job does not stop the threads that it was awaiting. An exclusive job must
-        # keep its lease until they end, or its next run would overlap them. A success has none.
-        if assignment.signals.cancel_reason and not isinstance(event, e.AttemptSucceeded):
+        # Cancelling a job does not stop the threads that it was awaiting. A job that has timed out
+        # or is exclusive must keep its lease until they end, or its next run would overlap them.
+        signals = assignment.signals
+        keeps_lease = signals.cancel_reason and (signals.timed_out or assignment.job.is_exclusive)
+        if keeps_lease and not isinstance(event, e.AttemptSucceeded):
             await wait_for_thread_calls()
         # Observers are notified of the end outside the attempt's context.
         Context().run(self._notify_ended_or_discarded, self._observers, assignment, event)

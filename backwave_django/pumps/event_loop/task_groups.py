@@ -48,7 +48,7 @@ class AttemptTasks:
         self._pump = pump
         # The event loop itself refers to tasks only weakly.
         self._tasks: set[asyncio.Task[Any]] = set()
-        #: The unfinished calls of an exclusive job in the loop's default executor.
+        #: The job's unfinished calls in the loop's default executor.
         self.thread_calls: set[Future[Any]] = set()
 
     def context(self) -> Context:
@@ -113,7 +113,7 @@ def get_thread_call_block() -> AbstractContextManager[None]:
 def track_thread_call(call: Future[Any]) -> None:
     """Track a call such as ``asyncio.to_thread``, which runs on if its task is cancelled."""
     attempt = _attempt_tasks.get()
-    if attempt is not None and attempt.job.is_exclusive:
+    if attempt is not None:
         attempt.thread_calls.add(call)
         call.add_done_callback(attempt.thread_calls.discard)
 

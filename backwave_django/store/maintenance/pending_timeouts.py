@@ -1,4 +1,4 @@
-"""The timeout of an exclusive job, as its lease stores it while the function is still running.
+"""The timeout of a job, as its lease stores it while the function is still running.
 
 If the pump ends first, whoever ends the lease records that timeout. Otherwise a deploy would give
 another run to a job that has no attempts left.

@@ -59,7 +59,7 @@ class DriverModel:
     replaced: set[UUID] = field(default_factory=set)
     unreported: dict[UUID, OutcomeKind] = field(default_factory=dict)
     busy: set[UUID] = field(default_factory=set)
-    own_process: set[UUID] = field(default_factory=set)
+    let_go: set[UUID] = field(default_factory=set)
     lost: set[UUID] = field(default_factory=set)
     to_execute: tuple[LeasedJob, ...] = ()
     #: The commands that must come first after a fault: a heartbeat, then the release of leases.
@@ -194,12 +194,11 @@ class DriverModel:
                     "not in order after a fault"
                 )
 
-    def _apply_command(self, command: c.Command) -> None:
+    def _apply_command(self, command: c.Command) -> None:  # noqa: C901, PLR0912 - one dispatch
         match command:
             case c.Execute(jobs=jobs, own_process=own_process_leases):
                 assert jobs == self.to_execute
                 self.to_execute = ()
-                self.own_process |= own_process_leases
                 for job in jobs:
                     began = None if job.lease_id in own_process_leases else self.elapsed
                     self.attempts[job.lease_id] = ModelAttempt(job, began)
@@ -211,6 +210,8 @@ class DriverModel:
             case c.ReplaceSlot(lease_id=lease_id):
                 del self.attempts[lease_id]
                 self.replaced.add(lease_id)
+            case c.WarnOfOverlap(lease_id=lease_id):
+                self.let_go.add(lease_id)
             case c.Exit() | c.Halt():
                 self._check_exit_or_halt(command)
             case c.SignalStopping():
@@ -239,7 +240,7 @@ class DriverModel:
                 )
             case c.Release(outcomes=outcomes):
                 self.has_sent_release = True
-                self.own_process.clear()
+                self.let_go.update(self.unreported)
                 for attempt in self.attempts.values():
                     if not attempt.discarded:
                         attempt.discarded = True
@@ -261,8 +262,9 @@ class DriverModel:
         self.in_flight.append(command)
 
     def _withheld(self) -> set[UUID]:
-        """Return the leases whose outcomes must wait, because their processes still run."""
-        return self.own_process & self.attempts.keys()
+        """Return the leases whose outcomes must wait, because their functions still run."""
+        timed_out = {lease for lease, kind in self.unreported.items() if kind == "timed_out"}
+        return (timed_out & {*self.attempts, *self.replaced}) - self.let_go
 
     def _check_leases(self, command: c.Heartbeat | c.ReleaseUnknownLeases) -> None:
         """Check a command's leases. Those of discarded attempts are held, but not renewed."""

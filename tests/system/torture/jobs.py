@@ -149,7 +149,7 @@ def _run_behaviour(act: str, seconds: float, ctx: backwave.JobContext) -> Any:
     run = ctx.lease_token
     journal = Journal.current()
     details = {"job": ctx.job_id, "run": run, "queue": ctx.queue, "act": act}
-    journal.write("body.started", **details)
+    journal.write("body.started", source=backwave.__file__, **details)
     ctx.add_tags(**{f"r{run}": "1"})
     if act == "refuse":
         return threading.Lock()

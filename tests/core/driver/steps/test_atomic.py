@@ -18,13 +18,11 @@ from tests.support.core.drivers import (
     busy_claim,
     cancel,
     claim,
-    claimed,
     heartbeat_returned,
     job,
     jobs,
     lease,
     report,
-    report_applied,
     report_busy,
     started_driver,
 )
@@ -45,7 +43,8 @@ def test_nothing_is_reported_of_a_committed_job_function():
 def timed_out_driver(**settings: Any) -> Driver:
     """One body has just been timed out, and its outcome waits."""
     driver = started_driver(job(1), timeouts=HURRY, **settings)
-    assert driver.step(TICK, now=at(3)) == (cancel(1, c.CancelReason.TIMEOUT),)
+    assert driver.step(TICK, now=at(3))[0] == cancel(1, c.CancelReason.TIMEOUT)
+    driver.step(heartbeat_returned(), now=at(3))
     return driver
 
 
@@ -56,20 +55,19 @@ def test_outcome_that_was_decided_meanwhile_is_dropped():
 
 def test_busy_outcome_of_a_committed_job_function_is_not_offered_again():
     driver = timed_out_driver(pool_size=1)
-    (asked,) = driver.step(IDLE, now=at(3))
-    assert asked == c.Report(outcomes=(timed_out(1, now=at(3)),))
-    driver.step(report_busy(1), now=at(3))
-    driver.step(attempt_committed(1), now=at(3))
-    driver.step(claimed(), now=at(3))
-    advance_with_idle_store(driver, 3, 4)
-    asked_later = driver.step(TICK, now=at(4))
+    advance_with_idle_store(driver, 8, 62.9)
+    asked = driver.step(TICK, now=at(63))
+    assert c.Report(outcomes=(timed_out(1, now=at(3)),)) in asked
+    driver.step(report_busy(1), now=at(63))
+    driver.step(attempt_committed(1), now=at(63))
+    answer_with_empty_results(driver, asked[2:], now=at(63))
+    advance_with_idle_store(driver, 63, 64)
+    asked_later = driver.step(TICK, now=at(64))
     assert not any(isinstance(one, c.Report) for one in asked_later)
 
 
 def test_committed_job_function_whose_slot_was_replaced_is_forgotten():
     driver = timed_out_driver(pool_size=1)
-    driver.step(IDLE, now=at(3))
-    driver.step(report_applied(1), now=at(3))
     done = driver.step(TICK, now=at(8))
     assert c.ReplaceSlot(lease_id=lease(1)) in done
     driver.step(attempt_committed(1), now=at(8))

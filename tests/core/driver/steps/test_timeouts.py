@@ -1,4 +1,5 @@
 from datetime import datetime, timedelta
+from itertools import product
 from typing import Any
 
 import pytest
@@ -6,6 +7,7 @@ import pytest
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
@@ -32,7 +34,6 @@ from tests.support.core.drivers import (
     new_driver,
     release_unknown_leases,
     report,
-    report_applied,
     reported_outcome,
     started_driver,
 )
@@ -168,8 +169,8 @@ def test_the_groups_timeout_is_for_the_job_types_without_one():
 def test_a_timeout_of_the_job_goes_before_that_of_its_type(timeouts):
     driver = started_driver(job(1, own_timeout_seconds=1.5), pool_size=1, timeouts=timeouts)
     assert driver.wake_at == at(1.5)
-    driver.step(TICK, now=at(1.5))
-    outcome = reported_outcome(driver.step(e.InboxEmpty(), now=at(1.5)))
+    advance_with_idle_store(driver, 1.5)
+    outcome = reported_outcome(driver.step(attempt_cancelled(1), now=at(2)))
     assert (outcome.kind, outcome.failure) == (
         OutcomeKind.TIMED_OUT,
         Failure("backwave_django.JobTimedOut", "exceeded its timeout of 1.5 s"),
@@ -179,47 +180,56 @@ def test_a_timeout_of_the_job_goes_before_that_of_its_type(timeouts):
 def test_a_timeout_is_final_where_the_job_type_says_so():
     final = frozenset({"shop.pack"})
     driver = started_driver(job(1), pool_size=1, timeouts=HURRY, no_retry_on_timeout=final)
-    driver.step(TICK, now=at(3))
-    outcome = reported_outcome(driver.step(e.InboxEmpty(), now=at(3)))
+    advance_with_idle_store(driver, 3)
+    outcome = reported_outcome(driver.step(attempt_cancelled(1), now=at(3)))
     assert (outcome.state, outcome.cause) == (JobState.DEAD_LETTERED, Cause.TIMED_OUT)
 
 
-def test_a_timeout_signals_the_job_function_and_buffers_the_failure():
+def test_a_timeout_signals_the_job_function_and_goes_into_its_lease():
     driver = started_driver(job(1), pool_size=1, timeouts=HURRY)
-    assert driver.step(TICK, now=at(3)) == (cancel(1, c.CancelReason.TIMEOUT),)
-    assert driver.step(e.InboxEmpty(), now=at(3)) == (
-        c.Report(outcomes=(timed_out(1, now=at(3)),)),
+    assert driver.step(TICK, now=at(3)) == (
+        cancel(1, c.CancelReason.TIMEOUT),
+        heartbeat(1, timeouts=(timed_out(1, now=at(3)),)),
     )
+    driver.step(heartbeat_returned(), now=at(3))
+    assert driver.step(e.InboxEmpty(), now=at(3)) == ()
+
+
+@pytest.mark.parametrize(
+    ("retry", "is_exclusive", "waits"),
+    [
+        (Retry(max_attempts=1), False, False),
+        (Retry(initial=600), False, False),
+        (Retry(initial=0), False, True),
+        (Retry(max_attempts=1), True, True),
+    ],
+)
+def test_idle_pump_waits_for_a_timed_out_function_only_if_a_job_could_follow(
+    retry, is_exclusive, waits
+):
+    hung = job(1, retry=retry.encode(), is_exclusive=is_exclusive)
+    driver = started_driver(hung, timeouts=HURRY, stop=PumpStopConditions(when_idle=True))
+    for second, event in product((3, 4, 5, 6), (TICK, e.InboxEmpty())):
+        if not driver.has_stopped:
+            answer_with_empty_results(driver, driver.step(event, now=at(second)), now=at(second))
+    assert (driver.has_stopped, len(driver.unrecorded_job_ids)) == (not waits, waits)
 
 
 def test_a_timeout_of_the_last_attempt_is_terminal():
     once = Retry(max_attempts=1).encode()
     driver = started_driver(job(1, retry=once), pool_size=1, timeouts=HURRY)
-    driver.step(TICK, now=at(3))
-    assert driver.step(e.InboxEmpty(), now=at(3)) == (
-        c.Report(outcomes=(timed_out(1, now=at(3), last=True),)),
-    )
+    advance_with_idle_store(driver, 3)
+    commands = driver.step(attempt_cancelled(1), now=at(3))
+    assert reported_outcome(commands) == timed_out(1, now=at(3), last=True)
 
 
 def test_cancelled_after_a_timeout_stays_the_failure():
     driver = started_driver(job(1), pool_size=1, timeouts=HURRY)
-    driver.step(TICK, now=at(3))
+    advance_with_idle_store(driver, 3)
     assert driver.step(attempt_cancelled(1), now=at(3.5)) == (
         c.Report(outcomes=(timed_out(1, now=at(3)),)),
         claim(1),
     )
-
-
-def test_the_lease_of_a_timed_out_job_function_is_renewed_until_its_failure_is_applied():
-    driver = started_driver(job(1), pool_size=1, timeouts=HURRY)
-    driver.step(TICK, now=at(3))
-    assert driver.step(e.CancelHinted(), now=at(3)) == (
-        c.Report(outcomes=(timed_out(1, now=at(3)),)),
-        heartbeat(1),
-    )
-    driver.step(report_applied(1), now=at(3))
-    driver.step(heartbeat_returned(lost=(1,)), now=at(3))
-    assert driver.step(e.CancelHinted(), now=at(4)) == (heartbeat(),)
 
 
 def test_a_slot_is_replaced_five_seconds_after_the_signal():
@@ -229,18 +239,19 @@ def test_a_slot_is_replaced_five_seconds_after_the_signal():
     assert driver.step(TICK, now=at(8)) == (c.ReplaceSlot(lease_id=lease(1)), claim(1))
 
 
-def test_the_late_end_of_a_replaced_job_function_counts_for_nothing():
+def test_the_late_end_of_a_replaced_job_function_only_lets_its_timeout_be_reported():
     driver = started_driver(job(1), pool_size=1, timeouts=HURRY)
     advance_with_idle_store(driver, 3, 8)
-    assert driver.step(attempt_succeeded(1), now=at(8.5)) == ()
+    commands = driver.step(attempt_succeeded(1), now=at(8.5))
+    assert reported_outcome(commands) == timed_out(1, now=at(3))
 
 
 def test_a_lost_lease_of_a_timed_out_job_function_drops_the_failure():
     driver = started_driver(job(1), pool_size=1, timeouts=HURRY)
     driver.step(e.CancelHinted(), now=at(2.5))
     driver.step(TICK, now=at(3))
-    assert driver.step(heartbeat_returned(lost=(1,)), now=at(3)) == ()
-    assert driver.step(e.InboxEmpty(), now=at(3)) == ()
+    assert driver.step(heartbeat_returned(lost=(1,)), now=at(3)) == (heartbeat(),)
+    assert driver.unrecorded_job_ids == ()
 
 
 def test_an_abandoned_job_function_that_times_out_is_replaced():
@@ -254,7 +265,7 @@ def test_an_abandoned_job_function_that_times_out_is_replaced():
 def test_an_operators_signal_is_followed_by_the_time_outs():
     driver = started_driver(job(1), pool_size=1, timeouts=HURRY)
     beat(driver, now=at(0.5), cancelled=(1,))
-    assert driver.step(TICK, now=at(3)) == (cancel(1, c.CancelReason.TIMEOUT),)
+    assert driver.step(TICK, now=at(3))[0] == cancel(1, c.CancelReason.TIMEOUT)
 
 
 def test_more_runaway_job_functions_than_slots_halt_the_pump():
@@ -349,7 +360,9 @@ def driver_with_timed_out_process(**options: Any) -> Driver:
         job(1), pool_size=1, own_process=frozenset({name}), timeouts=timeouts, **options
     )
     driver.step(e.AttemptBegan(lease_id=lease(1)), now=T0)
-    assert driver.step(e.InboxEmpty(), now=at(1)) == (cancel(1, c.CancelReason.TIMEOUT),)
+    commands = driver.step(e.InboxEmpty(), now=at(1))
+    assert commands[0] == cancel(1, c.CancelReason.TIMEOUT)
+    answer_with_empty_results(driver, commands, now=at(1))
     return driver
 
 
@@ -359,14 +372,16 @@ def recorded_kinds(commands: tuple[c.Command, ...]) -> list[OutcomeKind]:
 
 
 def test_a_timed_out_process_keeps_its_lease():
-    assert driver_with_timed_out_process().step(e.CancelHinted(), now=at(2)) == (heartbeat(1),)
+    (command,) = driver_with_timed_out_process().step(e.CancelHinted(), now=at(2))
+    assert command.leases == (lease(1),)
 
 
 @pytest.mark.parametrize(
     ("event", "seconds"), [(attempt_succeeded(1), 2), (attempt_cancelled(1), 4.5), (TICK, 6)]
 )
-def test_the_timeout_is_reported_when_the_process_ends_or_loses_its_slot(event, seconds):
-    commands = driver_with_timed_out_process().step(event, now=at(seconds))
+def test_the_timeout_is_reported_when_the_process_ends_or_is_overdue(event, seconds):
+    driver = driver_with_timed_out_process(lease_duration=timedelta(seconds=3))
+    commands = driver.step(event, now=at(seconds))
     assert recorded_kinds(commands) == [OutcomeKind.TIMED_OUT]
 
 

@@ -130,10 +130,10 @@ DRIVER = (
         "",
     ),
     Mutation(
-        "the timeout of an exclusive job is reported while its function runs",
+        "a timeout is reported while its function runs",
         "driver.slots:Slots._time_out_attempt",
-        "job.is_exclusive or attempt.has_own_process",
-        "attempt.has_own_process",
+        "self._withhold(outcome, attempt, now=now)",
+        "self._held.buffered[job.lease_id] = outcome",
     ),
     Mutation(
         "a drain never runs out of patience",

@@ -42,7 +42,7 @@ class NodeObservations:
     committed: set[UUID] = field(default_factory=set)
     #: For each finished attempt that has not been reported: its end, and the commands since then.
     unreported: dict[UUID, tuple[float, int]] = field(default_factory=dict)
-    #: Leases of exclusive jobs for whose timed-out functions the node has stopped waiting.
+    #: Leases of the jobs for whose timed-out functions the node has stopped waiting.
     let_go: set[UUID] = field(default_factory=set)
     polled_at: float = -1e9
     early_polls: int = 0
@@ -70,7 +70,7 @@ class NodeChecker:
         self._check_reports_are_prompt(node, command)
         match command:
             case c.Report(outcomes=outcomes) | c.Release(outcomes=outcomes):
-                self._check_locks_are_kept(node, outcomes)
+                self._check_leases_are_kept(node, outcomes, is_last=isinstance(command, c.Release))
                 reported_again = [
                     o.job_id.int
                     for o in outcomes
@@ -103,10 +103,11 @@ class NodeChecker:
             is_prompt = count < MAX_COMMANDS_BEFORE_REPORT or self._world.time < ended_at + 1
             self._require("finished-work-reported", is_prompt, f"{node}: after {count} commands")
 
-    def _check_locks_are_kept(self, node: "Node", outcomes: Any) -> None:
+    def _check_leases_are_kept(self, node: "Node", outcomes: Any, *, is_last: bool) -> None:
         for outcome in outcomes:
             execution = node.executions.get(outcome.lease_id)
-            if execution is not None and execution.job.is_exclusive:
+            may_be_retried = outcome.kind == "timed_out" and not is_last
+            if execution is not None and (execution.job.is_exclusive or may_be_retried):
                 was_let_go = outcome.lease_id in node.observations.let_go
                 self._require("lock-outlasts-function", was_let_go, f"job {outcome.job_id.int}")
 

@@ -63,6 +63,11 @@ async def awaits_thread(path):
     await asyncio.to_thread(_run_until, path)
 
 
+@backwave.job("overlaps.free_thread")
+async def free_thread(path):
+    await asyncio.to_thread(_run_until, path)
+
+
 def _insert_slowly(name):
     source = "FROM pg_sleep(300)"
     if connection.vendor == "mysql":

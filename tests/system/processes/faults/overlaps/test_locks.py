@@ -1,4 +1,4 @@
-"""An exclusive job keeps its lease for as long as its function may be running."""
+"""A job that is exclusive, or has timed out, keeps its lease while its function may be running."""
 
 import json
 import signal
@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+import backwave_django as backwave
 from backwave_django.models import Job, Lease, Pump
 from tests.support.web_servers import answers, free_port
 from tests.system.processes.app.jobs import pay
@@ -22,9 +23,8 @@ def test_timed_out_job_holds_its_limit_until_its_function_ends(runner, ledger):
     gate = str(runner.gate)
     first, second = jobs.alone.options(timeout=1).enqueue(gate), jobs.alone.enqueue(gate)
     threaded = jobs.awaits_thread.options(timeout=1).enqueue(gate)
-    other = jobs.free.options(timeout=2).enqueue(gate)
     runner.runpumps()
-    runner.until(lambda: other.refresh().cause == "timed_out")
+    runner.until(lambda: Lease.objects.exclude(pending_timeout=None).count() == 2)
     assert (first.refresh().state, second.refresh().state) == ("leased", "scheduled")
     assert threaded.refresh().state == "leased"
     runner.until(lambda: "has timed out" in first.explain()[0].text)
@@ -33,10 +33,36 @@ def test_timed_out_job_holds_its_limit_until_its_function_ends(runner, ledger):
     assert first.refresh().cause == threaded.wait(60).record.cause == "timed_out"
 
 
+@pytest.mark.not_on_pool("is about a thread that outlives its timeout")
+def test_retry_starts_only_when_the_timed_out_function_has_ended(runner, ledger):
+    retry = backwave.Retry(max_attempts=2, initial=0)
+    handles = [
+        job.options(timeout=1, retry=retry).enqueue(str(runner.gate))
+        for job in (jobs.free, jobs.free_thread)
+    ]
+    runner.runpumps()
+    runner.until(lambda: ledger.of("cancelled"))
+    # By the time that a later job has run, a reported timeout would have led to a retry.
+    jobs.free.options(delay=1).enqueue(__file__).wait(60, raises=True)
+    assert [handle.refresh().record.run for handle in handles] == [1, 1]
+    runner.open_gate()
+    for handle in handles:
+        attempts = handle.wait(60).history().attempts
+        assert [attempt.kind for attempt in attempts] == ["timed_out", "succeeded"]
+
+
+@pytest.mark.not_on_pool("is about a thread that outlives its timeout")
+def test_drain_does_not_wait_for_a_hung_function(runner):
+    handle = jobs.free.options(timeout=0.5).enqueue(str(runner.gate))
+    assert runner.runpumps("--drain", LEASE_DURATION=3600).wait() == 4
+    assert handle.refresh().cause == "timed_out"
+
+
 @pytest.mark.cost("long")
+@pytest.mark.parametrize("job", [jobs.alone, jobs.free], ids=["exclusive", "free"])
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGKILL])
-def test_timeout_counts_even_if_the_worker_ends_before_the_function(runner, ledger, signum):
-    handle = jobs.alone.options(timeout=1).enqueue(str(runner.gate))
+def test_timeout_counts_even_if_the_worker_ends_before_the_function(runner, ledger, signum, job):
+    handle = job.options(timeout=1).enqueue(str(runner.gate))
     worker = runner.runpumps(SHUTDOWN_TIMEOUT=0)
     runner.until(lambda: "did not stop" in worker.log)
     worker.signal(signum)
