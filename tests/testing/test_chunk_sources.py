@@ -70,7 +70,7 @@ HARMLESS = {
 ROWS = [(pk, pk % 5) for pk in range(1, 41)]
 
 
-def resume(before, after, *, done):
+def resume(before, after, *, done, added_key=None):
     """Return how many rows a loop gets from ``after``, or ``None`` if it is refused."""
     _, position = next(iter_chunks_by_offset(before, done, done=0, saved_digest=None))
     digest = decode_checkpoint_value(
@@ -79,7 +79,9 @@ def resume(before, after, *, done):
     try:
         return sum(
             len(rows)
-            for rows, _ in iter_chunks_by_offset(after, 99, done=done, saved_digest=digest)
+            for rows, _ in iter_chunks_by_offset(
+                after, 99, done=done, saved_digest=digest, key=added_key
+            )
         )
     except UsageError:
         return None
@@ -96,8 +98,8 @@ def test_rows_that_have_moved_are_refused_and_others_continue(wrapper, caplog):
 
 
 @pytest.mark.parametrize("reader", [csv.reader, lambda lines: csv.DictReader(lines, ["pk", "n"])])
-@pytest.mark.parametrize("line", [2, 14, 15, 30])
-def test_line_of_a_file_may_be_corrected(reader, line):
+@pytest.mark.parametrize("line", [15, 30])
+def test_unfinished_line_of_a_file_may_be_corrected(reader, line):
     lines = [f"{pk},{n}" for pk, n in ROWS]
     corrected = [*lines[:line], f"{line + 1},corrected", *lines[line + 1 :]]
     assert resume(reader(lines), reader(corrected), done=15) == len(list(reader(lines))) - 15
@@ -110,9 +112,24 @@ def test_rows_that_cannot_be_compared_are_logged_or_refused(caplog):
     assert "these rows cannot be compared" in caplog.text
 
 
-def test_key_of_a_finished_line_may_be_corrected():
-    lines = [f"{pk},{n}" for pk, n in ROWS]
-    assert resume(csv.reader(lines), csv.reader(["corrected,1", *lines[1:]]), done=15) == 25
+def test_codes_do_not_pass_for_the_keys_of_users_who_have_left():
+    codes = ["xq", "ab", "zk", "mm", "c1", "ty", "e9", "lo", "pp", "hu"]
+    before, after = (
+        ((code, pk) for code, pk in zip(codes, users, strict=False)) for users in (TEN, TEN[4:])
+    )
+    assert resume(before, after, done=4) is None
+
+
+@pytest.mark.parametrize("key", ["pk", lambda row: (row["pk"],), lambda row: f"#{row['pk']}"])
+def test_changed_values_are_refused_until_a_key_is_added(key):
+    before, after = ([{"pk": pk, "n": n} for pk in TEN] for n in (0, 1))
+    assert resume(before, after, done=4) is None
+    assert resume(before, after, done=4, added_key=key) == 6
+
+
+def test_added_key_still_refuses_rows_that_have_moved():
+    rows = [{"pk": pk, "n": 0} for pk in TEN]
+    assert resume(rows, rows[4:], done=4, added_key="pk") is None
 
 
 def test_position_of_wide_rows_stays_small():
@@ -121,30 +138,38 @@ def test_position_of_wide_rows_stays_small():
 
 
 SOURCES = [
-    lambda rows: list(rows.values_list("pk", "n")),
-    lambda rows: list(rows.values("pk", "n")),
-    lambda rows: rows.values_list("pk", "n", named=True).iterator(),
-    lambda rows: dict(rows.values_list("pk", "n")).items(),
-    lambda rows: enumerate(rows),  # noqa: PLW0108
+    (lambda rows: list(rows.values_list("pk", "n")), 0),
+    (lambda rows: list(rows.values("pk", "n")), "pk"),
+    (lambda rows: rows.values_list("pk", "n", named=True).iterator(), "pk"),
+    (lambda rows: dict(rows.values_list("pk", "n")).items(), 0),
 ]
 
 
-@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize(("source", "key"), SOURCES)
+@pytest.mark.parametrize("key_from", [1, 2, None], ids=["key", "added key", "no key"])
 @pytest.mark.parametrize("do_rows_leave", [False, True])
-def test_job_that_updates_its_rows_continues_unless_they_leave(harness, source, do_rows_leave):  # noqa: F811
+def test_job_that_updates_its_rows_continues_only_with_a_key_and_the_same_rows(
+    harness,  # noqa: F811
+    source,
+    key,
+    key_from,
+    do_rows_leave,
+):
     def loops(ctx):
         if ctx.lease_token == 2:
             Row.objects.filter(n__lt=4).update(n=F("n") + 100)
         rows = Row.objects.filter(n__lt=100 if do_rows_leave else 200).order_by("pk")
         sources.append(source(rows))
-        return [ctx.chunks(sources[-1], size=4)]
+        has_key = key_from and ctx.lease_token >= key_from
+        return [ctx.chunks(sources[-1], size=4, key=key if has_key else None)]
 
     sources = []
     seen, last = run(harness, loops, stop_after=1)
     if isgenerator(sources[0]):
         sources[0].close()  # Its cursor must not outlive the test's transaction.
         assert next(sources[1], None) is None
-    assert (len(seen), last.kind) == ((4, "failed") if do_rows_leave else (10, "succeeded"))
+    continues = key_from and not do_rows_leave
+    assert (len(seen), last.kind) == ((10, "succeeded") if continues else (4, "failed"))
 
 
 @pytest.mark.parametrize("is_late", [False, True])

@@ -332,9 +332,8 @@ def test_wrong_key_is_refused_before_the_first_chunk(harness, rows, key, words):
     assert words in last.message
 
 
-def test_doubt_about_changed_rows_names_key(harness, caplog):  # noqa: F811 - a fixture
+def test_refusal_of_changed_rows_names_key(harness):  # noqa: F811 - a fixture
     def loops(ctx):
         return [ctx.chunks([{"id": n * n, "done": bool(ctx.position)} for n in TEN], size=4)]
 
-    assert run(harness, loops, stop_after=1)[1].kind == "succeeded"
-    assert "pass key=" in caplog.text
+    assert "pass key=" in run(harness, loops, stop_after=1)[1].message

@@ -6,7 +6,7 @@ of the saved position.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any, Final, TypeAlias
 
@@ -24,7 +24,7 @@ from backwave_django.jobs.runtime.durable.chunk_positions import (
     digest_queryset_filters,
     get_row_identity,
 )
-from backwave_django.jobs.runtime.durable.field_digests import FieldDigests, RowComparison
+from backwave_django.jobs.runtime.durable.field_digests import FieldDigests, count_rows_in_memory
 from backwave_django.jobs.runtime.durable.remaining import RemainingRows, UnpageableRows
 from backwave_django.logs import warn_in_job as warn
 
@@ -76,6 +76,10 @@ def _compute_row_key(row: Any, key: RowKey) -> str:
 
     Raises ``InvalidOption``.
     """
+    return "\0".join(map(get_row_identity, _read_key_parts(row, key)))
+
+
+def _read_key_parts(row: Any, key: RowKey) -> tuple[Any, ...]:
     if callable(key):
         value = key(row)
     else:
@@ -91,7 +95,7 @@ def _compute_row_key(row: Any, key: RowKey) -> str:
     ):
         hint = "must give a string, a number, a date, a UUID or a tuple of these"
         raise InvalidOption("key", key, hint)
-    return "\0".join(map(get_row_identity, parts))
+    return parts
 
 
 def iter_chunks_by_offset(
@@ -109,7 +113,8 @@ def iter_chunks_by_offset(
     compound rows such as tuples are not compared.
     """
     iterator = iter(rows)
-    field_digests = FieldDigests(rows)
+    field_digests = FieldDigests()
+    length = count_rows_in_memory(rows)
     count = digest = 0
     are_rows_scalar = True
 
@@ -123,26 +128,23 @@ def iter_chunks_by_offset(
         )
         field_digests.add(None if are_rows_scalar else row)
 
-    for row in islice(iterator, done):
+    saved = getattr(saved_digest, "note", {})
+    finished = _take_finished_rows(iterator, done)
+    if key is not None and "fields" in saved:
+        # The position was saved without a key, so the digest of the keys cannot match it.
+        finished, saved_digest = _check_added_key(finished, key, saved["fields"]), None
+    for row in finished:
         add_to_digests(row)
-    if count < done:
-        raise UsageError(
-            f"{done:,} rows were processed, but there are only {count:,}: "
-            "chunks() needs the same rows in the same order in each attempt"
-        )
     if saved_digest not in {None, digest}:
         raise UsageError(ROWS_CHANGED_MESSAGE)
-    chunk = list(islice(iterator, size))
     if not are_rows_scalar and is_checked:
-        _verify_compound_rows(field_digests, saved_digest, next_rows=chunk, done=done)
-    while chunk:
+        _verify_compound_rows(field_digests, saved, length=length, done=done)
+    while chunk := list(islice(iterator, size)):
         for row in chunk:
             add_to_digests(row)
-        stored_digest = (
-            digest if are_rows_scalar else IntWithMetadata(digest, field_digests.state())
-        )
+        note = {"fields": field_digests.values, "length": length}
+        stored_digest = digest if are_rows_scalar else IntWithMetadata(digest, note)
         yield chunk, {ROW_COUNT_KEY: count, CHUNKS_DIGEST_KEY: stored_digest}
-        chunk = list(islice(iterator, size))
 
 
 def iter_unpageable_chunks(
@@ -177,7 +179,7 @@ def iter_unpageable_chunks(
         chunks = resumed
     for chunk, position in chunks:
         digest = position[CHUNKS_DIGEST_KEY]
-        note = {_REMAINING_KEY: remaining.after(position[ROW_COUNT_KEY])}
+        note = {_REMAINING_KEY: list(remaining.after(position[ROW_COUNT_KEY]))}
         digest = IntWithMetadata(digest, getattr(digest, "note", {}) | note)
         yield chunk, position | {CHUNKS_DIGEST_KEY: digest}
 
@@ -196,24 +198,51 @@ def _resume_unless_rows_moved(
     return chain(first, chunks)
 
 
-def _verify_compound_rows(
-    field_digests: FieldDigests, saved_digest: int | None, *, next_rows: list[Any], done: int
-) -> None:
-    """Compare the compound rows of a resumed loop with the saved digest.
-
-    Compound rows are tuples, dicts and the like. This raises if they differ, and warns if it cannot
-    tell.
-    """
-    if isinstance(saved_digest, IntWithMetadata) and "fields" in saved_digest.note:
-        comparison = field_digests.compare_with_saved(saved_digest.note, next_rows)
-    else:
-        comparison = RowComparison(uncertainty="the position has no digest of these rows")
-    if comparison.rows_differ:
+def _take_finished_rows(rows: Iterator[Any], done: int) -> Iterator[Any]:
+    """Yield the first ``done`` rows. Raises ``UsageError`` if there are fewer."""
+    count = 0
+    for row in islice(rows, done):
+        count += 1
+        yield row
+    if count < done:
         raise UsageError(
-            f"{ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}"
+            f"{done:,} rows were processed, but there are only {count:,}: "
+            "chunks() needs the same rows in the same order in each attempt"
         )
-    if comparison.uncertainty:
+
+
+def _check_added_key(rows: Iterable[Any], key: RowKey, saved: Sequence[int]) -> Iterator[Any]:
+    """Yield the finished ``rows``, and then raise if their keys show that they have moved.
+
+    That shows if the key consists of the rows' own fields. A computed key has to be trusted.
+    """
+    fields, key_parts = FieldDigests(), FieldDigests()
+    for row in rows:
+        fields.add(row)
+        key_parts.add(_read_key_parts(row, key))
+        yield row
+    if any(fields.has_changed_field(digest, saved) for digest in key_parts.values):
+        raise UsageError(ROWS_CHANGED_MESSAGE)
+
+
+def _verify_compound_rows(
+    fields: FieldDigests, saved: Mapping[str, Any], *, length: int | None, done: int
+) -> None:
+    """Compare the finished rows, which are tuples, dicts or the like, with their ``saved`` digests.
+
+    This raises if they differ, and warns if it cannot tell.
+    """
+    has_changed = saved.get("fields", fields.values) != fields.values
+    is_conclusive = "fields" in saved and fields.can_show_a_move
+    has_shrunk = length is not None and length < (saved.get("length") or 0)
+    if has_changed or (has_shrunk and not is_conclusive):
+        raise UsageError(
+            f"{ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}, and "
+            "requeue the job"
+        )
+    if not is_conclusive:
         message = (
-            "chunks() continued after row %d, but %s: if rows have moved, some are skipped; %s"
+            "chunks() continued after row %d, but these rows cannot be compared: if rows have "
+            "moved, some are skipped; %s"
         )
-        warn(message, done, comparison.uncertainty, _ROW_KEY_HINT)
+        warn(message, done, _ROW_KEY_HINT)

@@ -1,17 +1,16 @@
 """Checks that ``chunks()`` gets the same rows again, if they are compound, such as tuples or dicts.
 
-Their values may change between attempts: the job updates them, or somebody corrects a line. That
-must not be taken for rows that have moved. So each field has its own digest, and a loop continues
-only if a *key* is unchanged: a field that differs from row to row. A counter such as that of
-``enumerate`` looks like a key wherever the rows have moved, so it needs more evidence.
+A changed value may mean that somebody has corrected a row, or that the rows have moved. Nothing in
+the rows tells these apart, so a loop resumes only if no value has changed, or if the job says with
+``key`` what identifies a row. Each field has its own digest, so that a ``key`` which is added later
+can still be checked.
 """
 
-import re
 from collections import deque
 from collections.abc import Iterable, Mapping, MappingView, Sequence, Set, Sized
 from contextlib import suppress
-from itertools import pairwise, zip_longest
-from typing import Any, Final, NamedTuple
+from itertools import zip_longest
+from typing import Any, Final
 from zlib import crc32
 
 from django.db.models import Model
@@ -19,131 +18,45 @@ from django.db.models import Model
 #: Further fields count as one, so that a position stays small.
 _MAX_FIELDS: Final = 64
 _MAX_NESTING_DEPTH: Final = 2
-#: How many rows on each side of a position are compared whole, and how many are searched for keys.
-_NEIGHBOR_ROWS_COMPARED: Final = 8
-_KEY_SEARCH_SAMPLE_ROWS: Final = 200
 #: Stands for a value whose text differs in each process.
 _UNSTABLE_VALUE_PLACEHOLDER: Final = "\0"
-#: Sources that add no counter of their own to the rows.
-_CSV_READER_NAMES: Final = frozenset({"DictReader", "reader"})
-_SOURCES_WITHOUT_COUNTER: Final = _CSV_READER_NAMES | {"QuerySet._iterator"}
-
-
-class RowComparison(NamedTuple):
-    """Whether a resumed loop has other rows than before, or else why that cannot be ruled out."""
-
-    rows_differ: bool = False
-    uncertainty: str | None = None
 
 
 class FieldDigests:
-    """A digest for each field of the rows that ``ctx.chunks`` has read.
+    """A digest for each field of the rows that have been added."""
 
-    A later attempt uses them to recognize the same rows.
-    """
-
-    def __init__(self, source: Iterable[Any]) -> None:
-        self._source = source
-        is_in_memory = isinstance(source, list | tuple | dict | MappingView | deque)
-        self._length = len(source) if is_in_memory and isinstance(source, Sized) else None
-        # Reading ahead in any other source could run its code before the chunk is committed.
-        self._indexable_source = list(source) if isinstance(source, MappingView | deque) else source
+    def __init__(self) -> None:
+        self.values: list[int] = []
         self._count = 0
-        self._field_digests: list[int] = []
-        self._recent_rows: deque[list[str]] = deque(maxlen=_KEY_SEARCH_SAMPLE_ROWS)
+        self._first_row: list[str] | None = None
+        self._has_distinct_rows = False
+        self._has_unstable_values = False
 
     def add(self, row: object) -> None:
         """Add the next row of the loop to the digests."""
         fields = _row_to_field_strings(row)
-        pairs = zip_longest(fields, self._field_digests)
-        self._field_digests = [
-            _crc32_of_string(field or "", previous_digest or 0) for field, previous_digest in pairs
+        self.values = [
+            crc32(f"{field or ''}\0".encode(errors="replace"), digest or 0)
+            for field, digest in zip_longest(fields, self.values)
         ]
-        self._recent_rows.append(fields)
         self._count += 1
+        self._first_row = self._first_row or fields
+        self._has_distinct_rows |= fields != self._first_row
+        self._has_unstable_values |= _UNSTABLE_VALUE_PLACEHOLDER in "".join(fields)
 
-    def state(self) -> dict[str, Any]:
-        """Return the digests of the rows read so far.
+    @property
+    def can_show_a_move(self) -> bool:
+        """Whether other rows in these places would probably have given other digests."""
+        return (self._has_distinct_rows or self._count == 1) and not self._has_unstable_values
 
-        They are saved with the loop's position.
-        """
-        next_rows_digest = None
-        if isinstance(self._indexable_source, list | tuple):
-            rows = self._indexable_source[self._count : self._count + _NEIGHBOR_ROWS_COMPARED]
-            next_rows_digest = _crc32_of_string(repr([_row_to_field_strings(row) for row in rows]))
-        last_rows_digest = _crc32_of_string(
-            repr(list(self._recent_rows)[-_NEIGHBOR_ROWS_COMPARED:])
-        )
-        return {
-            "fields": self._field_digests,
-            "last": last_rows_digest,
-            "next": next_rows_digest,
-            "length": self._length,
-        }
-
-    def compare_with_saved(
-        self, saved: Mapping[str, Any], next_rows: Sequence[Any]
-    ) -> RowComparison:
-        """Compare the rows read so far with the digests that an earlier attempt has ``saved``.
-
-        ``next_rows`` are the rows with which the loop would continue.
-        """
-        current = self.state()
-        rows = [
-            *self._recent_rows,
-            *map(_row_to_field_strings, next_rows[:_KEY_SEARCH_SAMPLE_ROWS]),
-        ]
-        columns = list(zip_longest(*rows, fillvalue=""))
-        # A key is a field whose digest is unchanged, and whose values all differ.
-        key_columns = [
-            column
-            for column, old, new in zip(columns, saved["fields"], current["fields"], strict=False)
-            if old == new and len(set(column)) == len(column)
-        ]
-        if isinstance(self._source, enumerate):
-            key_columns = key_columns[1:]  # The first one is the counter of ``enumerate``.
-        has_own_key = not all(map(_is_counter_column, key_columns))
-        has_shrunk = self._length is not None and self._length < (saved["length"] or 0)
-        if current["fields"] == saved["fields"]:
-            # Equal digests prove nothing if the rows have no key, and either all look alike or
-            # have values that cannot be compared.
-            are_rows_identical = len(rows) > 1 and all(row == rows[0] for row in rows)
-            if has_own_key or not (
-                are_rows_identical
-                or any(_UNSTABLE_VALUE_PLACEHOLDER in "".join(row) for row in rows)
-            ):
-                return RowComparison(rows_differ=False)
-            if has_shrunk:
-                return RowComparison(rows_differ=True)
-            return RowComparison(uncertainty="these rows cannot be compared")
-        # Some values have changed. The loop continues only if the source has not shrunk, and a key
-        # or the rows around the position show that the rows are still in their places.
-        has_same_neighbors = (
-            current["last"] == saved["last"] or saved["next"] == current["next"] is not None
-        )
-        source_name = getattr(self._source, "__qualname__", type(self._source).__name__)
-        # ``zip`` may pair the rows with a sequence that stays the same however they move.
-        is_key_credible = has_own_key and source_name != "zip"
-        has_unchanged_key = bool(key_columns) and (
-            has_same_neighbors or is_key_credible or source_name in _SOURCES_WITHOUT_COUNTER
-        )
-        if not has_shrunk and (
-            has_unchanged_key or (has_same_neighbors and source_name in _CSV_READER_NAMES)
-        ):
-            return RowComparison(uncertainty="values in the processed rows have changed")
-        return RowComparison(rows_differ=True)
+    def has_changed_field(self, field_digest: int, saved: Sequence[int]) -> bool:
+        """Return whether the field that has ``field_digest`` now had other values before."""
+        return field_digest in self.values and field_digest not in saved
 
 
-def _crc32_of_string(text: str, previous_digest: int = 0) -> int:
-    return crc32(f"{text}\0".encode(errors="replace"), previous_digest)
-
-
-def _is_counter_column(column: Sequence[str]) -> bool:
-    """Return whether the numbers in a column change by the same amount from row to row."""
-    with suppress(ValueError):
-        numbers = [int(re.sub(r"\D", "", text)) for text in column]  # also of "INV-7"
-        return len({b - a for a, b in pairwise(numbers)}) <= 1
-    return False
+def count_rows_in_memory(source: Iterable[Any]) -> int | None:
+    """Return the length of a source, or ``None`` if asking for it could run the project's code."""
+    return len(source) if isinstance(source, list | tuple | dict | MappingView | deque) else None
 
 
 def _row_to_field_strings(row: object) -> list[str]:

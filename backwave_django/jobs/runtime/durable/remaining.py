@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
-from typing import Any
+from typing import Any, NamedTuple
 from zlib import crc32
 
 from django.db.models import QuerySet
@@ -27,6 +27,14 @@ class UnpageableRows:
         return len(self.queryset)
 
 
+class Remainder(NamedTuple):
+    """The number of the rows after an offset, their checksum, and the checksum of the first."""
+
+    length: int
+    digest: int
+    first_digest: int
+
+
 class RemainingRows:
     """Checksums of the rows after each offset. ``identities`` has a string for each row."""
 
@@ -36,13 +44,11 @@ class RemainingRows:
         #: The checksum of the last n rows, by n.
         self._digests = list(accumulate(reversed(identities), _add_row, initial=query_digest))
 
-    def after(self, offset: int) -> list[int]:
-        """Describe the rows from ``offset`` on.
-
-        The result has their number, their checksum, and the checksum of the first of them.
-        """
+    def after(self, offset: int) -> Remainder:
+        """Describe the rows from ``offset`` on."""
         count = len(self._identities) - offset
-        return [count, self._digests[count], _add_row(0, self._identities[offset]) if count else 0]
+        first_digest = _add_row(0, self._identities[offset]) if count else 0
+        return Remainder(count, self._digests[count], first_digest)
 
     def find(self, description: Sequence[int] | None, *, expected_at: int) -> slice | None:
         """Return where the rows are that ``after`` has described, or ``None`` if they changed."""
@@ -58,7 +64,7 @@ class RemainingRows:
         starts = (n for n, row in enumerate(self._identities) if _add_row(0, row) == first)
         for start in (expected_at, last_start, next(starts, -1)):
             found = slice(start, start + count)
-            if 0 <= start <= last_start and self.only(found).after(0)[1] == digest:
+            if 0 <= start <= last_start and self.only(found).after(0).digest == digest:
                 return found
         return None
 

@@ -19,9 +19,7 @@ def check_timed_out_functions_run_alone(evidence: Evidence) -> Iterator[tuple[st
     for job_id, history in evidence.outcomes.items():
         for row in history:
             ended_at = ends.get((job_id, row["run"]))
-            is_held = (
-                _is_exclusive(evidence.jobs[job_id]) or (job_id, row["run"]) in steady_runs
-            )
+            is_held = _is_exclusive(evidence.jobs[job_id]) or (job_id, row["run"]) in steady_runs
             if row["kind"] != "timed_out" or not (ended_at and is_held):
                 continue
             held_until = min(ended_at, row["finished_at"].timestamp() + _WAIT_SECONDS)
