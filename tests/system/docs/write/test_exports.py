@@ -117,7 +117,8 @@ def test_worker_that_freezes_after_its_last_chunk_leaves_the_finished_file(
     assert list(tmp_path.iterdir()) == finished
 
 
-def test_requeue_from_the_beginning_repeats_no_row(jobs, admin_client):
+@pytest.mark.parametrize("remaining", [1100, 0])
+def test_requeue_from_the_beginning_keeps_no_old_row(jobs, admin_client, remaining):
     Product.objects.bulk_create(Product(sku=f"A{n}", unit_price=1) for n in range(1100))
     faulty = Product.objects.create(sku="", name="Tea", unit_price=1)
     with Harness(raises=False):
@@ -125,8 +126,10 @@ def test_requeue_from_the_beginning_repeats_no_row(jobs, admin_client):
         job = backwave.JobHandle(jobs.Export.objects.get().job_id).wait(1)
         assert admin_client.get(f"{page}status/").json()["message"] == "Tea has no SKU."
         faulty.delete()
+        if not remaining:
+            Product.objects.all().delete()
         job.requeue(from_beginning=True, actor="ada")
         job.wait(1)
     assert [sku for sku, _name in download(admin_client, page)[1:]] == [
-        f"A{n}" for n in range(1100)
+        f"A{n}" for n in range(remaining)
     ]
