@@ -124,7 +124,9 @@ def check_no_wildcards_in_queues(config: conf.Config) -> CheckMessages:
 @register_config_check
 def check_unserved_queues(config: conf.Config) -> CheckMessages:
     """Report the queues in use that no group serves, because their jobs would never run."""
-    unserved = [job_type for job_type in registry.all() if job_type.queue not in config.queues]
+    # The mail settings choose the queue of mail, and have a check of their own.
+    job_types = [job_type for job_type in registry.all() if job_type.wire_name != MAIL_TYPE]
+    unserved = [job_type for job_type in job_types if job_type.queue not in config.queues]
     own = [job_type for job_type in unserved if not job_type.wire_name.startswith("celery:")]
     own_queues = {job_type.queue for job_type in own}
     # The registry has a source of further job types only if Celery uses Backwave as its broker.

@@ -23,6 +23,7 @@ from tests.support.pumps.attempts import AttemptHarness, call_on_new_thread
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.spending import wait_for_idle_writer  # noqa: F401 - a fixture
 from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - fixtures
+from tests.support.timeouts import has_timed_out
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
@@ -155,8 +156,9 @@ def test_timeout_and_locked_key_affect_no_other_call(options, patient_callers):
     patient, other = callers.job.enqueue_many([("a", 100), ("b", 100)])
     with RunningNode():
         with callers.blocked(3):
-            assert states(other, hasty) == ["succeeded", "dead_lettered"]
-        assert states(patient) == ["succeeded"]
+            assert states(other) == ["succeeded"]
+            until(lambda: has_timed_out(hasty))
+        assert states(patient, hasty) == ["succeeded", "dead_lettered"]
     assert used_tokens() == 2 + 1100
 
 

@@ -16,6 +16,7 @@ from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO
 from tests.support.pumps.shared_state import SEEN as RAN
+from tests.support.timeouts import has_timed_out
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.database(each=True), pytest.mark.django_db(transaction=True)]
@@ -193,8 +194,7 @@ def test_job_that_outlives_the_grace_is_released_without_using_an_attempt():
 def test_a_job_without_a_timeout_has_that_of_the_settings():
     slow, quick = block.enqueue(), hang.enqueue()
     with RunningNode(TIMEOUT=0.4):
-        until(lambda: Outcome.objects.filter(job_id=slow.id, kind="timed_out").exists())
-        until(lambda: state(quick) == "dead_lettered")
+        until(lambda: has_timed_out(slow) and has_timed_out(quick))
         GO.set()
     (outcome,) = Outcome.objects.filter(job_id=quick.id)
     assert "0.2" in (outcome.message or "")
@@ -204,7 +204,7 @@ def test_a_job_without_a_timeout_has_that_of_the_settings():
 def test_a_time_out_is_final_and_its_slot_is_usable_again():
     handles = [hang.enqueue() for _ in range(4)]
     with RunningNode(POOL_SIZE=4):
-        until(lambda: {state(handle) for handle in handles} == {"dead_lettered"})
+        until(lambda: all(map(has_timed_out, handles)))
         note.enqueue_many([(number,) for number in range(20)])
         until(lambda: sorted(RAN) == list(range(20)), what="new workers take the slots over")
         GO.set()
@@ -303,7 +303,8 @@ def test_held_back_job_is_timed_out():
     with temporary_job_type(lambda: hangs and GO.wait(60)) as job, RunningNode():
         assert job.enqueue().wait(60).state == "succeeded"
         hangs.append(True)
-        handle = job.options(max_attempts=1, timeout=0.2).enqueue().wait(60)
+        handle = job.options(max_attempts=1, timeout=0.2).enqueue()
+        until(lambda: has_timed_out(handle))
         hangs.clear()
         GO.set()
     assert [each.kind for each in handle.history().attempts] == ["timed_out"]
@@ -328,8 +329,9 @@ def hang_once() -> None:
 def test_shutdown_does_not_promise_that_a_job_runs_again_after_its_last_timeout(caplog):
     handle = block.enqueue()
     Job.objects.update(own_attempts=1, own_timeout_seconds=0.1)
-    with RunningNode():
-        until(lambda: handle.refresh().state == "dead_lettered")
+    with RunningNode(SHUTDOWN_TIMEOUT=0.1):
+        until(lambda: has_timed_out(handle))
+    assert handle.refresh().state == "dead_lettered"
     assert "without the results of 1 job; they had timed out" in caplog.text
     assert "run again" not in caplog.text
 

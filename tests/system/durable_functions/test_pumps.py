@@ -65,7 +65,9 @@ def test_answer_outlasts_the_connection_that_was_cut_during_its_call(is_async):
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("is_overtaken", [False, True])
-def test_answer_after_the_timeout_is_kept_or_named(is_overtaken, caplog):
+def test_answer_after_the_timeout_is_kept_or_named(is_overtaken, caplog, settings):
+    # The attempt keeps its lease for this long after its timeout.
+    settings.BACKWAVE = {"GROUPS": {"default": {"LEASE_DURATION": 3, "HEARTBEAT_INTERVAL": 0.5}}}
     paid, ended = [], threading.Event()
 
     def outlast_the_attempt(job):

@@ -39,3 +39,5 @@ BACKWAVE = {
     **json.loads(os.environ.get("FIELD_BACKWAVE", "{}")),
 }
 apply_pool_type(BACKWAVE)
+# Some tests start a worker for only some of the queues.
+SILENCED_SYSTEM_CHECKS = [*globals().get("SILENCED_SYSTEM_CHECKS", ()), "backwave.W001"]

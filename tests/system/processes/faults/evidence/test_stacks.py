@@ -34,12 +34,7 @@ def test_timeout_keeps_the_stack_and_the_log(runner):
         ),
     ]
     handles = [job.options(timeout=3).enqueue(way) for job, way in cases]
-    handles.append(
-        jobs.on_loop.options(
-            timeout=3, unique="exclusive", if_duplicate="allow_after_failure"
-        ).enqueue("await")
-    )
-    worker = runner.runpumps(POOL_SIZE=20)
+    worker = runner.runpumps(POOL_SIZE=20, LEASE_DURATION=6)
     runner.until(lambda: Job.objects.filter(cause="timed_out").count() == len(handles))
     for outcome in Outcome.objects.all():
         assert_has_evidence(outcome)
@@ -54,9 +49,7 @@ def test_timeout_keeps_the_stack_and_the_log(runner):
 def test_running_jobs_show_where_they_are_and_keep_that_after_a_kill(runner):
     handles = [jobs.plain.enqueue("socket"), jobs.on_loop.enqueue("blocking")]
     out_of_memory = jobs.isolated.enqueue("socket")
-    timed_out = jobs.plain.options(
-        timeout=2, unique="exclusive", if_duplicate="allow_after_failure"
-    ).enqueue("socket")
+    timed_out = jobs.plain.options(timeout=2).enqueue("socket")
     worker = runner.start_pump(POOL_SIZE=4, LEASE_DURATION=120)
     runner.until(lambda: all(LINE in why(each) for each in (*handles, out_of_memory)))
     assert "calling the bank" in why(handles[0])

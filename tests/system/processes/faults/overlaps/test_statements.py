@@ -8,6 +8,7 @@ from django.contrib.auth.models import Group
 from django.db import DatabaseError, connection
 
 from backwave_django.models import Job
+from tests.support.timeouts import has_timed_out
 from tests.support.waiting import until
 from tests.system.processes.faults.overlaps import jobs
 from tests.system.processes.faults.pausing import sleep_for
@@ -53,10 +54,9 @@ def test_timeout_cancels_only_the_statements_of_its_attempt(runner, behind_poole
     kinds = (jobs.sql, jobs.late_sql, jobs.raising_sql, jobs.async_sql, jobs.isolated_sql)
     kinds += (jobs.killed_sql, jobs.killed_thread_sql)
     bystander = jobs.raising_sql.enqueue("bystander")
-    for kind in kinds:  # With a unique key, the timeout is recorded once the function has ended.
-        kind.options(timeout=2, unique=kind.wire_name, if_duplicate="allow_after_failure").enqueue(
-            kind.wire_name
-        )
+    for kind in kinds:  # With a unique key, a job's process may take longer to cancel its SQL.
+        name = kind.wire_name
+        kind.options(timeout=2, unique=name, if_duplicate="allow").enqueue(name)
     jobs.threaded_sql.options(timeout=2).enqueue("outlives its attempt")
     environ = pooler and behind_pooler(pooler, settings="default_pool_size = 11")
     runner.runpumps(environ=environ, POOL_SIZE=9, LEASE_DURATION=600)
@@ -143,7 +143,7 @@ def test_statement_runs_on_without_cancel_sql(runner):
     jobs.sql.enqueue("abandoned")
     top = {"CANCEL_SQL": False}
     worker = runner.start_pump(top=top, POOL_SIZE=2, SHUTDOWN_TIMEOUT=0, LEASE_DURATION=60)
-    runner.until(lambda: handle.refresh().cause == "timed_out")
+    runner.until(lambda: has_timed_out(handle))
     runner.stop(worker)
     if connection.vendor == "postgresql":
         sleep_for(1)  # The server would have noticed by now that its client has gone.
@@ -179,7 +179,7 @@ def test_worker_with_an_old_libpq_outlasts_a_database_that_hangs(runner, databas
         runner.runpumps(environ={"GROUND_DIRECT": proxy.url}, POOL_SIZE=2)
         runner.until(find_inserts)
         proxy.hang()
-        runner.until(lambda: handle.refresh().cause == "timed_out")
+        runner.until(lambda: has_timed_out(handle))
         other = jobs.free.enqueue(__file__)
         runner.until(lambda: other.refresh().state == "succeeded")
         proxy.resume()
@@ -220,7 +220,7 @@ def test_pooler_survives_a_server_that_stalls_around_a_timeout(runner, database_
         runner.runpumps(environ={"GROUND_DIRECT": url})
         runner.until(find_inserts)
         proxy.hang()
-        runner.until(lambda: handle.refresh().cause == "timed_out")
+        runner.until(lambda: has_timed_out(handle))
         sleep_for(7)
         proxy.resume()
         runner.until(lambda: not find_inserts())
