@@ -30,6 +30,7 @@ def send_task_signal(signal: Signal, ctx: JobContext) -> None:
     """Send ``signal`` with the attempt's result to all receivers. Their errors are only logged."""
     _install_filter()
     result = ctx.task_result
+    assert result is not None, "it is set when the attempt starts"
     token = _sender.set(ctx)
     try:
         signal.send_robust(type(result.task.get_backend()), task_result=result)
@@ -65,7 +66,7 @@ def _mask(record: logging.LogRecord, ctx: JobContext) -> None:
     # The message may quote the exception. As a stack, the traceback stays out of a mail's subject.
     if (message := secrets.mask(record.getMessage())) != record.getMessage():
         record.msg, record.args = message, ()
-    record.exc_info, record.stack_info = None, traceback
+    vars(record).update(exc_info=None, stack_info=traceback)
     if record.name in _TASK_LOGGERS:
         # Without the exception, only these tell Sentry that it already has this failure.
         vars(record).update({IS_FINAL_FAILURE: True, "job_type": ctx.wire_name})

@@ -50,9 +50,10 @@ class _HelperThread:
 
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
         if wrapper not in self._lent:
+            real_class: Any = type(wrapper)
             wrapper.inc_thread_sharing()
-            self._lent[wrapper] = type(wrapper)
-            object.__setattr__(wrapper, "__class__", _make_waiting_class(type(wrapper)))
+            self._lent[wrapper] = real_class
+            object.__setattr__(wrapper, "__class__", _make_waiting_class(real_class))
 
     def take_connections_back(self) -> None:
         """Wait until all calls have ended, and make the connections this thread's own again."""
@@ -133,7 +134,7 @@ def _make_waiting_class(real_class: Any) -> type:
 
 
 def _register_with_asgiref() -> Callable[[], object]:
-    context = ThreadSensitiveContext()  # type: ignore[no-untyped-call]  # asgiref's
+    context = ThreadSensitiveContext()
     try:
         SyncToAsync.context_to_thread_executor[context] = _HelperThreadExecutor()
         return partial(SyncToAsync.thread_sensitive_context.set, context)

@@ -18,7 +18,7 @@ from backwave_django.testing import Harness
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 #: How long an abandoned call gives its job to overtake it. A correct job never does.
 HEAD_START_SECONDS = 0.2
@@ -59,6 +59,7 @@ def abandon_call(*, rolls_back):
     has_loop_ended.set()
 
 
+@pytest.mark.database(each=True)
 @pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("rolls_back", [False, True])
 @pytest.mark.parametrize("then", ["query", "atomic", "on_commit", "old cursor", "return"])
@@ -94,6 +95,20 @@ def test_failed_atomic_job_rolls_back_its_async_writes():
         raise ValueError
 
     assert run(job, atomic=True) == ("dead_lettered", [])
+
+
+@pytest.mark.database("postgresql")
+@pytest.mark.parametrize("timeout_mode", ["signal", "raise"])
+def test_timeout_cancels_the_statement_of_a_loop(timeout_mode):
+    def hang():
+        write("before the timeout")
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT pg_sleep(600)")
+
+    def job():
+        asyncio.run(sync_to_async(hang)())
+
+    assert run(job, atomic=True, timeout=0.3, timeout_mode=timeout_mode) == ("dead_lettered", [])
 
 
 def test_loops_and_the_job_see_each_others_uncommitted_writes():
