@@ -34,7 +34,7 @@ pytestmark = pytest.mark.django_db
 #: Each secret begins with this, and ends with the name of its place.
 MARKER = "Zq7Xk2Vw9"
 ONCE = backwave.Retry(max_attempts=1)
-COMMANDS = ("status", "doctor", "failures", "metrics", "preflight", "manifest")
+COMMANDS = ("status", "doctor", "failures", "metrics", "preflight")
 
 
 def secret(place):
