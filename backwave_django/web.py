@@ -241,6 +241,8 @@ class _WebProcessPumps:
         from backwave_django.pumps.node.node import Node  # noqa: PLC0415
         from backwave_django.pumps.own_process.client import create_own_process_runner  # noqa: PLC0415
 
+        if registry.source is not None:
+            registry.source.require_pool_choice()
         if registry.source is not None and registry.source.get_prefork_settings() is not None:
             raise ConfigurationError(
                 'A web process cannot be a process of Celery\'s "pool": "prefork".',

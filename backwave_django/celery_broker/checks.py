@@ -28,7 +28,12 @@ from backwave_django.celery_broker.connections import jobs_connection
 from backwave_django.celery_broker.job_type import CeleryTaskJobType
 from backwave_django.celery_broker.source import CeleryTaskSource
 from backwave_django.celery_broker.time_limits import get_time_limits
-from backwave_django.celery_broker.worker import get_custom_boot_steps, get_prefork_settings
+from backwave_django.celery_broker.worker import (
+    describe_pool_choice,
+    get_custom_boot_steps,
+    get_prefork_settings,
+    must_choose_pool,
+)
 from backwave_django.conf import get_config
 from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import InvalidOption
@@ -65,6 +70,7 @@ def check_celery_apps() -> list[CheckMessage]:
     for app in backwave_celery_apps():
         messages += [
             *_check_unsupported_settings(app),
+            *_check_pool_is_chosen(app),
             *_check_risky_settings(app, jobs),
             *_check_redirected_output(app),
             *_check_broker_tuning(app),
@@ -166,6 +172,15 @@ def _check_unsupported_settings(app: Any) -> Iterator[CheckMessage]:
         )
 
 
+def _check_pool_is_chosen(app: Any) -> Iterator[CheckMessage]:
+    if must_choose_pool(app):
+        yield Error(
+            "Your Celery tasks have no pool, and on threads they would share each Task object.",
+            hint=describe_pool_choice(app),
+            id="backwave.E073",
+        )
+
+
 def _check_risky_settings(app: Any, jobs: list[CeleryTaskJobType]) -> Iterator[CheckMessage]:
     options = django_setting_name(app, "broker_transport_options")
     if ignored := ", ".join(
@@ -177,14 +192,6 @@ def _check_risky_settings(app: Any, jobs: list[CeleryTaskJobType]) -> Iterator[C
             'installed application, so that you cannot remove it, add "backwave.W041" to '
             "SILENCED_SYSTEM_CHECKS.",
             id="backwave.W041",
-        )
-    has_threads = not all(group.uses_processes for group in get_config().groups.values())
-    if has_threads and "pool" not in app.conf.broker_transport_options:
-        yield Warning(
-            "Celery tasks run on threads: they share each Task object, and a shutdown waits for "
-            "them only until SHUTDOWN_TIMEOUT.",
-            hint=f'Set "pool" in {options}: "prefork" as in a Celery worker, or "threads".',
-            id="backwave.W046",
         )
     accepted = [*app.conf.accept_content, *(app.conf.result_accept_content or ())]
     if {"pickle", "application/x-python-serialize"}.intersection(accepted):
@@ -259,15 +266,23 @@ def _check_shutdown_timeouts(jobs: list[CeleryTaskJobType]) -> Iterator[CheckMes
     for name, group in get_config().groups.items():
         if not group.uses_processes:
             continue
-        limits = {job.task.name: _time_limit(job) for job in own_jobs if job.queue in group.queues}
+        limits = {
+            job.task.name: _time_limit(job) or group.timeout or timedelta.max
+            for job in own_jobs
+            if job.queue in group.queues
+        }
         longest = max(sorted(limits), key=limits.__getitem__, default=None)
         if longest is not None and limits[longest] > group.shutdown_timeout:
+            duration = (
+                "has no time limit"
+                if limits[longest] == timedelta.max
+                else f"may run for {format_exact_duration(limits[longest])}"
+            )
             yield Info(
-                f"The Celery task {longest} may run for {format_exact_duration(limits[longest])}, "
-                f'but a shutdown of group "{name}" waits only '
-                f"{format_exact_duration(group.shutdown_timeout)}.",
-                hint="Raise the group's SHUTDOWN_TIMEOUT. Otherwise, a deploy fails such a task "
-                "with WorkerLostError, unless it has acks_late.",
+                f'The Celery task {longest} {duration}, but a shutdown of group "{name}" waits '
+                f"only {format_exact_duration(group.shutdown_timeout)}.",
+                hint="Raise the group's SHUTDOWN_TIMEOUT if the task needs longer. Otherwise, a "
+                "deploy fails such a task with WorkerLostError, unless it has acks_late.",
                 id="backwave.I041",
             )
 

@@ -109,11 +109,14 @@ def _insert_with_reconnect(job: NewJob) -> None:
 
     Like Celery, connect again if the connection was lost while it was idle.
     """
+    connection = jobs_connection()
+    was_open = connection.connection is not None
     try:
         insert_jobs([job])
     except StoreUnavailable:
-        connection = jobs_connection()
-        if connection.connection is None or not connection.autocommit or connection.is_usable():
+        # Outside a job, the store has already closed a connection that is lost.
+        is_lost = was_open if connection.connection is None else not connection.is_usable()
+        if not (is_lost and connection.autocommit):
             raise
         connection.close()
         if current() is not None:

@@ -27,7 +27,7 @@ from backwave_django.celery_broker.messages import (
 from backwave_django.celery_broker.task_attempts import current_task_attempt
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.bounds import MAX_PRIORITY
-from backwave_django.core.errors import UsageError
+from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES
 from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
@@ -174,6 +174,12 @@ class CeleryTaskSource:
         self.load()
         for app in backwave_celery_apps()[:1]:
             worker.run_worker_init(app)
+
+    def require_pool_choice(self) -> None:
+        """Raise ``ConfigurationError`` if tasks would run on threads that nobody has chosen."""
+        for app in filter(worker.must_choose_pool, backwave_celery_apps()):
+            hint = worker.describe_pool_choice(app)
+            raise ConfigurationError("Your Celery tasks have no pool.", hint)
 
     def get_prefork_settings(self) -> PreforkPoolSettings | None:
         """Return the settings of Celery's prefork pool, or ``None`` if tasks run on threads."""

@@ -24,9 +24,10 @@ from celery.utils.log import LoggingProxy, mlevel
 from django.db import connections
 
 from backwave_django.celery_broker import broadcasts
-from backwave_django.celery_broker.apps import BrokerOptions
+from backwave_django.celery_broker.apps import BrokerOptions, django_setting_name
 from backwave_django.celery_broker.fallback_log import add_fallback_handler, has_handler
 from backwave_django.celery_broker.messages import HOSTNAME
+from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.registry import PreforkPoolSettings, ShutdownNotifier
 from backwave_django.logs import FALLBACK_HANDLER
@@ -140,6 +141,20 @@ def _redirect_output(app: Any, stack: ExitStack) -> None:
         proxy = LoggingProxy(logger, level)
         stack.enter_context(redirect_stdout(proxy))
         stack.enter_context(redirect_stderr(proxy))
+
+
+def must_choose_pool(app: Any) -> bool:
+    """Return whether an app's tasks would run on threads, although the project has not said so."""
+    has_threads = not all(group.uses_processes for group in get_config().groups.values())
+    return has_threads and app.conf.broker_transport_options.get("pool") is None
+
+
+def describe_pool_choice(app: Any) -> str:
+    """Return the hint for a project that has yet to choose a pool."""
+    return (
+        f'Set "pool" in {django_setting_name(app, "broker_transport_options")}: "prefork" runs '
+        'tasks as a Celery worker does, and "threads" as Backwave 1.8 did without this option.'
+    )
 
 
 def get_prefork_settings(app: Any) -> PreforkPoolSettings | None:

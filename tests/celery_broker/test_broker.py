@@ -544,7 +544,7 @@ def test_the_mill_passes_the_checks(db):
         ({"broker_transport_options": {"visibility_timeout": 1}}, "W041", "visibility_timeout"),
         ({"broker_transport_options": {"priorities": "up"}}, "E072", "low_first"),
         ({"broker_transport_options": {}, "task_default_priority": 5}, "W043", "order"),
-        ({"broker_transport_options": {}}, "W046", "threads"),
+        ({"broker_transport_options": {}}, "E073", "pool"),
         ({"broker_transport_options": {"pool": "gevent"}}, "E072", "prefork"),
         ({"beat_cron_starting_deadline": 60}, "W041", "beat_cron_starting_deadline"),
         ({"result_chord_expires": 60}, "W041", "result_chord_expires"),

@@ -97,7 +97,7 @@ def test_a_setting_counts_as_set_under_each_of_its_names(
         ({}, {"time_limit": 61}, True),
         ({"task_time_limit": 61}, {"time_limit": 60}, False),
         ({"task_routes": {"forge.*": "other"}}, {"time_limit": 61}, False),
-        ({}, {}, False),
+        ({}, {}, True),
     ],
     ids=str,
 )
@@ -108,9 +108,27 @@ def test_a_note_names_a_task_that_may_outlast_the_shutdown_of_processes(
     pool = {"QUEUES": ["default"], "POOL_TYPE": "processes", "SHUTDOWN_TIMEOUT": 60}
     settings.BACKWAVE = {"GROUPS": {"pool": pool, "threads": {"QUEUES": ["other"]}}}
     if is_named:
-        assert_note("I041", "forge.note may run for")
+        has_limit = config or options
+        assert_note(
+            "I041", "forge.note may run for" if has_limit else "forge.note has no time limit"
+        )
     else:
         assert messages() == []
+
+
+def test_the_timeout_of_a_group_limits_a_task_without_a_time_limit(make_app, settings):
+    declare(make_app(), note)
+    pool = {"POOL_TYPE": "processes", "SHUTDOWN_TIMEOUT": 60, "TIMEOUT": 60}
+    settings.BACKWAVE = {"GROUPS": {"default": pool}}
+    assert messages() == []
+
+
+def test_a_project_must_choose_a_pool_unless_all_its_groups_have_processes(make_app, settings):
+    make_app(broker_transport_options={})
+    (message,) = messages("backwave.E07")
+    assert (message.id, message.level) == ("backwave.E073", checks.ERROR)
+    settings.BACKWAVE = {"GROUPS": {"default": {"POOL_TYPE": "processes"}}}
+    assert messages("backwave.E07") == []
 
 
 def test_the_warning_about_ignored_parts_says_how_to_silence_it(make_app):

@@ -17,6 +17,7 @@ SECRET_KEY = "secret"
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
 DATABASES = {"default": environ.Env.db_url_config(os.environ["DATABASE_URL"])}
 CELERY_BROKER_URL = CELERY_RESULT_BACKEND = "backwave://"
+CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}
 EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
 BACKWAVE = {"MAIL": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 

@@ -30,6 +30,7 @@ EMAIL_FILE_PATH = "mails"
 POST_OFFICE = {"CELERY_ENABLED": True,
                "BACKENDS": {"default": "django.core.mail.backends.filebased.EmailBackend"}}
 CELERY_BROKER_URL = "backwave://"
+CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}
 CELERY_RESULT_BACKEND = "django-db"
 CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
 

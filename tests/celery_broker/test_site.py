@@ -155,3 +155,12 @@ def test_a_requeued_member_counts_once_in_a_chord_of_django_db(site, results_pac
     site.configure(results_package + DJANGO_DB)
     site.run("django", "migrate")
     site.run("django", "shell", "-c", REQUEUED)
+
+
+def test_a_worker_does_not_start_until_a_pool_is_chosen_even_without_the_checks(tmp_path):
+    site = Site(tmp_path)
+    site.run("django", "migrate")
+    site.configure("del CELERY_BROKER_TRANSPORT_OPTIONS")
+    error = site.run("django", "runpumps", "--drain", "--skip-checks", code=1)
+    assert 'Set "pool" in CELERY_BROKER_TRANSPORT_OPTIONS' in error
+    assert not (tmp_path / "total 3").exists()

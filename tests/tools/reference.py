@@ -44,7 +44,7 @@ CHECK_MEANINGS = {
         "`binlog_format = STATEMENT`, `sql_safe_updates` or a small `max_allowed_packet`."
     ),
     "E071": "Workers cannot run one of your Celery tasks or schedules.",
-    "I041": "A Celery task's time limit exceeds the `SHUTDOWN_TIMEOUT` of its pool of processes.",
+    "I041": "A Celery task may outlast the `SHUTDOWN_TIMEOUT` of its pool of processes.",
     "I044": "Your Celery queue named `default` merges with Celery's default queue.",
     "W002": 'SQLite is not set up for multiple threads, and can fail with "database is locked".',
     "W005": "Django's connection pool allows fewer connections than a group's jobs may need.",

@@ -200,7 +200,10 @@ class Command(BaseCommand):
 
         This also fills in the default of ``options["processes"]``.
         """
-        pool = None if registry.source is None else registry.source.get_prefork_settings()
+        pool = None
+        if registry.source is not None:
+            registry.source.require_pool_choice()
+            pool = registry.source.get_prefork_settings()
         if pool is not None:
             plan = adapt_plan_to_prefork(plan, pool, has_max_time=options["max_time"] is not None)
             is_development = options["reload"] or plan.is_debugging

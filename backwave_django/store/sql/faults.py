@@ -15,10 +15,12 @@ from collections.abc import Callable
 from typing import Final, ParamSpec, TypeVar
 
 from django.db import Error as DjangoError
-from django.db import InterfaceError, OperationalError
+from django.db import InterfaceError, OperationalError, connections
 
+from backwave_django.conf import get_config
 from backwave_django.core.errors import StoreBroken, StoreError, StoreUnavailable
 from backwave_django.core.strings import mask_passwords
+from backwave_django.jobs.runtime.context import current
 
 #: Connection trouble, and resources that run out for a while (connections, memory, disk).
 _TRANSIENT_SQLSTATE_CLASSES: Final = frozenset({"08", "53"})
@@ -285,9 +287,24 @@ def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
         try:
             return method(*args, **kwargs)
         except database_errors() as error:
+            _close_lost_django_connection()
             raise translate_error(error) from error
 
     return call
+
+
+def _close_lost_django_connection() -> None:
+    """Close this thread's connection to the jobs' database if it is lost, so that a retry can work.
+
+    Django does that only at the end of a request, which a scheduler or a daemon never has. A
+    transaction or a job must not go on in a new session unawares.
+    """
+    for connection in connections.all(initialized_only=True):
+        is_suspect = connection.connection is not None and connection.errors_occurred
+        may_close = connection.autocommit and current() is None
+        is_ours = is_suspect and connection.alias == get_config().database
+        if is_ours and may_close and not connection.is_usable():
+            connection.close()
 
 
 def _unwrap_driver_error(error: BaseException) -> BaseException:

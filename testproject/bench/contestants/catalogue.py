@@ -44,6 +44,7 @@ def settings_of(name: str) -> dict[str, Any]:
         "celery-on-backwave": {
             "INSTALLED_APPS": ["backwave_django", "testproject.bench.ours"],
             "CELERY_BROKER_URL": "backwave://",
+            "CELERY_BROKER_TRANSPORT_OPTIONS": {"pool": "threads"},
             "CELERY_RESULT_BACKEND": "backwave://",
             "CELERY_TASK_ROUTES": {"bench.*": {"queue": "bench"}},
         },

@@ -9,6 +9,7 @@ INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwav
 # Some tests fill the worker with four tasks, so that a fifth has to wait.
 BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 2, "POLL_INTERVAL": 0.1}}, "UNROUTABLE_GRACE": 1}
 CELERY_BROKER_URL = "backwave://"
+CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}
 CELERY_RESULT_BACKEND = "backwave://"
 CELERY_RESULT_EXTENDED = True
 CELERY_IMPORTS = ["t.integration.tasks"]

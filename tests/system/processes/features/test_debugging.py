@@ -19,7 +19,7 @@ CELERY_TASK = """
 import backwave_django as backwave
 from celery import Celery
 
-app = Celery("orders")
+app = Celery("orders", broker_transport_options={"pool": "threads"})
 
 @app.task
 def parse(word):

@@ -262,6 +262,7 @@ def test_the_hints_for_an_app_without_a_namespace_lead_to_a_working_setup(studio
     process = studio.start("check")
     assert (process.wait(), "E070" in process.log, hint in process.log) == (1, True, True)
     studio.configure('BROKER_URL = "backwave://"')
-    assert 'Set "pool" in BROKER_TRANSPORT_OPTIONS' in studio.manage("check")
+    process = studio.start("check")
+    assert (process.wait(), 'Set "pool" in BROKER_TRANSPORT_OPTIONS' in process.log) == (1, True)
     studio.configure('BROKER_TRANSPORT_OPTIONS = {"pool": "prefork"}')
     assert "no issues" in studio.manage("check")

@@ -15,6 +15,7 @@ from keeper.jobs import IS_RECORDING, echo
 
 DAY = timedelta(days=1)
 app = Celery("keeper", broker="backwave://", backend="backwave://")
+app.conf.broker_transport_options = {"pool": "threads"}
 app.conf.result_expires = 30 * DAY
 
 
