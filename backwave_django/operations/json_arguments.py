@@ -88,6 +88,11 @@ def convert_json_arguments(
 
     ``plain`` is the result of ``find_plain_parameters``. ``stored`` has the arguments that were
     edited, whose objects stay objects.
+
+    Suppose that ``ship(box: Box, label: Label, mode: Mode)`` is always enqueued with two dicts and
+    a string, so all three parameters are ``plain``. If the edited job has a ``Label`` object, only
+    ``box`` and ``mode`` are ``noted``, which means that the operator is told of them. Of those,
+    only ``box`` is ``kept`` as plain data, because ``Mode`` is an enum.
     """
     typed = get_typed_arguments(job_type)
     before = typed.by_name(*stored)

@@ -1,4 +1,4 @@
-"""Time: the only module that reads a clock.
+"""The clock that gives a pump its instants. Other modules only measure durations themselves.
 
 A pump's time is the database's time. Between responses it advances by a monotonic clock: the
 machine's time since boot. Setting the node's wall clock changes nothing. The pump follows every

@@ -21,6 +21,13 @@ class ReleaseCommand:
     """Builds the command for processes that must load the same release as this one has.
 
     Many deploys move a link, such as ``current``, to the new release. So create this at the start.
+    If ``current`` points to ``v1`` then, the command is::
+
+        at first                     current/.venv/bin/python current/manage.py runpumps
+        once the link points to v2   v1/.venv/bin/python v1/manage.py runpumps
+
+    ``_folders_of_programs`` says which folder each of these two programs belongs to, and
+    ``_targets`` where each folder pointed at the start.
     """
 
     def __init__(self, words: list[str], *, search_path: list[str]) -> None:

@@ -8,6 +8,11 @@ when only callbacks remain.
 Only a claim can show that no job is left, and callbacks may hold every slot. So once they have done
 that for the whole timeout, a pump that stops when idle claims one job without a slot. If it gets
 one, it releases that job, and waits for a slot for any length of time, as it does behind a job.
+With one slot, and the default timeout::
+
+    0 s    The job commits. Its callback hangs, and keeps the slot.
+    30 s   The pump claims without a slot. If no job is due, it exits.
+           Otherwise it releases the job that it got, and waits for the callback.
 
 A worker announces a commit only afterwards, so a heartbeat may miss the lease first. An atomic job
 that seems to have lost its lease is therefore *in doubt* for a moment, and keeps the pump too.

@@ -177,6 +177,17 @@ def outcome_for_release(
 
     An interruption is *blamed* on the job if the job may have caused it. Far fewer of those in a
     row dead-letter the job; see ``core.lifecycle.interruptions``.
+
+    =====  ====================================  ============  ======
+    ran    cause                                 interruption  blamed
+    =====  ====================================  ============  ======
+    no     a shutdown                            no            no
+    no     a failure                             yes           no
+    yes    an outage, or a shutdown soon after   yes           no
+           the start
+    yes    any other failure or shutdown         yes           yes
+    yes    anything, with ``at_most_once``       yes           yes
+    =====  ====================================  ============  ======
     """
     next_state = NextState(JobState.SCHEDULED, job.due_at)
     is_interruption = ran or bool(failure)

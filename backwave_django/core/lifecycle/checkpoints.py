@@ -290,6 +290,11 @@ class StoredCheckpoint(NamedTuple):
     run: int
     saved_at: datetime
 
+    @property
+    def is_from_outside(self) -> bool:
+        """Whether no attempt has saved it, as with an event or an oversized argument."""
+        return self.run == 0
+
     def __repr__(self) -> str:
         return f"{type(self).__name__}(name={self.name!r}, saves={self.saves})"
 

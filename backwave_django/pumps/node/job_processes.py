@@ -17,7 +17,11 @@ def tend_job_processes(runner: OwnProcessRunner, pumps: Iterable[Pump]) -> None:
         pump.health_tracker.largest_job_process_bytes = processes.measure_largest_process()
         if pump.health_tracker.draining or pump.health_tracker.over:
             processes.pool.stop_keeping_a_process()
-        is_hopeless = processes.pool.failed_tries >= _MAX_FAILED_TRIES_OF_DRAIN
-        if is_hopeless and pump.config.stop.when_idle and pump.config.uses_processes:
-            pump.finish(when_idle=False)
+        _end_drain_if_no_process_starts(pump, failed_tries=processes.pool.failed_tries)
     runner.tend_pools()
+
+
+def _end_drain_if_no_process_starts(pump: Pump, *, failed_tries: int) -> None:
+    is_hopeless = failed_tries >= _MAX_FAILED_TRIES_OF_DRAIN
+    if is_hopeless and pump.config.stop.when_idle and pump.config.uses_processes:
+        pump.finish(when_idle=False)

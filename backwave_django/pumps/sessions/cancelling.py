@@ -35,7 +35,7 @@ class StatementGuard:
         self.alias = alias
         self.session: ServerSession | None = None
         #: Whether the attempt has timed out, which rules out reuse.
-        self.is_watched = False
+        self.has_timed_out = False
         #: Held while a cancellation is on its way.
         self._lock = threading.Lock()
         #: Whether a statement may be running, and whether one has begun since the last check.
@@ -52,7 +52,7 @@ class StatementGuard:
         finally:
             with self._lock:
                 self._may_be_busy = self._is_committing = False
-        if self.is_watched and self.session is not None and self.session.has_unreplicated_commit:
+        if self.has_timed_out and self.session is not None and self.session.has_unreplicated_commit:
             self.session.has_unreplicated_commit = False
             raise OperationalError(
                 "the job timed out while this write was waiting for a synchronous standby: it is "
@@ -65,8 +65,8 @@ class StatementGuard:
 
         A statement that is running now counts as old, so the next check cancels it.
         """
-        if not self.is_watched:
-            self.is_watched = self._may_be_busy = True
+        if not self.has_timed_out:
+            self.has_timed_out = self._may_be_busy = True
             self._has_new_statement = False
 
     def cancel_lingering_statement(self) -> None:
@@ -147,7 +147,7 @@ class StatementCanceller(Struct, frozen=True, kw_only=True):
         _start_thread(self._keep_watching, first)
 
     def _watch_new_connections(self) -> list[StatementGuard]:
-        new = [guard for guard in self.list_guards() if not guard.is_watched]
+        new = [guard for guard in self.list_guards() if not guard.has_timed_out]
         if not self.still_runs():  # They may be those of the thread's next attempt.
             return []
         for guard in new:

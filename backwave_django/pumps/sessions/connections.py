@@ -104,7 +104,7 @@ class BorrowedConnection:
             try:
                 type(wrapper).connect(wrapper)
             except (Error, wrapper.Database.Error):
-                has_timed_out = self.guard.is_watched  # The error may be our own cancellation.
+                has_timed_out = self.guard.has_timed_out  # The error may be our own cancellation.
                 if has_timed_out or not self._is_reused():
                     raise
                 self.guard.forget_session()
@@ -200,7 +200,7 @@ class BorrowedConnection:
         wrapper: Any = self.wrapper
         # A session is watched after a timeout. A request to cancel its statement may still arrive,
         # and would then hit the next job.
-        if session.obstacle or wrapper.errors_occurred or self.guard.is_watched:
+        if session.obstacle or wrapper.errors_occurred or self.guard.has_timed_out:
             return session.obstacle or Obstacle.UNCLEAN
         # ``has_other_references`` must not count the wrapper, or the cursor of its last error.
         wrapper.connection = None

@@ -77,7 +77,7 @@ class ChildProcess:
         #: that means something to the parent, but it announces none.
         self.announced_exit_code: int | None = None
         #: Whether it announced that it has ended by a stop condition, such as ``--drain``.
-        self.is_done = False
+        self.has_met_stop_condition = False
         #: Whether its pumps have started.
         self.is_ready = False
         #: Whether each of its groups of processes can run a job.
@@ -170,7 +170,7 @@ class ChildProcess:
                     self.silent_seconds = 0.0
                     self.has_reported = True
                     silent_polls = 0
-                    self.is_done = message.get("done", self.is_done)
+                    self.has_met_stop_condition = message.get("done", self.has_met_stop_condition)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.are_pools_ready = message.get("pools_ready", self.are_pools_ready)
                     self.changed = message.get("changed", self.changed)

@@ -106,7 +106,10 @@ class Reloader:
         self._mtimes = read_source_mtimes()
         self._child: ChildProcess | None = None
         self._is_restart_pending = False
-        self.is_draining = self._is_done = False
+        #: Whether somebody has asked for a shutdown, by a signal or in the admin.
+        self.is_draining = False
+        #: Whether a child has exited in good order, and not to be restarted for a change.
+        self._has_child_quit = False
         self._exit_code = EXIT_DRAINED
 
     def run(self, *, ends_process: bool = False) -> int:
@@ -117,7 +120,7 @@ class Reloader:
         put = self._events.put
         with StopSignals(on_first=put, on_repeat=put, ends_process=ends_process) as signals:
             self._start_child()
-            while not (self._is_done or (self.is_draining and self._child is None)):
+            while not (self._has_child_quit or (self.is_draining and self._child is None)):
                 try:
                     event = self._events.get(timeout=POLL_INTERVAL_SECONDS)
                 except Empty:
@@ -181,8 +184,8 @@ class Reloader:
         if self._is_restart_pending:
             self._start_child()
         elif child.announced_exit_code in {EXIT_DRAINED, EXIT_JOBS_ABANDONED}:
-            self._is_done = True
+            self._has_child_quit = True
             # A child that has not met a stop condition was asked to shut down.
-            self.is_draining = not child.is_done
+            self.is_draining = not child.has_met_stop_condition
         else:
             logger.error("the process exited with code %s, waiting for a change", child.code)

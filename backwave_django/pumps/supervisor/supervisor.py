@@ -318,7 +318,7 @@ class Supervisor:
     def _on_child_stopped(self, slot: ProcessSlot, child: ChildProcess) -> None:
         slot.failed_starts = 0
         slot.was_ready = True
-        if not child.is_done:
+        if not child.has_met_stop_condition:
             logger.info("process %d (pid %d) has stopped, replacing it", slot.number, child.pid)
             slot.start_at = self._clock.monotonic()
             return

@@ -209,6 +209,7 @@ def _heartbeat_without_renewal(
         {**pump, "since": now, **environment_sql_parameters(session)},
     )
     updates = _iter_lease_updates(beat, lease_ids=cancel_requests.keys() & beat.leases, now=now)
+    # ``BUSY`` says that a lease is neither renewed nor known to be lost, so nothing changes for it.
     return HeartbeatResult(
         renewals=tuple(
             LeaseRenewal(lease, RenewalStatus.BUSY, cancel_requests.get(lease, False))

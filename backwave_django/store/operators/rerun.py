@@ -183,12 +183,13 @@ def _enqueue_copy(
     workflow = original.workflow and new_id()
     (copy,) = build_job_copies(session, ids, workflow=workflow, now=now)
     tags = dict_or_empty(json.loads(copy.tags)) | {RERUN_OF_TAG: str(job.id)}
+    # A rerun must neither be blocked by the job that it repeats, nor cancel or overwrite a newer
+    # job. So it is enqueued under a policy that does neither, and gets its own back afterwards.
     policy = IfDuplicate.WAIT if job.if_duplicate == IfDuplicate.WAIT else IfDuplicate.ALLOW
     (result,) = enqueue(session, [replace(copy, tags=json.dumps(tags), if_duplicate=policy)])
     if not result.created:
         return result
     if job.if_duplicate in NEWEST_WINS_POLICIES:
-        # An enqueue with this policy would have cancelled or overwritten a newer job.
         session.executor.execute(_SET_POLICY, {"job": copy.id, "policy": job.if_duplicate})
     if original.workflow and workflow:
         copy_workflow_row(session, original.workflow, ids, to=workflow)
@@ -211,10 +212,14 @@ def _select_kept_checkpoints(
     if from_step is None:
         # Inputs with a label are the old job's notes, such as who has received its email.
         return [
-            row for row in saved if not row.run and row.name.removeprefix(INPUT_PREFIX).isdigit()
+            row
+            for row in saved
+            if row.is_from_outside and row.name.removeprefix(INPUT_PREFIX).isdigit()
         ]
     first, names = checkpoints_to_delete_from_step(from_step, saved)
-    kept = [row for row in saved if not row.run or (row.id < first and row.name not in names)]
+    kept = [
+        row for row in saved if row.is_from_outside or (row.id < first and row.name not in names)
+    ]
     # The copy gets neither the events for waits that it has yet to begin, nor the old job's last
     # wait.
     later_events = set(map(event_key, name_events_ahead(kept)))
