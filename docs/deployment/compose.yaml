@@ -3,7 +3,9 @@
 x-shop: &shop
   build: .
   environment:
-    DATABASE_URL: postgres://shop:${PASSWORD:?}@postgres/shop
+    DATABASE_URL: postgres://shop@postgres/shop
+    # In the URL, a password with a character such as / would need escaping.
+    PGPASSWORD: ${PASSWORD:?}
   # Unlike on-failure, this also restarts the container after a reboot.
   restart: unless-stopped
 

@@ -119,4 +119,4 @@ def test_jobs_of_the_celery_bridge_and_of_old_limits_open_and_run(tmp_path, requ
 
 def test_ids_of_removed_checks_are_not_used_again():
     code = "".join(path.read_text() for path in (ROOT / "backwave_django").rglob("*.py"))
-    assert re.findall(r"\b(?:E002|E024|E025|E028|I001|W003|W047)\b", code) == []
+    assert re.findall(r"\b(?:E002|E024|E025|E028|I001|I003|W003|W047)\b", code) == []

@@ -3,7 +3,7 @@
 import re
 import shlex
 import subprocess
-import sys
+import venv
 from configparser import ConfigParser
 
 import pytest
@@ -42,7 +42,8 @@ def kubernetes():
 @pytest.mark.parametrize("example", [systemd, compose, kubernetes])
 def test_pumps_start_and_have_time_to_shut_down(example):
     command, grace_seconds = example()
-    _python, script, name, *options = command
+    *_python, script, name = command[: command.index("manage.py") + 2]
+    options = command[command.index(name) + 1 :]
     Command().create_parser(script, name).parse_args(options)
     assert name == "runpumps"
     assert grace_seconds > DEFAULTS.shutdown_timeout.total_seconds()
@@ -81,12 +82,22 @@ def test_systemd_spares_programs_of_jobs_and_restarts_after_any_exit():
     assert int(watchdog) > DEFAULTS.lease_duration.total_seconds()
 
 
-def test_systemd_accepts_each_line_of_the_unit(need_program, tmp_path):
-    unit = (FILES / "backwave.service").read_text()
-    (tmp_path / "backwave.service").write_text(unit.replace(systemd()[0][0], sys.executable))
-    command = [need_program("systemd-analyze"), "verify", tmp_path / "backwave.service"]
+def test_systemd_accepts_each_line_of_the_unit(need_program):
+    command = [need_program("systemd-analyze"), "verify", FILES / "backwave.service"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert "backwave.service" not in done.stderr
+
+
+@pytest.mark.platform("posix")
+def test_systemd_worker_imports_from_its_own_release_after_the_link_has_moved(tmp_path):
+    for release in ("old", "new"):
+        venv.create(tmp_path / release / ".venv", symlinks=True)
+        (packages,) = (tmp_path / release).glob(".venv/lib/*/site-packages")
+        (packages / "library.py").write_text(f"print({release!r})")
+    move = f"os.unlink('../current'); os.symlink({str(tmp_path / 'new')!r}, '../current')"
+    (tmp_path / "old" / "manage.py").write_text(f"import os; {move}; import library")
+    (tmp_path / "current").symlink_to(tmp_path / "old")
+    assert subprocess.check_output(systemd()[0], cwd=tmp_path / "current", text=True) == "old\n"
 
 
 def test_runpumps_is_not_process_1_of_a_container():

@@ -183,14 +183,20 @@ def test_stock_is_synced_every_four_hours(stock):
     assert stock.supplier.sync.call_count == 6
 
 
-def test_equal_debounce_and_max_wait_throttle_a_job(harness):
+def test_throttle_holds_after_a_retry(harness):
     starts = []
+    limit = backwave.Limit("index:*", rate="1/5 seconds", strict=True, by="product_id")
+    options = {"debounce": 5, "max_wait": 5, "limit": limit}
 
-    @backwave.job("stock.throttled", unique="throttled", debounce=5, max_wait=5)
-    def throttled():
+    @backwave.job("stock.throttled", unique=lambda product_id: f"index:{product_id}", **options)
+    def throttled(product_id):
         starts.append(harness.now)
+        if len(starts) == 1:
+            raise backwave.RetryAfter(8)
 
-    for _ in range(20):
-        throttled.enqueue()
+    for _ in range(30):
+        throttled.enqueue(7)
         harness.advance(seconds=1)
-    assert [(later - first).total_seconds() for first, later in pairwise(starts)] == [5] * 3
+    gaps = [(later - first).total_seconds() for first, later in pairwise(starts)]
+    assert len(gaps) >= 3
+    assert min(gaps) >= 5
