@@ -170,7 +170,11 @@ def batch(world):
     def batch(key=None):
         backwave.current().gather(
             "parts",
-            [world.helper.options(unique=key, if_duplicate="allow_after_failure").s("part")],
+            [
+                world.helper.options(unique=key, if_duplicate=key and "allow_after_failure").s(
+                    "part"
+                )
+            ],
         )
 
     return batch
