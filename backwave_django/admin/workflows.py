@@ -156,6 +156,11 @@ def _can_cancel(workflow: monitor.WorkflowDetail) -> bool:
     return workflow.has_jobs_to_retry and workflow.record.cancelled_at is None
 
 
+def _can_restart(workflow: monitor.WorkflowDetail) -> bool:
+    has_ended = not (workflow.is_unfinished or workflow.is_being_cancelled)
+    return has_ended and workflow.record.deleted_state is None
+
+
 def _warn_of_outside_dependents(workflow: monitor.WorkflowDetail) -> Iterator[str]:
     return warn_of_waiting_dependents(monitor.read_workflow_job_ids(workflow.record.id))
 
@@ -190,7 +195,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "All jobs run again as a new workflow, even successful ones. This one does not change."
         ),
-        applies_to=lambda found: not (found.is_unfinished or found.is_being_cancelled),
+        applies_to=_can_restart,
         form=RestartWorkflowForm,
         warnings=warn_of_at_most_once_members,
         reason_required=True,

@@ -21,7 +21,7 @@ OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 #: The ``detail`` of a requeue that starts an ``at_most_once`` job a second time.
 MAY_BE_DONE = "it has at_most_once, and its work may already be done"
 #: The ``detail`` of a requeue that leaves out a step of a cancelled workflow.
-WORKFLOW_CANCELLED = "its workflow was cancelled: retry the workflow instead"
+WORKFLOW_CANCELLED = "its workflow was cancelled, so only a retry of the workflow runs it"
 #: The details of a requeue that the operator must hear of, even if it was done.
 REQUEUE_WARNINGS = (KEY_SUCCEEDED, OUTDATED, OVERLAPS, OLD_PARTS, MAY_BE_DONE, WORKFLOW_CANCELLED)
 

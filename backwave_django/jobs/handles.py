@@ -591,6 +591,7 @@ class WorkflowHandle:
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.
 
+        Requeues then skip the failed jobs, until the workflow is retried.
         ``with_parts`` includes the jobs that they gather. ``actor`` is your name for the audit log.
         """
         app_ports = ports.get_ports()

@@ -42,7 +42,7 @@ KEY_SUCCEEDED_MESSAGE: Final = (
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose unique key has a failed job with newer arguments.",
-    WORKFLOW_CANCELLED: "Left out: {} whose workflow was cancelled. Retry the workflow instead.",
+    WORKFLOW_CANCELLED: "Left out: {} whose workflow was cancelled.",
     OLD_PARTS: "Warning: {} will gather new parts, while the earlier parts are unfinished.",
     MAY_BE_DONE: "Warning: this includes {} with at_most_once, whose work may already be done.",
     OVERLAPS: (

@@ -85,7 +85,7 @@ def requeue(
     were cancelled because of them wait again: see the ``dependents`` of each result.
     A repeated wait gets the event that it got before, unless you pass ``drop_events``.
 
-    A failed step of a cancelled workflow is ``refused``: retry the workflow instead.
+    A failed step of a cancelled workflow is ``refused``, until the workflow is retried.
 
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
     default, a single job is requeued with a warning, but its dependents are not.

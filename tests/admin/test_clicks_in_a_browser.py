@@ -39,6 +39,7 @@ def test_unticking_a_row_ends_the_choice_of_all_matching_jobs(page, live_server)
     page.open(live_server.url + LIST)
     click(page, "#action-toggle")
     click(page, "[name=everything]")
+    assert page.run("document.querySelector('.action-counter').textContent") == "All selected"
     click(page, ".action-select", 0)
     click(page, ".action-select", 1)
     choose_cancel(page)

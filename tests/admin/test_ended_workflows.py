@@ -83,6 +83,19 @@ def test_no_requeue_charges_a_cancelled_order(admin_client, harness, capsys, wit
     assert done == []
 
 
+def test_step_of_a_cancelled_workflow_says_so_and_offers_no_requeue(admin_client, harness):
+    flow = fail_at_charge(harness)
+    flow.cancel(actor="maria")
+    charge, ship = (
+        checked_html(admin_client.get(reverse("admin:backwave_job_change", args=[step.id])))
+        for step in (flow.steps["charge"], flow.steps["ship"])
+    )
+    for page in (charge, ship):
+        assert "Its workflow has been cancelled." in page
+        assert "backwave_requeue" not in page
+    assert "Requeue job…" not in charge
+
+
 def test_retry_lifts_the_mark(harness):
     flow = fail_at_charge(harness)
     assert [flow.cancel(actor="maria").result for _ in range(2)] == ["done", "refused"]
@@ -162,6 +175,7 @@ def test_order_is_not_shipped_after_its_failed_charge_was_deleted(admin_client, 
         flow.wait(1, raises=True)
     page = checked_html(admin_client.get(url("change", flow)))
     assert "A job that did not succeed was deleted." in page
+    assert "Restart workflow" not in page
     for status, count in (("succeeded", 0), ("failed", 1)):
         assert (
             len(admin_client.get(WORKFLOWS, {"status": status}).context["cl"].result_list) == count

@@ -75,6 +75,13 @@ def test_unchanged_window_is_not_called_changed(admin_client):
     assert OperatorAction.objects.count() == 1
 
 
+def test_shorter_pause_is_not_called_done(admin_client):
+    operations.pause("mail", actor="bob")
+    form = Form(admin_client, url("queue_pause", "mail"))
+    message = form.send(length="60", reason="x")
+    assert message == "Nothing was changed: the queue is already paused for longer."
+
+
 def test_resuming_a_queue_says_that_all_are_paused(admin_client):
     operations.pause("mail", actor="bob")
     operations.pause_all(actor="bob")

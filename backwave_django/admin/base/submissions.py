@@ -43,7 +43,10 @@ _KEPT_FOR: Final = timedelta(days=30)
 
 
 class _Result(Struct, frozen=True):
-    """Where an action has sent its user, and the level and text of each message."""
+    """Where an action has sent its user, and the level and text of each message.
+
+    ``url`` is empty for the form's own URL, whose filters may name a customer who is being erased.
+    """
 
     url: str
     notes: list[tuple[int, str]]
@@ -82,6 +85,9 @@ def respond_once(
         if earlier is None and run_in_write_transaction(_try_insert, key, token):
             return _respond_and_keep_result(request, respond, key=key, list_url=list_url)
         if earlier is not None and earlier.result is not None:
+            if newest_audit_log_id() > earlier.newest_audit_id:  # The result may be out of date.
+                text = _("You have already sent this form, so it did not act again. Its result:")
+                messages.warning(request, text)
             return _show_result(request, msgspec.json.decode(earlier.result, type=_Result))
         Event().wait(_POLL_SECONDS)
     return _show_result(request, _build_unknown_result(list_url))
@@ -119,7 +125,8 @@ def _respond_and_keep_result(
         raise
     if isinstance(response, HttpResponseRedirect):
         notes = _peek_at_notes(request)[len(earlier_notes) :]
-        _keep_result(submission, _Result(response.url, notes))
+        url = "" if response.url == request.get_full_path() else response.url
+        _keep_result(submission, _Result(url, notes))
     else:
         run_in_write_transaction(submission.delete)
     return response
@@ -154,4 +161,4 @@ def _show_result(request: HttpRequest, result: _Result) -> HttpResponse:
     for level, text in result.notes:
         if (level, text) not in waiting:
             messages.add_message(request, level, text)
-    return HttpResponseRedirect(result.url)
+    return HttpResponseRedirect(result.url or request.get_full_path())

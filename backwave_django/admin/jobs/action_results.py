@@ -79,10 +79,8 @@ def format_count(text: str, number: int) -> str:
 def describe_cancelled_steps(number: int) -> str:
     """Return a note on the failed jobs that a requeue skips, as their workflows were cancelled."""
     text = ngettext(
-        "%(count)s job is left out, because its workflow was cancelled. Retry the workflow "
-        "instead.",
-        "%(count)s jobs are left out, because their workflows were cancelled. Retry the workflows "
-        "instead.",
+        "%(count)s job is left out, because its workflow was cancelled.",
+        "%(count)s jobs are left out, because their workflows were cancelled.",
         number,
     )
     return format_count(text, number)

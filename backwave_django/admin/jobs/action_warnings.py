@@ -23,7 +23,6 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.operations.arguments import find_started_at_most_once
-from backwave_django.operations.requeues import find_cancelled_steps
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 
@@ -134,10 +133,8 @@ def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
 
 def warn_steps_of_cancelled_workflows(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the failed steps of cancelled workflows, which a requeue skips."""
-    if target.selection is not None and not any(kind.has_workflow for kind in target.kinds):
-        return
-    if number := len(find_cancelled_steps(target.job_ids)):
-        yield describe_cancelled_steps(number)
+    if target.cancelled_step_count:
+        yield describe_cancelled_steps(target.cancelled_step_count)
 
 
 def warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:

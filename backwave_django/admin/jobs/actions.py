@@ -102,6 +102,12 @@ def _count_applicable(name: str, target: JobSelection) -> int:
     return sum(not monitor.get_open_waits(job) for job in later)
 
 
+def _can_change_any(name: str, target: JobSelection) -> bool:
+    """Return whether to offer an action for these jobs."""
+    skipped = target.cancelled_step_count if name == "requeue" else 0
+    return _count_applicable(name, target) > skipped
+
+
 def _equivalent_management_command(name: str, target: JobSelection, *extra_args: str) -> str:
     """Return the management command that is equivalent to an admin action.
 
@@ -194,7 +200,7 @@ def _make_job_action(
     return Action(
         name=name,
         run=run,
-        applies_to=lambda target: bool(_count_applicable(name, target)),
+        applies_to=partial(_can_change_any, name),
         warnings=all_warnings,
         form=partial(_build_form, name),
         **action_fields,
@@ -290,7 +296,8 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         plural=gettext_lazy("Delete jobs"),
         effect=gettext_lazy(
             "You cannot undo this. The jobs are deleted with their arguments, outputs, attempts "
-            "and log lines. The audit log records who deleted them, when and why."
+            "and log lines. If one of them did not succeed, the jobs that needed its success can "
+            "never run. The audit log records who deleted them, when and why."
         ),
         command=lambda target: _equivalent_management_command(
             "backwave_delete", target, *([f"--number={target.total}"] if target.selection else [])

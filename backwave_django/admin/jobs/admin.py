@@ -70,6 +70,7 @@ LIST_COLUMNS: Final = (
     "terminal_at",
     "unique_key",
     "schedule",
+    "workflow",
 )
 _BULK_ACTIONS: Final = tuple(action for action in ACTIONS if action.plural)
 

@@ -21,9 +21,11 @@ from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.core.strings import readable_job_name
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
+from backwave_django.operations.requeues import find_cancelled_steps
 
 if TYPE_CHECKING:
     from backwave_django.admin.jobs.unaffected import MoveProgress
@@ -95,6 +97,7 @@ class JobSelection(Struct, frozen=True, dict=True):
                 job.state,
                 has_key=bool(job.unique_key),
                 has_schedule=bool(job.schedule),
+                has_workflow=job.workflow is not None,
             )
             for job in jobs
         )
@@ -110,6 +113,12 @@ class JobSelection(Struct, frozen=True, dict=True):
         """The number of jobs whose unique key has succeeded in another job since."""
         has_keys = any(kind.has_key for kind in self.kinds)
         return len(operations.find_repeats(self.job_ids)) if has_keys else 0
+
+    @cached_property
+    def cancelled_step_count(self) -> int:
+        """The number of failed jobs that a requeue skips, as their workflows were cancelled."""
+        has_steps = any(kind.has_workflow and kind.state in FAILED_STATES for kind in self.kinds)
+        return len(find_cancelled_steps(self.job_ids)) if has_steps else 0
 
     @cached_property
     def step_names(self) -> list[str]:

@@ -239,7 +239,7 @@ def nothing_to_retry_message(members: Iterable[StateAndCause]) -> str:
 
 def partly_purged_message(count: int, size: int) -> str:
     """Return the message for a workflow that was partly purged."""
-    return f"{count:,} of its {size:,} jobs were purged after their retention period"
+    return f"{count:,} of its {size:,} jobs were deleted, or purged after their retention period"
 
 
 def unique_key_conflict_message(job_id: UUID, holder: UUID | str) -> str:

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from functools import cache, cached_property
 from uuid import UUID
 
-from django.db.models import Count, Exists, OuterRef
+from django.db.models import Exists, OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -27,7 +27,7 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.trials import TrialStage
-from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
+from backwave_django.core.lifecycle.workflows import FAILED_STATES, REQUEUE_REST_JOB_TYPE
 from backwave_django.core.limits.capacity import Reservation
 from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
 from backwave_django.core.limits.subqueues import Subqueue
@@ -49,6 +49,7 @@ from backwave_django.monitor.labels import describe_how_job_ended, describe_last
 from backwave_django.monitor.pumps import (
     ENDED_PUMP_STATES,
     PumpView,
+    count_leases_by_pump,
     read_pump_view,
     read_pump_views,
 )
@@ -101,8 +102,7 @@ class JobStartConditions:
     @cached_property
     def running_count_by_pump(self) -> Mapping[UUID, int]:
         """How many jobs each busy pump is running."""
-        leases = Lease.objects.using(get_config().database).order_by()
-        return dict(leases.values_list("pump_id").annotate(count=Count("pk")))
+        return count_leases_by_pump()
 
 
 def explain_job_state(
@@ -211,7 +211,7 @@ def blocking_limits(job: Job, context: JobStartConditions) -> tuple[str, ...]:
     return tuple(dict.fromkeys(each.subject for each in context.blockers.find(keys=keys)))
 
 
-def _explain_ended(job: Job) -> Iterator[Reason]:
+def _describe_end(job: Job) -> str:
     if edge := find_superseded_jobs([job]).get(job.pk):
         text = (
             _("Job %(job)s superseded this one while it was running.")
@@ -223,7 +223,14 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
         text = describe_how_job_ended(job, _read_last_outcome(job) if may_have_error else None)
     if job.state == JobState.DEAD_LETTERED and job.at_most_once:
         text += " " + _("It has at_most_once, and its work may already be done.")
-    yield Reason("ended", text, blocks=False)
+    has_failed = job.state in FAILED_STATES or job.cause == Cause.PARENT
+    if has_failed and job.workflow and _is_any_in_cancelled_workflow([job.pk]):
+        text += " " + _("Its workflow has been cancelled.")
+    return text
+
+
+def _explain_ended(job: Job) -> Iterator[Reason]:
+    yield Reason("ended", _describe_end(job), blocks=False)
     if job.cause == Cause.PARENT:
         yield from _explain_cancelled_by_parent(job)
     if job.state == JobState.QUARANTINED:
@@ -250,6 +257,10 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
             text = _("Job %(job)s replaced this one. Both have the unique key %(key)s.")
             params = {"job": str(replacement_id), "key": job.unique_key}
             yield Reason("duplicate", text % params, blocks=False)
+
+
+def _is_any_in_cancelled_workflow(job_ids: Sequence[UUID]) -> bool:
+    return bool(default_store().read_cancelled_workflows(job_ids).workflow_by_job)
 
 
 def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
@@ -291,7 +302,8 @@ def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     do_all_exist = len(parents_by_id) == len(parent_ids)
     are_all_listed = len(parent_ids) < MAX_PARENTS
     can_requeue = do_all_exist and are_all_listed and Cause.PARENT not in causes
-    if parent_ids and can_requeue and job.wire_name != REQUEUE_REST_JOB_TYPE:
+    needs_advice = parent_ids and can_requeue and job.wire_name != REQUEUE_REST_JOB_TYPE
+    if needs_advice and not _is_any_in_cancelled_workflow([job.pk, *parent_ids]):
         text = _("To run this job again, requeue its parents: %(command)s")
         if started_at_most_once_jobs().filter(pk__in=parent_ids).exists():
             text = _(

@@ -11,7 +11,8 @@
     const count = boxes.filter((box) => box.checked).length;
     const counter = document.querySelector(".action-counter");
     document.getElementById("action-toggle").checked = count === boxes.length;
-    counter.textContent = counter.dataset.text.replace("{count}", count).replace("{total}", boxes.length);
+    const text = document.querySelector(EVERYTHING).checked ? counter.dataset.everything : counter.dataset.text;
+    counter.textContent = text.replace("{count}", count).replace("{total}", boxes.length);
   };
 
   document.addEventListener("click", ({ target, shiftKey }) => {

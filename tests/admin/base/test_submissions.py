@@ -10,6 +10,7 @@ from django.db.models.signals import post_save
 from django.urls import reverse
 
 from backwave_django.models import Job, Limit, OperatorAction
+from backwave_django.models.submission import Submission
 from tests.support.admin.forms import Form, log_in
 from tests.support.admin.job_list import LIST, many
 from tests.support.waiting import PATIENCE_SECONDS
@@ -72,6 +73,28 @@ def test_other_values_are_a_new_action():
         assert Limit.objects.get().limit == number
     Form(log_in("bob"), LIMIT).send(number=1, reason="x")
     assert form.send(number=9, reason="x").startswith("bob got there first")
+
+
+@pytest.mark.django_db
+def test_old_result_is_not_passed_off_as_a_new_action():
+    form = Form(log_in("maria"), LIMIT)
+    form.send(number=5, reason="x")
+    Form(log_in("bob"), LIMIT).send(number=1, reason="x")
+    assert form.send(number=5, reason="x") == (
+        "You have already sent this form, so it did not act again. Its result: "
+        "Changed the limit of queue mail."
+    )
+    assert Limit.objects.get().limit == 1
+
+
+@pytest.mark.django_db
+def test_record_of_a_deletion_does_not_name_the_customer():
+    many(2, state="succeeded", about="shop.customer:4711")
+    url = f"{LIST}?about=shop.customer:4711"
+    form = Form.for_jobs(log_in("maria"), url, "delete")
+    for _click in range(2):
+        assert form.post(number=2, reason="x").redirect_chain == [(url, 302)]
+    assert "shop.customer" not in Submission.objects.get().result
 
 
 @pytest.mark.django_db

@@ -359,7 +359,7 @@ def test_failed_workflow_is_not_purged_and_no_restart_follows_a_deletion(
     store.delete([uid(1)], actor=ACTOR, now=NOW)
     answer = restart(store)
     assert told(answer) == (REFUSED, ())
-    assert answer.detail == "1 of its 2 jobs were purged after their retention period"
+    assert answer.detail == "1 of its 2 jobs were deleted, or purged after their retention period"
 
 
 def test_workflow_goes_with_its_last_job(make_subject: MakeSubject) -> None:
