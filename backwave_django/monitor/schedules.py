@@ -128,7 +128,7 @@ def _select_own_runs(schedule: Schedule, runs: Iterable[ScheduledRun]) -> tuple[
     return tuple(
         run
         for run in runs
-        if run.created_at >= schedule.created_at
+        if max(run.created_at, run.scheduled_for) >= schedule.created_at
         or (schedule.no_overlap and run.state not in TERMINAL_JOB_STATES)
     )
 

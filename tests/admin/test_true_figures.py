@@ -1,5 +1,6 @@
 """What a page states is what the database holds."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -41,7 +42,10 @@ def test_pattern_has_no_count_of_running_jobs(read):
     LimitFactory.create(key="customer:*")
     LeaseFactory.create_batch(4, limit_key="customer:1")
     page = read(url("limit_changelist"))
-    assert (">4/5<" in page, ">0/5<" in page) == (True, False)
+    assert dict(re.findall(r">customer:(.)</th>\s*<td[^>]*>([^<]*)", page)) == {
+        "*": "-",
+        "1": "4/5",
+    }
     assert "0 jobs running" not in read(url("limit_set", "customer:*"))
 
 
