@@ -145,7 +145,8 @@ def test_arguments_are_hidden_from_those_who_may_not_see_them(login_with):
 def test_page_shows_drift_from_the_code(login_with):
     backwave.schedule("0 2 * * *", timezone="UTC", name="nightly")(secret)
     spec = schedules.specs()[0]
-    planned(owner="default", cron="0 3 * * *", wire_name=spec.wire_name, payload=spec.payload)
+    same = {"wire_name": spec.wire_name, "payload": spec.payload, "catch_up": spec.catch_up}
+    planned(owner="default", cron="0 3 * * *", **same)
     text = checked_html(login_with(*VIEW).get(url("change", "nightly")))
     assert "Differs from the code (rule)" in text
     assert "This schedule is defined in code. Change it there." in text
