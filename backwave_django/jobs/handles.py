@@ -240,7 +240,7 @@ class JobHandle(Generic[R_co]):
         if getattr(self, "_seen_state", None) == record.state:
             return True
         ctx = current_job_context.get()
-        return ctx is not None and ctx._has_read_state_of(self.id)  # noqa: SLF001 - not for users
+        return ctx is not None and ctx._has_read_state(self.id)  # noqa: SLF001 - not for users
 
     #: The value that the job function returned or set as ``ctx.output``, as last read.
     output = OutputDescriptor()

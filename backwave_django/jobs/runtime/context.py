@@ -642,7 +642,7 @@ class JobContext:
     def _ids_with_read_state(self) -> set[UUID]:
         return set()
 
-    def _has_read_state_of(self, job_id: UUID) -> bool:
+    def _has_read_state(self, job_id: UUID) -> bool:
         return job_id in self._ids_with_read_state
 
     async def aoutput_of(self, job: Ancestor) -> Any:
