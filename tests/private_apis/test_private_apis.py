@@ -41,8 +41,6 @@ OURS = {
     *("_bucket", "_count", "_saved_schedules", "_sum", "_total"),
     *(
         "_is_explicitly_shared",
-        "_is_logged",
-        "_fields_unchanged_by_retry",
         "_options",
         "_set_enqueued",
         "_set_record",
