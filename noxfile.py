@@ -66,6 +66,7 @@ SETUPS = [
 CORES = os.cpu_count() or 2
 STORE = ("tests/system/conformance", "tests/store")
 CELERY_POOLS = "tests/system/processes/features/test_celery_pools.py"
+MAINTENANCE_COSTS = "tests/store/plans/test_maintenance_costs.py"
 #: What is tried before its release: the packages that leave the lock file, and the tests to run.
 #: Without paths, that is the everyday tier.
 PRERELEASES = {
@@ -340,10 +341,11 @@ def oldest_postgresql(session: nox.Session) -> None:
 
 @nox.session(python=NEWEST, tags=["matrix"])
 def mysql(session: nox.Session) -> None:
-    """Run the slow tests of CI's MariaDB step, and real Celery workers, on MySQL 8.4."""
+    """Run CI's slow tests of MariaDB, the costs of maintenance and Celery's pools on MySQL 8.4."""
     use_server(session, "mysql-server=8.4")
     install_with_programs(session, database="mysql")
     run_tests(session, "--database=mysql", "--slow", "--tier=ci", part="slow")
+    run_tests(session, "--database=mysql", "--tier=long", MAINTENANCE_COSTS, part="maintenance")
     run_tests(session, "--database=mysql", CELERY_POOLS, part="celery")
 
 
