@@ -4,6 +4,7 @@ import pytest
 
 from backwave_django.core import signals
 from backwave_django.core.errors import BackwaveError, InvalidOption
+from backwave_django.core.lifecycle.outcomes import NextCall
 from backwave_django.core.signals import RetryAfter, Snooze, asks_for_backoff
 
 MINUTE = timedelta(minutes=1)
@@ -104,3 +105,9 @@ def test_header_gives_its_longest_wait_or_else_the_backoff(delay, seconds, is_ba
 def test_repeated_header_with_an_invalid_value_is_refused():
     with pytest.raises(InvalidOption, match="120, soon"):
         RetryAfter("120, soon")
+
+
+def test_retry_with_a_call_is_caused_by_the_real_error():
+    error, call = TimeoutError(), NextCall("[]", "default", 0, None, None, None)
+    retry = signals.RetryWithCall(MINUTE, error, call)
+    assert (retry.delay, retry.__cause__, retry.call) == (MINUTE, error, call)

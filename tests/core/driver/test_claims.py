@@ -7,7 +7,8 @@ from backwave_django.core.contract import ClaimResult
 from backwave_django.core.driver.claims import MAX_HINTED_QUEUES, ClaimBuilder
 from backwave_django.core.driver.events import JobsDueHinted
 from backwave_django.core.groups import PumpStopConditions
-from tests.support.core.drivers import T0, at, claim, config, jobs
+from backwave_django.core.lifecycle.outcomes import NextCall
+from tests.support.core.drivers import T0, at, attempt_failed, claim, config, jobs, started_driver
 
 
 def answer(*found, exhausted=True, next_due=None):
@@ -149,3 +150,11 @@ def test_once_continues_its_poll_until_the_slots_are_filled():
         result = ClaimResult(jobs=found, exhausted=False, next_due=T0, clock=T0)
         claiming.record_result(result, idle=False, now=T0)
     assert (sizes, claiming.open) == ([3, 3, 2], False)
+
+
+@pytest.mark.parametrize(("queue", "announced"), [("mail", (("mail", -5),)), ("unserved", ())])
+def test_retry_that_moves_its_job_announces_the_new_place_if_it_is_served(queue, announced):
+    driver = started_driver(*jobs(1), pool_size=1, queues=("default", "mail"))
+    failure = attempt_failed(1, next_call=NextCall("[]", queue, 5, None, None, None))
+    *_report, next_claim = driver.step(failure, now=T0)
+    assert next_claim.request.announced == announced

@@ -2,13 +2,13 @@
 
 import pytest
 
-from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.checkpoints import (
     POSITION_CHECKPOINT,
     Checkpoint,
     FailureCounts,
     FailureCountTracker,
+    StoredCheckpoint,
     Wait,
     WaitKind,
     event_key,
@@ -17,8 +17,9 @@ from tests.support.core.drivers import (
     IDLE,
     RETRY_WITHOUT_JITTER,
     T0,
-    TICK,
+    advance_with_idle_store,
     at,
+    attempt_cancelled,
     attempt_failed,
     job,
     lease,
@@ -81,9 +82,17 @@ def test_timeout_after_progress_is_the_first_failure():
         job(1, spent=RETRY_WITHOUT_JITTER.max_attempts - 1, own_timeout_seconds=3.0)
     )
     driver.step(e.ProgressSaved(lease_id=lease(1), failure_counts=FailureCounts()), now=T0)
-    commands = driver.step(TICK, now=at(3))
-    assert any(isinstance(command, c.SignalCancel) for command in commands)
-    assert reported_outcome((*commands, *driver.step(IDLE, now=at(3)))).state == "scheduled"
+    advance_with_idle_store(driver, 3)
+    outcome = reported_outcome(driver.step(attempt_cancelled(1), now=at(4)))
+    assert (outcome.kind, outcome.state) == ("timed_out", "scheduled")
+
+
+@pytest.mark.parametrize(("run", "is_from_outside"), [(0, True), (1, False)])
+def test_checkpoint_without_a_run_is_from_outside(run, is_from_outside):
+    checkpoint = StoredCheckpoint(
+        id=1, name="a", value="1", size=1, version=1, saves=1, run=run, saved_at=T0
+    )
+    assert checkpoint.is_from_outside is is_from_outside
 
 
 def test_progress_of_a_job_function_that_has_ended_changes_nothing():

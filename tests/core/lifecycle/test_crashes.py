@@ -191,5 +191,5 @@ def test_shutdown_gives_back_what_has_not_begun():
 
 def test_timeout_of_what_must_not_start_twice_is_final():
     driver = started_driver(job(1, at_most_once=True), pool_size=1, timeouts=HURRY)
-    driver.step(TICK, now=at(3))
-    assert reported_outcome(driver.step(e.InboxEmpty(), now=at(3))).cause is Cause.TIMED_OUT
+    advance_with_idle_store(driver, 3)
+    assert reported_outcome(driver.step(attempt_cancelled(1), now=at(4))).cause is Cause.TIMED_OUT

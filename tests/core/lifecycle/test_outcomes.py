@@ -5,11 +5,14 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import (
     ATTEMPT_USAGE_BY_KIND,
     NOT_STARTED_KINDS,
+    Failure,
+    NextCall,
     Outcome,
     OutcomeKind,
     UnroutableReason,
     apply_cancel_request,
     should_quarantine,
+    strip_failure_details,
     unroutable_since,
 )
 from backwave_django.core.lifecycle.states import Cause, JobState
@@ -92,3 +95,20 @@ def test_job_is_unroutable_from_its_first_release_until_a_job_function_runs(kind
 def test_claim_takes_no_more_jobs_than_one_statement_may():
     assert claim_request(limit=3).size == 3
     assert claim_request(limit=MAX_BATCH + 1).size == MAX_BATCH
+
+
+@pytest.mark.parametrize(
+    ("history", "message", "traceback"),
+    [("detail", "no stock", "File ..."), ("outcomes", "no stock", ""), ("off", "", "")],
+)
+def test_history_decides_which_details_of_a_failure_are_kept(history, message, traceback):
+    success = Outcome(uid(1), uid(2), OutcomeKind.SUCCEEDED, JobState.SUCCEEDED, T0, T0)
+    failed = success._replace(failure=Failure("OSError", "no stock", "File ...", "print"))
+    assert strip_failure_details([success, failed], history=history) == [
+        success,
+        failed._replace(failure=Failure("OSError", message, traceback, "print")),
+    ]
+
+
+def test_next_call_does_not_show_its_payload():
+    assert repr(NextCall('"hunter2"', "mail", 0, None, None, None)) == "NextCall(queue='mail')"

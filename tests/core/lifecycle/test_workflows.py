@@ -3,12 +3,16 @@ import pytest
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import (
+    PARENT_DELETED,
+    CancelledWorkflows,
     Edge,
     RetryScope,
     StateAndCause,
     WorkflowStatus,
     count_by_state,
+    failed_parents_message,
     find_requeued_parent,
+    nothing_to_retry_message,
     select_jobs_to_retry,
     workflow_status_from_counts,
 )
@@ -119,3 +123,29 @@ def test_dependent_follows_a_parent_that_it_needs_unless_another_has_failed(mode
     edges = [Edge(uid(2), uid(3), EdgeMode.ON_SUCCESS), Edge(uid(1), uid(3), mode)]
     states = {uid(1): JobState.SCHEDULED, uid(2): other}
     assert find_requeued_parent(edges, states, requeued={uid(1)}) == expected
+
+
+def test_workflow_whose_failed_job_was_deleted_has_failed():
+    status = workflow_status_from_counts(
+        {JobState.SUCCEEDED: 2}, deleted_state=JobState.DEAD_LETTERED
+    )
+    assert status is WorkflowStatus.FAILED
+
+
+def test_cancelled_workflow_holds_its_steps_back_until_a_cancelled_one_is_requeued():
+    failed, cancelled, dependent, stranger = map(uid, range(4))
+    marks = CancelledWorkflows(dict.fromkeys([failed, cancelled, dependent], uid(9)))
+    assert marks.holds_back(failed, JobState.DEAD_LETTERED, is_named=True)
+    assert not marks.holds_back(cancelled, JobState.CANCELLED, is_named=True)
+    assert not marks.holds_back(stranger, JobState.DEAD_LETTERED, is_named=True)
+
+    marks.note_requeued(stranger)
+    assert marks.holds_back(dependent, JobState.CANCELLED, is_named=False)
+    marks.note_requeued(cancelled)
+    assert not marks.holds_back(dependent, JobState.CANCELLED, is_named=False)
+
+
+def test_refusals_say_that_a_needed_job_is_gone():
+    assert failed_parents_message({uid(1): JobState.DEAD_LETTERED, uid(2): None}) == PARENT_DELETED
+    assert "deleted" in nothing_to_retry_message([GOOD, CASCADED])
+    assert "deleted" not in nothing_to_retry_message([GOOD, STOPPED])
