@@ -6,12 +6,15 @@ from typing import NamedTuple
 import pytest
 from celery import Task, states
 from celery.exceptions import Ignore, Reject, Retry
+from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor.health.alerts import compute_alerts
-from tests.celery_broker.test_effects import declare, note
+from tests.celery_broker.test_effects import declare, hang, note
 from tests.support.celery.mill.work import NOTES, Jam
+from tests.support.pumps.running import RunningNode
+from tests.support.waiting import until
 
 
 class Ending(NamedTuple):
@@ -114,6 +117,16 @@ def kill_the_worker(harness, _result):
     harness.crash_pump()
 
 
+def begin_and_hang(_task):
+    NOTES.append("begun")
+    hang()
+
+
+def terminate(_pumps, result):
+    until(lambda: NOTES)
+    result.revoke(terminate=True)
+
+
 JAM = {"exc_type": "Jam", "exc_message": [], "exc_module": Jam.__module__}
 DEAD = "dead_lettered"
 ENDINGS = {
@@ -181,6 +194,9 @@ ENDINGS = {
     ),
     "is rejected": Ending(fail_with(Reject), "Reject", DEAD, "FAILURE"),
     "is rejected and requeued": Ending(reject_once, "snoozed succeeded", "succeeded", "SUCCESS"),
+    "has a message that is not accepted": Ending(
+        return_none, "ContentDisallowed", DEAD, "FAILURE", {"serializer": "pickle"}
+    ),
     "is revoked": Ending(
         return_none, "cancelled", "cancelled", "REVOKED", event=lambda _, result: result.revoke()
     ),
@@ -191,11 +207,20 @@ ENDINGS = {
         *({"acks_late": True}, kill_the_worker),
     ),
 }
+#: The harness cannot interrupt a task, so these need real pumps.
+INTERRUPTIONS = {
+    "reaches its soft limit": Ending(
+        begin_and_hang, "SoftTimeLimitExceeded", DEAD, "FAILURE", {"soft_time_limit": 0.05}
+    ),
+    "reaches its hard limit": Ending(
+        begin_and_hang, "JobTimedOut", DEAD, "FAILURE", {"time_limit": 0.2}
+    ),
+    "is terminated": Ending(begin_and_hang, "cancelled", "cancelled", "REVOKED", event=terminate),
+}
 
 
-@pytest.mark.parametrize("name", ENDINGS)
-def test_an_ending_has_its_state_failure_alert_and_observers(make_app, harness, name):
-    ending = ENDINGS[name]
+def send(app, ending):
+    """Send an ending's task. Return its result, and the list of states that an observer sees."""
     observed = []
 
     @backwave.on_outcome("succeeded", DEAD, "cancelled", "expired", jobs="celery:forge.work")
@@ -206,19 +231,19 @@ def test_an_ending_has_its_state_failure_alert_and_observers(make_app, harness, 
     def work(self, **arguments):
         return ending.code(self, **arguments)
 
-    app = make_app()
     declare(app, note)
-    result = declare(app, work, bind=True, **ending.options).delay()
-    ending.event(harness, result)
-    harness.advance(minutes=5)
+    return declare(app, work, bind=True, **ending.options).delay(), observed
+
+
+def assert_ending(ending, result, observed, *, now):
     jobs = Job.objects.filter(wire_name="celery:forge.work").order_by("id")
     attempts = Outcome.objects.filter(job__in=jobs).order_by("id")
     assert {
         "attempts": [(each.error_class or each.kind).rpartition(".")[2] for each in attempts],
         "jobs": [job.state for job in jobs],
         "observed": observed,
-        "has alert": "failing" in {alert.code for alert in compute_alerts(clock=harness.now)},
-        "celery": app.backend.get_state(result.id),
+        "has alert": "failing" in {alert.code for alert in compute_alerts(clock=now)},
+        "celery": result.backend.get_state(result.id),
     } == {
         "attempts": ending.attempts.split(),
         "jobs": ending.jobs.split(),
@@ -226,3 +251,24 @@ def test_an_ending_has_its_state_failure_alert_and_observers(make_app, harness, 
         "has alert": ending.jobs == DEAD,
         "celery": ending.celery_state,
     }
+
+
+@pytest.mark.parametrize("name", ENDINGS)
+def test_an_ending_has_its_state_failure_alert_and_observers(make_app, harness, name):
+    ending = ENDINGS[name]
+    result, observed = send(make_app(), ending)
+    ending.event(harness, result)
+    harness.advance(minutes=5)
+    assert_ending(ending, result, observed, now=harness.now)
+
+
+@pytest.mark.parametrize("name", INTERRUPTIONS)
+def test_an_interruption_has_its_state_failure_alert_and_observers(
+    make_app, transactional_db, name
+):
+    ending = INTERRUPTIONS[name]
+    result, observed = send(make_app(), ending)
+    with RunningNode(QUEUES=["default"]) as pumps:
+        ending.event(pumps, result)
+        until(lambda: observed and result.ready())
+    assert_ending(ending, result, observed, now=timezone.now())
