@@ -322,6 +322,7 @@ PATCHES: Final = (
         "celery.app.task:Task.run",
         "celery.app.task:Task.__call__",
         "celery.app.task:Task.on_replace",
+        "celery.app.task:Task.replace",
     ),
     *_apis_from_paths(
         "Celery's results cannot be stored or read",

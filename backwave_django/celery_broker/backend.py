@@ -1,46 +1,34 @@
-"""The result backend ``backwave://``.
-
-A *chord* is a group of tasks, called its *header* or its members, and a task that runs after all of
-them, called its *body*. An *errback* is a task that Celery calls after a failure.
-"""
+"""The result backend ``backwave://``."""
 
 from __future__ import annotations
 
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import nullcontext
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
-from celery import exceptions, maybe_signature, states
-from celery.backends.base import KeyValueStoreBackend
-from celery.result import GroupResult, allow_join_result
+from celery import exceptions, states
 from kombu.utils.encoding import ensure_bytes
 
 from backwave_django.celery_broker.apps import MissingRedisClient
+from backwave_django.celery_broker.chords import ChordBackend
 from backwave_django.celery_broker.connections import (
     call_outside_event_loop,
     call_with_reconnect,
-    jobs_connection,
 )
 from backwave_django.celery_broker.messages import shorten_with_hash
 from backwave_django.celery_broker.results import patch_result_backend, try_defer_result_to_pump
+from backwave_django.celery_broker.unreached import fail_unreached_tasks
 from backwave_django.jobs import ports
-from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
-
-logger = SafeLogger("backwave.job")
 
 _FIRST_POLL_SECONDS: Final = 0.01
 
 
-class Backend(KeyValueStoreBackend):
-    """Stores Celery's results in the jobs' database.
-
-    A chord's last member enqueues its body.
-    """
+class Backend(ChordBackend):
+    """Stores Celery's results in the jobs' database."""
 
     client = MissingRedisClient()
     is_backwave = True
@@ -160,71 +148,19 @@ class Backend(KeyValueStoreBackend):
                     del last_values[task_id]
                     yield task_id, meta
 
-    def apply_chord(self, header_result_args: Any, *_args: Any, **_options: Any) -> None:
-        """Prepare for a chord whose members are about to be sent.
-
-        This saves a header with nested groups, because the body of such a chord gets nested lists.
-        """
-        name = shorten_with_hash(header_result_args[0])
-        call_outside_event_loop(partial(tables.restart_ended_chord, name))
-        if type(header_result_args[1]) in {list, tuple}:  # Celery's lazy list must stay unread.
-            header = self.app.GroupResult(*header_result_args)
-            if any(isinstance(member, GroupResult) for member in header.results):
-                header.save(backend=self)
-
-    def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Set how many members a chord's body waits for."""
-        call_outside_event_loop(
-            partial(tables.set_chord_size, shorten_with_hash(group_id), chord_size)
+    def mark_as_failure(  # noqa: PLR0917 - Celery's signature
+        self,
+        task_id: str,
+        exc: BaseException,
+        traceback: Any = None,
+        request: Any = None,
+        store_result: bool = True,  # noqa: FBT001, FBT002 - Celery's
+        call_errbacks: bool = True,  # noqa: FBT001, FBT002 - Celery's
+        state: str = states.FAILURE,
+    ) -> None:
+        """Store a task's failure, and fail all that would have followed it."""
+        super().mark_as_failure(
+            task_id, exc, traceback, request, store_result, call_errbacks, state
         )
-
-    def add_to_chord(self, group_id: str, _result: Any) -> None:
-        """Make a chord's body wait for one more member."""
-        call_outside_event_loop(partial(tables.increment_chord_size, shorten_with_hash(group_id)))
-
-    def on_chord_part_return(self, request: Any, state: str, result: Any, **_options: Any) -> None:
-        """Record that a chord's member ended.
-
-        After the last, enqueue or fail the chord's body.
-        """
-        if not (request.group and request.id):
-            return
-        part = tables.ChordPartResult(
-            task=shorten_with_hash(request.id),
-            position=request.group_index,
-            value=ensure_bytes(self.encode([request.id, state, self.encode_result(result, state)])),
-            has_failed=state in states.PROPAGATE_STATES,
-        )
-        with tables.transaction():
-            values = tables.add_chord_part(shorten_with_hash(request.group), part)
-            if values is not None:
-                self._finish_chord(request, values)
-
-    def _finish_chord(self, request: Any, values: list[bytes]) -> None:
-        body = maybe_signature(request.chord, app=self.app)
-        try:
-            results = [self._decode_member_result(value) for value in values]
-            if (header := self.restore_group(request.group, cache=False)) is not None:
-                with allow_join_result():
-                    results = header.join_native(timeout=self.app.conf.result_chord_join_timeout)
-            with tables.transaction():
-                body.delay(results)
-        except Exception as error:
-            logger.warning("chord %s failed: %s", request.group, type(error).__name__)
-            is_member_error = isinstance(error, exceptions.ChordError)
-            reason = (
-                error if is_member_error else exceptions.ChordError(f"Callback error: {error!r}")
-            )
-            self.chord_error_from_stack(body, reason)
-
-    def _decode_member_result(self, value: bytes) -> Any:
-        task_id, state, result = self.decode(value)
-        if state in states.PROPAGATE_STATES:
-            error = self.exception_to_python(result)
-            raise exceptions.ChordError(f"Dependency {task_id} raised {error!r}") from error
-        return result
-
-    def _call_task_errbacks(self, *args: Any) -> None:
-        # An errback whose query fails must not roll back the end of its chord.
-        with tables.transaction() if jobs_connection().in_atomic_block else nullcontext():
-            super()._call_task_errbacks(*args)
+        steps = getattr(request, "chain", None) or ()
+        fail_unreached_tasks(self, steps[::-1], exc, stores_results=store_result)

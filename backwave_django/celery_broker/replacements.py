@@ -9,30 +9,61 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from celery import VERSION, group
 from celery.app import pop_current_task, push_current_task
+from kombu.utils.functional import maybe_list
 
 from backwave_django.celery_broker.task_attempts import get_running_attempt
-from backwave_django.logs import warn_once
+from backwave_django.celery_broker.unreached import PLACE_OPTIONS
+from backwave_django.core.errors import UsageError
 
-#: The options that give a task its place in a group or a chord.
-_PLACE_OPTIONS: Final = ("chord", "group_id", "group_index")
+
+def replace_and_link_last_task(task: Any, replace: Callable[[Any], Any], sig: Any) -> Any:
+    """Call ``replace``, but give the task's callbacks to the last task of the replacement.
+
+    Celery gives them to the last step of a chain, where they are lost or run early if that is a
+    canvas itself. Raises ``UsageError`` if a chord or a callback has no last task to wait for.
+    The parameter ``sig`` has Celery's name, because a task may pass it by keyword.
+    """
+    request = task.request
+    if get_running_attempt(request.id) is None or request.is_eager or _gets_last_task(sig):
+        return replace(sig)
+    last = _get_last_step(sig)
+    own_callbacks = sig.options.pop("link", None) if sig.subtask_type == "chain" else None
+    callbacks = [*(maybe_list(own_callbacks) or ()), *(maybe_list(request.callbacks) or ())]
+    # If we added a last task, Celery 5.5 and 5.6 would refuse the task's callbacks.
+    if isinstance(last, group) and (callbacks or (request.chord and not request.chain)):
+        raise UsageError(
+            f"the replacement of {task.name} ends in a group, so Celery would give wrong results "
+            "to the chord or the link that waits for it: add a task after that group"
+        )
+    for callback in callbacks:
+        last.link(callback)
+    request_callbacks, request.callbacks = request.callbacks, None
+    try:
+        return replace(sig)
+    finally:
+        request.callbacks = request_callbacks
+
+
+def _gets_last_task(replacement: Any) -> bool:
+    """Return whether Celery adds a task that collects the results of a replacement's last group."""
+    if VERSION >= (5, 7) and replacement.subtask_type == "chain" and replacement.tasks:
+        return isinstance(replacement.tasks[-1], group)
+    return isinstance(replacement, group)
 
 
 def defer_replacement(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:
     """Call ``on_replace``, but publish the task's replacement only at the end of the attempt."""
     request = task.request
-    step = get_running_attempt(request.id)
-    if step is None or request.is_eager:
+    attempt = get_running_attempt(request.id)
+    if attempt is None or request.is_eager:
         return on_replace(signature)
-    if VERSION < (5, 7) and signature.subtask_type == "chain" and not request.chain:
-        # Celery has copied these callbacks to the chain's last step, so they would run twice.
-        signature.options.pop("link", None)
 
     def publish() -> None:
-        _hand_over_place(task, signature)
+        _hand_over_place(signature, has_chain=bool(request.chain))
         push_current_task(task)  # The new messages name it as their parent.
         task.request_stack.push(request)
         try:
@@ -42,28 +73,24 @@ def defer_replacement(task: Any, on_replace: Callable[[Any], Any], signature: An
             pop_current_task()
 
     # ``on_replace`` publishes by calling ``delay``, which now only remembers ``publish``.
-    signature.delay = partial(step.replacements.append, publish)
+    signature.delay = partial(attempt.replacements.append, publish)
     try:
         return on_replace(signature)
     finally:
         del signature.delay
 
 
-def _hand_over_place(task: Any, replacement: Any) -> None:
-    """Give the task's place to the last task of its replacement, and to no other."""
+def _hand_over_place(replacement: Any, *, has_chain: bool) -> None:
+    """Give the task's place to the last task of its replacement, and to no other.
+
+    If the task ``has_chain``, Celery has appended that, and its last task has a place of its own.
+    """
     last = _get_last_step(replacement)
     if not isinstance(last, group):
-        for name in _PLACE_OPTIONS:
-            if (value := replacement.options.pop(name, None)) is not None:
+        for name in PLACE_OPTIONS:
+            value = replacement.options.pop(name, None)
+            if value is not None and not has_chain:
                 last.options[name] = value
-    # Celery has already added a last task where it can. If we added one too, Celery 5.5 and 5.6
-    # would refuse the task's callbacks, and not tell the chord if an earlier step fails.
-    elif replacement.options.get("chord"):
-        warn_once(
-            "%s is in a chord, and its replacement ends in a group, so Celery will give the chord "
-            "wrong results or never finish it: add a task after that group",
-            task.name,
-        )
 
 
 def _get_last_step(signature: Any) -> Any:

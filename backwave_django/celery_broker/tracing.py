@@ -32,7 +32,7 @@ from backwave_django.celery_broker.messages import (
     Message,
     revocation_key,
 )
-from backwave_django.celery_broker.replacements import defer_replacement
+from backwave_django.celery_broker.replacements import defer_replacement, replace_and_link_last_task
 from backwave_django.celery_broker.results import patch_result_backend
 from backwave_django.celery_broker.retries import build_request
 from backwave_django.celery_broker.task_attempts import (
@@ -146,6 +146,7 @@ class CeleryTaskRunner:
                 trace.setup_worker_optimizations(primary_celery_app(), HOSTNAME)
                 task.run = _wrap_task_function(task, task.run)
                 if self._trace is None:
+                    task.replace = partial(replace_and_link_last_task, task, task.replace)
                     task.on_replace = partial(defer_replacement, task, task.on_replace)
                     if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
                         type(task).__call__ = _wrap_task_function(task, type(task).__call__)

@@ -1,12 +1,9 @@
 """A task's replacement takes its place: its result, its callbacks and its position in a chord."""
 
-from contextlib import suppress
-
 import pytest
 from celery import VERSION, chain, chord, exceptions, group
 
 from backwave_django import operations
-from backwave_django.logs import warn_once
 from backwave_django.models import Job
 from tests.celery_broker.test_effects import declare, note
 from tests.support.builders import ACTOR, MINUTE
@@ -79,15 +76,14 @@ def test_callback_runs_once_after_a_chain(make_app, harness):
 
 
 @pytest.mark.parametrize("replacement", ENDING_IN_A_GROUP)
-def test_chord_is_warned_of_a_replacement_that_ends_in_a_group(make_app, caplog, replacement):
-    warn_once.cache_clear()
+def test_chord_fails_if_a_replacement_ends_in_a_group(make_app, harness, replacement):
     build_call, expected = PLACES["in a chord"]
     result = build_call(*declare_tasks(make_app(), ENDING_IN_A_GROUP[replacement])).delay()
-    with suppress(exceptions.TimeoutError):
-        result.get(timeout=300)
-    is_right = replacement == "chain" and VERSION >= (5, 7)
-    assert (result.result == expected) == is_right
-    assert ("forge.fan_out is in a chord" in caplog.text) != is_right
+    harness.advance(5 * MINUTE)
+    if replacement == "chain" and VERSION >= (5, 7):  # Celery adds a last task.
+        assert result.result == expected
+    else:
+        assert "add a task after that group" in str(result.result)
 
 
 def test_requeue_lets_a_chord_continue_after_a_failure_in_a_replacement(make_app, harness):
@@ -101,9 +97,10 @@ def test_requeue_lets_a_chord_continue_after_a_failure_in_a_replacement(make_app
     app = make_app()
     result = build_call(*declare_tasks(app, REPLACEMENTS["group"], fail_once)).delay()
     harness.advance(2 * MINUTE)
-    assert (NOTES, result.state) == ([3, 2, 1], "PENDING")
+    assert (NOTES, result.state) == ([3, 2, 1], "FAILURE")
     with pytest.raises(exceptions.ChordError):
         result.get(timeout=1)
     failed = Job.objects.get(state="dead_lettered")
     operations.requeue([failed.pk], actor=ACTOR, now=harness.now)
+    harness.run_until_idle()
     assert app.AsyncResult(result.id).get(timeout=1) == expected

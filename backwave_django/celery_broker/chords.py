@@ -1,0 +1,131 @@
+"""How the result backend ``backwave://`` counts a chord's members, and starts or fails its body.
+
+A *chord* is a group of tasks, called its *header* or its members, and a task that runs after all of
+them, called its *body*. An *errback* is a task that Celery calls after a failure.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from functools import partial
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from celery import exceptions, maybe_signature, states
+from celery.backends.base import KeyValueStoreBackend
+from celery.result import GroupResult, allow_join_result
+from kombu.utils.encoding import ensure_bytes
+
+from backwave_django.celery_broker.connections import call_outside_event_loop, jobs_connection
+from backwave_django.celery_broker.messages import shorten_with_hash
+from backwave_django.celery_broker.task_attempts import current_task_attempt
+from backwave_django.celery_broker.unreached import fail_chord_body, mark_errbacks_as_called
+from backwave_django.core.errors import UsageError
+from backwave_django.logs import SafeLogger
+from backwave_django.store import celery_results as tables
+
+logger = SafeLogger("backwave.job")
+
+_CANVASES: Final = {"chain", "chord", "group"}
+#: The body of each chord, by the chord's ID and the attempt that sends it, if any. Celery keeps the
+#: body until it has sent all members.
+_chords_being_sent: Final[WeakValueDictionary[tuple[str, object], Any]] = WeakValueDictionary()
+
+
+class ChordBackend(KeyValueStoreBackend):
+    """The part of the result backend in which a chord's last member enqueues the chord's body."""
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_options: Any) -> None:
+        """Prepare for a chord whose members are about to be sent.
+
+        This saves a header with nested groups, because the body of such a chord gets nested lists.
+        Raises ``UsageError`` if Celery would mix their results up.
+        """
+        group_id, members = header_result_args[:2]
+        if type(members) in {list, tuple}:  # Celery's lazy list must stay unread.
+            group_ids = [member.id for member in members if isinstance(member, GroupResult)]
+            # Before 5.7, each of these groups gets the ID of the chord.
+            if len(set(group_ids)) < len(group_ids) and _takes_results(body):
+                raise UsageError(
+                    "two members of a chord end in groups, whose results Celery before 5.7 mixes "
+                    "up: add a task after each of those groups"
+                )
+            if group_ids:
+                self.app.GroupResult(*header_result_args).save(backend=self)
+        call_outside_event_loop(partial(tables.restart_ended_chord, shorten_with_hash(group_id)))
+        _chords_being_sent[group_id, current_task_attempt.get()] = body
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Set how many members a chord's body waits for, if the caller is sending that chord.
+
+        Before 5.7, a group that ends a member sets its own size too, maybe before the sender does.
+        """
+        if (group_id, current_task_attempt.get()) in _chords_being_sent:
+            call_outside_event_loop(
+                partial(tables.set_chord_size, shorten_with_hash(group_id), chord_size)
+            )
+
+    def add_to_chord(self, group_id: str, _result: Any) -> None:
+        """Make a chord's body wait for one more member."""
+        call_outside_event_loop(partial(tables.increment_chord_size, shorten_with_hash(group_id)))
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_options: Any) -> None:
+        """Record that a chord's member ended.
+
+        After the last, enqueue or fail the chord's body.
+        """
+        # After a failure, Celery also reports a later group or chord of the chain as one member.
+        if (
+            not (request.group and request.id)
+            or getattr(request, "subtask_type", None) in _CANVASES
+        ):
+            return
+        part = tables.ChordPartResult(
+            task=shorten_with_hash(request.id),
+            position=request.group_index,
+            value=ensure_bytes(self.encode([request.id, state, self.encode_result(result, state)])),
+            has_failed=state in states.PROPAGATE_STATES,
+        )
+        with tables.transaction():
+            values = tables.add_chord_part(shorten_with_hash(request.group), part)
+            if state == states.FAILURE:  # Celery calls the member's own errbacks.
+                mark_errbacks_as_called(request)
+            if values is not None:
+                self._finish_chord(request, values)
+
+    def _finish_chord(self, request: Any, values: list[bytes]) -> None:
+        body = maybe_signature(request.chord, app=self.app)
+        try:
+            results = [self._decode_member_result(value) for value in values]
+            if (header := self.restore_group(request.group, cache=False)) is not None:
+                with allow_join_result():
+                    results = header.join_native(timeout=self.app.conf.result_chord_join_timeout)
+            with tables.transaction():
+                body.delay(results)
+        except Exception as error:
+            logger.warning("chord %s failed: %s", request.group, type(error).__name__)
+            is_member_error = isinstance(error, exceptions.ChordError)
+            reason = (
+                error if is_member_error else exceptions.ChordError(f"Callback error: {error!r}")
+            )
+            fail_chord_body(self, request.group, body, reason)
+
+    def _decode_member_result(self, value: bytes) -> Any:
+        task_id, state, result = self.decode(value)
+        if state in states.PROPAGATE_STATES:
+            error = self.exception_to_python(result)
+            raise exceptions.ChordError(f"Dependency {task_id} raised {error!r}") from error
+        return result
+
+    def _call_task_errbacks(self, *args: Any) -> None:
+        # An errback whose query fails must not roll back the end of its chord.
+        with tables.transaction() if jobs_connection().in_atomic_block else nullcontext():
+            super()._call_task_errbacks(*args)
+
+
+def _takes_results(body: Any) -> bool:
+    """Return whether any task in a chord's body gets the members' results as an argument."""
+    if body.immutable or body.subtask_type not in _CANVASES:
+        return not body.immutable
+    tasks = getattr(body.tasks, "tasks", body.tasks)  # A chord's header may be a group.
+    return any(map(_takes_results, tasks[:1] if body.subtask_type == "chain" else tasks))

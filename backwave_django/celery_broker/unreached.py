@@ -1,0 +1,116 @@
+"""Fails the tasks of a canvas that will not run, because a task before them has failed.
+
+Celery fails only some of them. The others would stay pending for ever, and so would the chords that
+wait for them. A *canvas* is a chain, a group or a chord. These failures are not final: if the
+task that has failed is requeued and succeeds, the others run, and their results replace them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from celery import VERSION, maybe_signature, states
+from celery.app.task import Context
+from kombu.utils.functional import maybe_list
+
+from backwave_django.celery_broker.messages import revocation_key, shorten_with_hash
+from backwave_django.store import celery_results as tables
+
+#: The options that give a task its place in a group or a chord.
+PLACE_OPTIONS: Final = ("chord", "group_id", "group_index")
+
+
+def fail_unreached_tasks(
+    backend: Any, steps: Sequence[Any], error: BaseException, *, stores_results: bool = True
+) -> None:
+    """Fail the tasks in ``steps``, and tell the chords that are waiting for them."""
+    for request in _iter_unreached_tasks(steps, backend.app):
+        if stores_results:
+            backend.store_result(request.id, error, states.FAILURE, request=request)
+        if request.chord:
+            backend.on_chord_part_return(request, states.FAILURE, error)
+
+
+def fail_chord_body(backend: Any, group_id: str, body: Any, error: Exception) -> None:
+    """Fail a chord's body and all that follows it, and call the body's errbacks."""
+    fail_unreached_tasks(backend, [body, *reversed(body.options.get("chain") or ())], error)
+    if not body.options.get("link_error"):  # Celery looks no further.
+        body.set(link_error=_list_uncalled_errbacks(group_id, body))
+    # From 5.6 on, Celery revokes the members of a body that is a group. We take those revocations
+    # back, because a requeue could otherwise never run the body.
+    members = _iter_unreached_tasks([body], backend.app) if body.subtask_type == "group" else ()
+    keys = [revocation_key(request.id) for request in members]
+    revoked_before = tables.read_stored_values(keys)
+    backend.chord_error_from_stack(body, error)
+    for key in tables.read_stored_values(keys).keys() - revoked_before.keys():
+        tables.delete_value(key)
+
+
+def mark_errbacks_as_called(request: Any) -> None:
+    """Remember the errbacks of a chord's failed member, so that the body does not repeat them."""
+    for errback in maybe_list(request.errbacks) or ():
+        tables.try_create_marker(_errback_key(request.group, errback))
+
+
+def _iter_unreached_tasks(steps: Sequence[Any], app: Any) -> Iterator[Context]:
+    """Yield a request for each task in ``steps``, which would have run one after the other.
+
+    A request has a ``chord`` only if that chord has begun, and so is waiting for the task.
+    """
+    return _iter_tasks_of_steps([maybe_signature(step, app=app) for step in steps], {}, app)
+
+
+def _iter_tasks_of_steps(
+    steps: Sequence[Any], place: dict[str, Any] | None, app: Any
+) -> Iterator[Context]:
+    for number, step in enumerate(steps, start=1):
+        yield from _iter_tasks(step, place if number == len(steps) else None, app)
+
+
+def _iter_tasks(signature: Any, place: dict[str, Any] | None, app: Any) -> Iterator[Context]:
+    """Yield the tasks of a signature. ``place`` is ``None`` unless it comes last in its canvas."""
+    signature = maybe_signature(signature, app=app)
+    options = signature.options
+    if place is not None:
+        place = place | {key: options[key] for key in PLACE_OPTIONS if options.get(key) is not None}
+    match signature.subtask_type:
+        case "chain":
+            yield from _iter_tasks_of_steps(signature.tasks, place, app)
+        case "group":
+            for member in signature.tasks:
+                yield from _iter_tasks(member, place, app)
+        case "chord":
+            members = getattr(signature.tasks, "tasks", signature.tasks)  # a group, or a list
+            steps = [*members, *filter(None, [signature.body])]
+            yield from _iter_tasks_of_steps(steps, place, app)
+        case _:
+            if task_id := options.get("task_id"):  # Without an ID, nothing can wait for the task.
+                place = place or {}
+                call = {key: signature[key] for key in ("task", "args", "kwargs")}
+                yield Context(call | place, id=task_id, group=place.get("group_id"))
+
+
+def _list_uncalled_errbacks(group_id: str, body: Any) -> list[Any]:
+    """Return the errbacks inside a chord's body, except those that a failed member has called."""
+    errbacks = _find_errbacks(body)
+    called = tables.read_stored_values([_errback_key(group_id, errback) for errback in errbacks])
+    return [errback for errback in errbacks if _errback_key(group_id, errback) not in called]
+
+
+def _errback_key(group_id: str, errback: Any) -> str:
+    return shorten_with_hash(f"errback:{group_id}:{errback['task']}")
+
+
+def _find_errbacks(signature: Any) -> list[Any]:
+    """Return a signature's errbacks, or else those that ``link_error`` has put inside it."""
+    if errbacks := signature.options.get("link_error"):
+        return list(maybe_list(errbacks))
+    match signature.subtask_type:
+        case "chord" if signature.body is not None:
+            return _find_errbacks(signature.body)
+        case "chain" if signature.tasks:
+            return _find_errbacks(signature.tasks[0])
+        case "group" if signature.tasks and VERSION < (5, 7):  # Later versions look there too.
+            return _find_errbacks(signature.tasks[0])
+    return []
