@@ -500,13 +500,13 @@ class Slots:
         if attempt.has_own_process:  # It is killed within the grace period.
             wait = max(wait, TIMEOUT_GRACE_PERIOD)
         is_exclusive = attempt.job.is_exclusive
-        # A pump that stops when idle waits only if it could then run the retry or the next job.
+        # A pump that stops by itself waits only if the retry or the next job could then run.
         # Otherwise its exit ends the function. The other pumps of its process may delay that exit.
         next_poll_at = now + self._config.poll_interval
         has_prompt_retry = timeout.due_at is not None and timeout.due_at <= next_poll_at
         stop = self._config.stop
         is_awaited = (
-            not (stop.when_idle or stop.once)
+            not (stop.when_idle or stop.once or self._config.stops_after_timeout)
             or has_prompt_retry
             or is_exclusive
             or attempt.has_own_process

@@ -395,6 +395,8 @@ class Node:
         )
         if self._plan.is_debugging:
             config = replace(config, is_debugging=True)
+        if main_thread is not None:
+            config = replace(config, stops_after_timeout=True)
         if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
