@@ -9,6 +9,7 @@ from itertools import chain, count, product
 from types import SimpleNamespace
 
 import pytest
+from django.contrib.auth.models import User
 from django.core.paginator import Paginator
 from django.db.models import F
 
@@ -120,16 +121,26 @@ def test_codes_do_not_pass_for_the_keys_of_users_who_have_left():
     assert resume(before, after, done=4) is None
 
 
-@pytest.mark.parametrize("key", ["pk", lambda row: (row["pk"],), lambda row: f"#{row['pk']}"])
+@pytest.mark.parametrize("key", ["pk", lambda row: (row["pk"],)])
 def test_changed_values_are_refused_until_a_key_is_added(key):
     before, after = ([{"pk": pk, "n": n} for pk in TEN] for n in (0, 1))
     assert resume(before, after, done=4) is None
     assert resume(before, after, done=4, added_key=key) == 6
 
 
-def test_added_key_still_refuses_rows_that_have_moved():
+@pytest.mark.parametrize("key", ["pk", lambda row: f"#{row['pk']}"])
+def test_added_key_still_refuses_rows_that_have_moved(key):
     rows = [{"pk": pk, "n": 0} for pk in TEN]
-    assert resume(rows, rows[4:], done=4, added_key="pk") is None
+    assert resume(rows, rows, done=4, added_key=key) == 6
+    assert resume(rows, rows[4:], done=4, added_key=key) is None
+
+
+@pytest.mark.parametrize("key", [1, lambda pair: pair[1].pk])
+def test_added_key_can_be_an_instance_in_the_row_or_its_primary_key(key):
+    users = [User.from_db("default", ["id"], [pk]) for pk in TEN]
+    before, recoded = list(zip(TEN, users, strict=True)), [("new", user) for user in users]
+    assert resume(before, recoded, done=4, added_key=key) == 6
+    assert resume(before, zip(TEN, users[4:], strict=False), done=4, added_key=key) is None
 
 
 def test_position_of_wide_rows_stays_small():

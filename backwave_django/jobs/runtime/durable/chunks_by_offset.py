@@ -24,7 +24,11 @@ from backwave_django.jobs.runtime.durable.chunk_positions import (
     digest_queryset_filters,
     get_row_identity,
 )
-from backwave_django.jobs.runtime.durable.field_digests import FieldDigests, count_rows_in_memory
+from backwave_django.jobs.runtime.durable.field_digests import (
+    AddedKeyCheck,
+    FieldDigests,
+    count_rows_in_memory,
+)
 from backwave_django.jobs.runtime.durable.remaining import RemainingRows, UnpageableRows
 from backwave_django.logs import warn_in_job as warn
 
@@ -212,17 +216,16 @@ def _take_finished_rows(rows: Iterator[Any], done: int) -> Iterator[Any]:
 
 
 def _check_added_key(rows: Iterable[Any], key: RowKey, saved: Sequence[int]) -> Iterator[Any]:
-    """Yield the finished ``rows``, and then raise if their keys show that they have moved.
-
-    That shows if the key consists of the rows' own fields. A computed key has to be trusted.
-    """
-    fields, key_parts = FieldDigests(), FieldDigests()
+    """Yield the finished ``rows``, and then raise unless their keys show that they are the same."""
+    check = AddedKeyCheck()
     for row in rows:
-        fields.add(row)
-        key_parts.add(_read_key_parts(row, key))
+        check.add(row, _read_key_parts(row, key))
         yield row
-    if any(fields.has_changed_field(digest, saved) for digest in key_parts.values):
-        raise UsageError(ROWS_CHANGED_MESSAGE)
+    if not check.is_confirmed_by(saved):
+        raise UsageError(
+            f"{ROWS_CHANGED_MESSAGE}; a key that is added later must consist of fields of the "
+            "rows that have not changed"
+        )
 
 
 def _verify_compound_rows(

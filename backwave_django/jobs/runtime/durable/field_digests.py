@@ -49,9 +49,32 @@ class FieldDigests:
         """Whether other rows in these places would probably have given other digests."""
         return (self._has_distinct_rows or self._count == 1) and not self._has_unstable_values
 
-    def has_changed_field(self, field_digest: int, saved: Sequence[int]) -> bool:
-        """Return whether the field that has ``field_digest`` now had other values before."""
-        return field_digest in self.values and field_digest not in saved
+
+class AddedKeyCheck:
+    """Finds out whether the finished rows are the same, by a key that the saved position lacks."""
+
+    def __init__(self) -> None:
+        self._rows = FieldDigests()
+        self._key_parts = FieldDigests()
+        #: A part of the key may be the primary key of a model instance in the row.
+        self._instances = FieldDigests()
+
+    def add(self, row: object, key_parts: tuple[object, ...]) -> None:
+        """Add the next finished row, and the parts of its key."""
+        self._rows.add(row)
+        self._key_parts.add(key_parts)
+        self._instances.add(tuple(_name_instance(_to_stable_string(part)) for part in key_parts))
+
+    def is_confirmed_by(self, saved: Sequence[int]) -> bool:
+        """Return whether nothing has changed, or each part of the key is an unchanged field."""
+        parts = zip_longest(self._key_parts.values, self._instances.values)
+        return self._rows.values == saved or all(
+            field in saved or instance in saved for field, instance in parts
+        )
+
+
+def _name_instance(primary_key: object) -> str:
+    return f"row {primary_key}"
 
 
 def count_rows_in_memory(source: Iterable[Any]) -> int | None:
@@ -112,7 +135,7 @@ def _to_stable_string(value: Any, depth: int = 0) -> str:
     if (members := _get_member_values(value)) is not None and (members or isinstance(value, Sized)):
         return f"({' '.join(_to_stable_string(member, depth + 1) for member in members)})"
     if isinstance(value, Model):
-        return f"row {value.pk}"
+        return _name_instance(value.pk)
     text = _UNSTABLE_VALUE_PLACEHOLDER
     with suppress(Exception):  # The job itself may never ask for this text.
         # The text of a queryset would cost a query.
