@@ -157,7 +157,10 @@ class JobChangeList(KeysetChangeList):
             # and with a limit key, so there are two segments. The condition on ``queue`` is always
             # true, but SQLite uses an index for a side of an OR only if it names the first column.
             plain, keyed = (segment.condition & Q(queue__gte="") for segment in segments)
-            segments = [Segment(columns=("due_at", "id"), condition=plain | keyed)]
+            # The condition on ``spent`` is always true too. SQLite 3.54 fails with an "internal
+            # query planner error" if those two indexes have all columns of a query.
+            condition = (plain | keyed) & Q(spent__gte=0)
+            segments = [Segment(columns=("due_at", "id"), condition=condition)]
         if not self.order:
             return segments
         descending = self.order.startswith("-")
