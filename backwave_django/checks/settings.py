@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TypeAlias
 
 from django.apps import apps
@@ -13,12 +14,13 @@ from django.utils.module_loading import import_string
 
 from backwave_django import conf
 from backwave_django.conf.queues import ANY_QUEUE
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.core.settings.fields import get_declared_settings
 from backwave_django.core.settings.validators import DottedPath
 from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.payload.encryption import get_cipher
+from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import find_greenlet_patcher
 
 CHECK_TAG = "backwave"
@@ -127,16 +129,25 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
     # The mail settings choose the queue of mail, and have a check of their own.
     job_types = [job_type for job_type in registry.all() if job_type.wire_name != MAIL_TYPE]
     unserved = [job_type for job_type in job_types if job_type.queue not in config.queues]
-    own = [job_type for job_type in unserved if not job_type.wire_name.startswith("celery:")]
-    own_queues = {job_type.queue for job_type in own}
+    own = {
+        job_type.wire_name: job_type.queue
+        for job_type in unserved
+        if not job_type.wire_name.startswith("celery:")
+    }
+    with suppress(UsageError):  # Another check reports a schedule that is not valid.
+        for schedule in schedules.specs():
+            if schedule.queue not in config.queues:
+                own[schedule.name] = schedule.queue
+    own_queues = set(own.values())
     # The registry has a source of further job types only if Celery uses Backwave as its broker.
     named_queues = registry.source.queues() if registry.source else set()
-    queues = sorted(named_queues.union(job_type.queue for job_type in unserved) - config.queues)
+    named_queues = named_queues.union(own_queues, (job_type.queue for job_type in unserved))
+    queues = sorted(named_queues - config.queues)
     hint = _suggest_serving(queues, config)
     if own:
         # The ID has a W so that projects which have silenced it go on working.
         yield checks.Error(
-            _describe_unserved_queues(sorted(own_queues), [each.wire_name for each in own]),
+            _describe_unserved_queues(sorted(own_queues), list(own)),
             hint=hint,
             id="backwave.W001",
         )

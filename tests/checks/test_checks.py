@@ -13,6 +13,7 @@ from django.db import connections
 from django.db.utils import ConnectionHandler
 from django.test import override_settings
 
+import backwave_django as backwave
 from backwave_django import checks, conf
 from backwave_django.checks import databases as database_checks
 from backwave_django.checks import declarations
@@ -125,6 +126,16 @@ def test_path_that_leads_nowhere_is_an_error(values, identifier, words):
         (found,) = check_dotted_paths_importable()
     assert found.id == identifier
     assert words in found.msg
+
+
+def test_schedule_whose_queue_no_group_serves_is_an_error():
+    @backwave.job("shop.sweep")
+    def sweep() -> None: ...
+
+    backwave.add_schedule("nightly", every=60, job=sweep.options(queue="night").s())
+    (found,) = check_unserved_queues()
+    assert (found.id, found.level) == ("backwave.W001", django_checks.ERROR)
+    assert found.msg == "nightly uses queue 'night', but no group serves it."
 
 
 def test_job_type_whose_queue_no_group_serves_is_an_error(job_types):
