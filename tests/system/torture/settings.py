@@ -9,6 +9,7 @@ from testproject.settings import INSTALLED_APPS as SHOP_APPS
 from tests.support.pool_types import apply_pool_type
 
 INSTALLED_APPS = [*SHOP_APPS, "tests.system.torture"]
+SILENCED_SYSTEM_CHECKS = ["backwave.W001"]  # No job of the shop is enqueued here.
 
 _SHORT: dict[str, Any] = {
     "LEASE_DURATION": 2,

@@ -70,7 +70,9 @@ class NodeChecker:
         self._check_reports_are_prompt(node, command)
         match command:
             case c.Report(outcomes=outcomes) | c.Release(outcomes=outcomes):
-                self._check_leases_are_kept(node, outcomes, is_last=isinstance(command, c.Release))
+                has_drained = node.driver.finishing and node.driver._config.stop.max_jobs is None
+                is_last = isinstance(command, c.Release) or has_drained
+                self._check_leases_are_kept(node, outcomes, is_last=is_last)
                 reported_again = [
                     o.job_id.int
                     for o in outcomes

@@ -24,6 +24,7 @@ from tests.system.torture.actors.loops import (
     call_unless_outage,
     choose_weighted,
     paced_rounds,
+    random_stream,
 )
 from tests.system.torture.journal import Journal
 
@@ -150,9 +151,12 @@ class Enqueuer:
     ) -> tuple[str, backwave.BoundOptions[..., Any], tuple[Any, ...]]:
         """Draw a job. Return its label, its job type with options, and its arguments."""
         rng = self._rng
-        job_type = rng.choice(jobs.JOB_TYPES)
         act = choose_weighted(rng, BEHAVIOUR_WEIGHTS)
-        options = self._draw_options() | extra
+        options = self._draw_options()
+        # A key always goes to the same job type, because any other would be refused.
+        chooser = random_stream(0, options["unique"]) if "unique" in options else rng
+        job_type = chooser.choice(jobs.JOB_TYPES)
+        options |= extra
         if job_type in {jobs.work, jobs.once}:
             options["queue"] = rng.choice(QUEUES)
         label = self._journal_request(act=act, unique=options.get("unique"))

@@ -64,7 +64,7 @@ class EvidenceBuilder:
             "created_at": T0,
             "tags": {"label": f"t-{name}"},
             **dict.fromkeys(("cause", "terminal_at", "output", "unique_key", "unique_live")),
-            **dict.fromkeys(("schedule", "scheduled_for")),
+            **dict.fromkeys(("schedule", "scheduled_for", "limit_key")),
         }
         self.jobs[name] = row
         self.add_entry("enqueue.asked", label=f"t-{name}")

@@ -47,7 +47,7 @@ def killed():
     return [rows, receipt]
 
 
-@backwave.schedule("0 3 * * *")
+@backwave.schedule("0 3 * * *", catch_up="skip")
 @backwave.job
 def nightly():
     return "ran"
