@@ -160,7 +160,7 @@ def schedule(
       counts from ``start_at``, which is the first run, or else from when the schedule is stored.
     * ``timezone`` is the time zone of the cron expression and the dates, as a name or a
       ``ZoneInfo``. The default is ``TIME_ZONE``, or for an interval the ``ZoneInfo`` of its start.
-    * ``start_at`` and ``end_at`` are the first and last time at which the schedule may run: a
+    * ``start_at`` and ``end_at`` are the earliest and the latest due time of a run: a
       ``datetime``, a ``date`` or a string such as ``"2027-01-08 09:00"``. With a start, an interval
       of whole days keeps its local time when the clocks change.
     * ``name`` is the name of the schedule. The default is the name of the job type.

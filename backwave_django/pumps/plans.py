@@ -41,6 +41,8 @@ class NodePlan(Struct, frozen=True, kw_only=True):
     checks_alerts: bool = True
     finds_dead_pumps: bool = True
     is_debugging: bool = False
+    #: Whether the process was started for ``runpumps``, and ends with its last pump.
+    is_command: bool = False
 
     @property
     def slots(self) -> int:

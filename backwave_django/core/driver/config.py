@@ -28,6 +28,7 @@ class DriverConfig(GroupSettings):
     - ``is_debugging``: true under ``runpumps --pdb``, where no attempt times out.
     - ``stops_after_timeout``: true if jobs run on the main thread, so a timeout ends the process.
     - ``awaits_first_process``: true if the pump claims nothing before ``FirstStartEnded``.
+    - ``exit_ends_process``: false if other pumps may keep the process alive after this one's exit.
     - ``progress_interval``: how often the pump stores progress and asks for cancellations, once a
       job has run that long. With ``None``, it does so only when it renews leases.
     """
@@ -45,6 +46,7 @@ class DriverConfig(GroupSettings):
     is_debugging: bool = False
     stops_after_timeout: bool = False
     awaits_first_process: bool = False
+    exit_ends_process: bool = True
     progress_interval: timedelta | None = None
     stop: PumpStopConditions = field(default_factory=PumpStopConditions)
 

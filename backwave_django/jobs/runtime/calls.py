@@ -250,7 +250,7 @@ class RememberedCalls:
         finally:
             if not is_saved:
                 warn_about_unsaved_result(name)
-        self._checkpoints.on_step_result(name, encoded)
+        self._finish_call(name, encoded)
 
     def run_atomically(self, call: RememberedCall, make_call: Callable[[], T]) -> T:
         """Make a call, and commit its writes together with its result.
@@ -278,8 +278,13 @@ class RememberedCalls:
             raise
         finally:
             is_in_atomic_step.reset(token)
-        checkpoints.on_step_result(call.name, encoded)
+        self._finish_call(call.name, encoded)
         return result
+
+    def _finish_call(self, name: str, encoded: str) -> None:
+        self._checkpoints.on_step_result(name, encoded)
+        # This attempt has failed if it has timed out, so the retry runs the code after the call.
+        self._checkpoints.raise_if_timed_out()
 
     def _encode_result(self, name: str, result: object, *, problem: str) -> str:
         try:

@@ -18,6 +18,7 @@ from django.db import transaction
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_POSITION_BYTES
+from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import InvalidOption, JobGone, UsageError, ValueDoesNotFit
 from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS_CHECKPOINT,
@@ -487,6 +488,11 @@ class AttemptCheckpoints:
         self.raise_if_cancel_requested()
         if self._signals.stopping:
             raise self.record_ending_error(Released("the pump is shutting down"))
+
+    def raise_if_timed_out(self) -> None:
+        """Raise ``Cancelled`` after a timeout."""
+        if self._signals.cancel_reason is CancelReason.TIMEOUT:
+            self.raise_if_cancel_requested()
 
     def raise_if_cancel_requested(self) -> None:
         """Raise ``Cancelled`` after a stop request."""

@@ -341,11 +341,10 @@ class Command(BaseCommand):
         self._exit_with_code(EXIT_JOBS_ABANDONED)
 
     def _create_node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
+        plan = replace(plan, is_command=self._is_run_from_command_line())
         if plan.is_debugging:
             return Node(plan, config=config, **options)
-        processes = create_own_process_runner(
-            plan.groups, started_by_runpumps=self._is_run_from_command_line()
-        )
+        processes = create_own_process_runner(plan.groups, started_by_runpumps=plan.is_command)
         return Node(plan, config=config, own_processes=processes, **options)
 
     def _is_run_from_command_line(self) -> bool:

@@ -397,6 +397,9 @@ class Node:
             config = replace(config, is_debugging=True)
         if main_thread is not None:
             config = replace(config, stops_after_timeout=True)
+        # Under ``call_command``, a test of a hung job stays quick however many pumps there are.
+        if self._plan.is_command and sum(each.pumps for each in self._plan.groups) > 1:
+            config = replace(config, exit_ends_process=False)
         if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))

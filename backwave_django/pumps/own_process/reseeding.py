@@ -2,6 +2,8 @@
 
 A fork copies every generator that the project has created at import, so all forks would draw the
 same numbers. Python reseeds only the global generator of ``random``.
+
+A bare ``SeedSequence`` is left as it is, because jobs may derive reproducible seeds from it.
 """
 
 from __future__ import annotations

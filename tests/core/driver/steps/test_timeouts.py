@@ -196,19 +196,21 @@ def test_a_timeout_signals_the_job_function_and_goes_into_its_lease():
 
 
 @pytest.mark.parametrize(
-    ("retry", "is_exclusive", "waits"),
+    ("retry", "is_exclusive", "is_only_pump", "waits"),
     [
-        (Retry(max_attempts=1), False, False),
-        (Retry(initial=600), False, False),
-        (Retry(initial=0), False, True),
-        (Retry(max_attempts=1), True, True),
+        (Retry(max_attempts=1), False, True, False),
+        (Retry(initial=600), False, True, False),
+        (Retry(initial=600), False, False, True),
+        (Retry(initial=0), False, True, True),
+        (Retry(max_attempts=1), True, True, True),
     ],
 )
 def test_idle_pump_waits_for_a_timed_out_function_only_if_a_job_could_follow(
-    retry, is_exclusive, waits
+    retry, is_exclusive, is_only_pump, waits
 ):
     hung = job(1, retry=retry.encode(), is_exclusive=is_exclusive)
-    driver = started_driver(hung, timeouts=HURRY, stop=PumpStopConditions(when_idle=True))
+    stop = PumpStopConditions(when_idle=True)
+    driver = started_driver(hung, timeouts=HURRY, stop=stop, exit_ends_process=is_only_pump)
     for second, event in product((3, 4, 5, 6), (TICK, e.InboxEmpty())):
         if not driver.has_stopped:
             answer_with_empty_results(driver, driver.step(event, now=at(second)), now=at(second))

@@ -68,6 +68,19 @@ async def free_thread(path):
     await asyncio.to_thread(_run_until, path)
 
 
+@backwave.job("overlaps.slow_step")
+def slow_step(method):
+    ctx = backwave.current()
+
+    def charge():
+        ledger.write(ctx, "charge")
+        while not ctx.cancelled:
+            sleep_for(0.02)
+
+    getattr(ctx, method)("charge", charge)
+    ledger.write(ctx, "mail")
+
+
 def _insert_slowly(name):
     source = "FROM pg_sleep(300)"
     if connection.vendor == "mysql":

@@ -59,6 +59,29 @@ def test_drain_does_not_wait_for_a_hung_function(runner):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.not_on_pool("is about a thread that outlives its timeout")
+def test_drain_keeps_the_lease_while_another_pump_keeps_the_function_alive(runner, ledger):
+    handle = jobs.free.options(timeout=0.5).enqueue(str(runner.gate))
+    jobs.free.options(queue="other").enqueue(str(runner.gate))
+    worker = runner.runpumps("--drain", "--group=other")
+    runner.until(lambda: ledger.of("cancelled"))
+    runner.until(lambda: "did not stop" in worker.log or handle.refresh().state != "leased")
+    assert handle.refresh().state == "leased"
+    runner.open_gate()
+    assert (worker.wait(), handle.refresh().cause) == (0, "timed_out")
+
+
+@pytest.mark.not_on_pool("is about a thread that outlives its timeout")
+@pytest.mark.parametrize("method", ["remember", "remember_atomic"])
+def test_step_that_ends_after_the_timeout_is_kept_but_ends_its_attempt(runner, ledger, method):
+    retry = backwave.Retry(max_attempts=2, initial=0)
+    handle = jobs.slow_step.options(timeout=1, retry=retry).enqueue(method)
+    runner.runpumps()
+    handle.wait(60, raises=True)
+    assert [[entry.run for entry in ledger.of(name)] for name in ("charge", "mail")] == [[1], [2]]
+
+
+@pytest.mark.cost("long")
 @pytest.mark.parametrize("job", [jobs.alone, jobs.free], ids=["exclusive", "free"])
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGKILL])
 def test_timeout_counts_even_if_the_worker_ends_before_the_function(runner, ledger, signum, job):
