@@ -306,6 +306,10 @@ PATCHES: Final = (
         "django.db.backends.base.base:BaseDatabaseWrapper.run_and_clear_commit_hooks",
     ),
     *_apis_from_paths(
+        "the coroutines of a tenant's job run in the public schema",
+        "django.utils.connection:BaseConnectionHandler.__getitem__",
+    ),
+    *_apis_from_paths(
         "jobs may see the content types of another tenant",
         "django.contrib.contenttypes.models:ContentTypeManager._cache",
     ),

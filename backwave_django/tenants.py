@@ -9,7 +9,7 @@ Name them in the settings::
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from copy import copy
 from functools import cache
@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from django.apps import apps
 from django.conf import settings
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections
 from django.db.models import Model
 from django_tenants import utils
@@ -85,6 +86,11 @@ def current_non_public_schema() -> str | None:
 def public_schema() -> str:
     """Return the name of the public schema."""
     return str(utils.get_public_schema_name())
+
+
+def database_alias() -> str:
+    """Return the alias of the database that has the tenants."""
+    return str(utils.get_tenant_database_alias())
 
 
 def get_schema_for_new_job() -> str | None:
@@ -282,10 +288,15 @@ _content_type_cache: Final = _PerSchemaCache()
 
 def _get_tenant_pk(schema: str) -> str | None:
     tenant = _get_tenant_connection().tenant
-    row = (
-        tenant if isinstance(tenant, Model) else _query_tenants_by_schema(schema).only("pk").first()
-    )
-    return None if row is None else str(row.pk)
+    if isinstance(tenant, Model):
+        return str(tenant.pk)
+    # ``schema_context`` sets a stand-in without a key. No query can run on an event loop, so the
+    # stand-in keeps what the last one has found.
+    with suppress(SynchronousOnlyOperation) if hasattr(tenant, "backwave_pk") else nullcontext():
+        row = _query_tenants_by_schema(schema).only("pk").first()
+        tenant.backwave_pk = None if row is None else str(row.pk)
+    tenant_pk: str | None = tenant.backwave_pk
+    return tenant_pk
 
 
 def _query_tenants_by_schema(schema: str) -> Any:

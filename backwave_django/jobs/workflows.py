@@ -68,13 +68,12 @@ class WorkflowStepJobType(Protocol[P, R_co]):
 class _SyncThreadContextSnapshot:
     """The ``CARRY`` values and tenant of the sync thread when ``async with workflow()`` began.
 
-    Steps are added on the event loop, which does not see the thread's values, such as the tenant.
+    Steps are added on the event loop, which may not see the thread's values, such as the tenant.
     """
 
-    def __init__(
-        self, loop_values: Mapping[str, TagValue], read: Callable[[], Mapping[str, TagValue]]
-    ) -> None:
-        self._loop_values = loop_values
+    def __init__(self, read: Callable[[], Mapping[str, TagValue]]) -> None:
+        #: What the event loop saw when the block began.
+        self.loop_values: Mapping[str, TagValue] = {}
         self._values = read()
         self._tenant = carry_hooks.tenant()
 
@@ -91,8 +90,8 @@ class _SyncThreadContextSnapshot:
         return [replace(job, tags=self._merge_tags(json.loads(job.tags))) for job in jobs]
 
     def _merge_tags(self, job_tags: dict[str, TagValue]) -> str:
-        names = {**self._loop_values, **self._values}
-        unchanged = {name for name in names if job_tags.get(name) == self._loop_values.get(name)}
+        names = {**self.loop_values, **self._values}
+        unchanged = {name for name in names if job_tags.get(name) == self.loop_values.get(name)}
         own_tags = {name: value for name, value in job_tags.items() if name not in unchanged}
         return encode_tags({**self._values, **own_tags})
 
@@ -142,9 +141,9 @@ class Workflow:
 
     async def __aenter__(self) -> Self:
         if carry_hooks.read is not None:
-            self._thread_values = await sync_to_async(_SyncThreadContextSnapshot)(
-                carry_hooks.read(), carry_hooks.read
-            )
+            self._thread_values = await sync_to_async(_SyncThreadContextSnapshot)(carry_hooks.read)
+            # The loop reads second, because only the thread can query the tenant's key.
+            self._thread_values.loop_values = carry_hooks.read()
         return self.__enter__()
 
     async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:

@@ -7,6 +7,7 @@ that enqueues the job.
 """
 
 from collections.abc import Iterable, Mapping
+from typing import Final
 from uuid import UUID
 
 from backwave_django.conf import get_config
@@ -14,6 +15,15 @@ from backwave_django.jobs.runtime.carried import import_tenants_module, tenant_t
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.models import Job
+
+#: The functions of ``CARRY`` that return or take the name of a schema.
+_SCHEMA_FUNCTIONS: Final = frozenset(
+    {
+        "backwave_django.tenants.current_schema",
+        "backwave_django.tenants.in_schema",
+        "django_tenants.utils.schema_context",
+    }
+)
 
 
 def other_tenants_job_ids(**lookups: object) -> set[UUID]:
@@ -38,6 +48,24 @@ def select_other_tenants_ids(rows: Iterable[tuple[UUID, dict[str, object]]]) -> 
     return foreign - {getattr(current(), "job_id", None)}
 
 
+def list_schema_tag_names() -> set[str]:
+    """Return the names of the carried tags that are known to hold the name of a schema."""
+    return {
+        CARRY_TAG_PREFIX + name
+        for name, paths in get_config().carry.items()
+        if not _SCHEMA_FUNCTIONS.isdisjoint(paths)
+    }
+
+
+def _guess_tenant_tag_names() -> set[str]:
+    """Return the names of the carried tags whose entries mention a tenant or a schema."""
+    return {
+        CARRY_TAG_PREFIX + entry[0]
+        for entry in get_config().carry.items()
+        if any(word in repr(entry).lower() for word in ("tenant", "schema"))
+    }
+
+
 def extract_tenant_tags(tags: Mapping[str, object]) -> dict[str, object]:
     """Return the tags of a job that say which tenant it belongs to.
 
@@ -47,14 +75,5 @@ def extract_tenant_tags(tags: Mapping[str, object]) -> dict[str, object]:
     names, public = (
         ({tenants.TENANT_ID_TAG}, {tenants.public_schema()}) if tenants else (set(), set())
     )
-    # A carried value counts as the tenant if its name or its definition mentions a tenant or a
-    # schema.
-    carried = {
-        CARRY_TAG_PREFIX + entry[0]: repr(entry).lower() for entry in get_config().carry.items()
-    }
-    names |= {
-        name
-        for name, description in carried.items()
-        if "tenant" in description or "schema" in description
-    }
+    names |= list_schema_tag_names() or _guess_tenant_tag_names()
     return {name: value for name, value in tags.items() if name in names and value not in public}

@@ -21,6 +21,7 @@ from django.utils.module_loading import import_string
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.jobs.runtime.context_tenant import share_tenant_with_context
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX, TagValue, validate_tags
 from backwave_django.logs import SafeLogger, warn_once
 
@@ -188,6 +189,8 @@ def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator
                 _carried_values_check.set(tenants.make_tenant_deletion_check()),
             )
             tenants.install_per_schema_content_type_cache()
+            if tenants.current_non_public_schema() is not None:
+                stack.enter_context(share_tenant_with_context(tenants.database_alias()))
         yield
     finally:
         try:

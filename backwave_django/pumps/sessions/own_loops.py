@@ -22,6 +22,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.utils.connection import BaseConnectionHandler
 
 from backwave_django.pumps.sessions.connections import thread_connections
 
@@ -95,7 +96,9 @@ def _get_connections_outside_loop() -> dict[str, BaseDatabaseWrapper]:
     loop = asyncio.get_running_loop()
     try:
         asyncio._set_running_loop(None)  # noqa: SLF001 - no other way
-        return {alias: connections[alias] for alias in connections}
+        # This skips the hook of ``context_tenant``, which would use a connection that is lent.
+        look_up = partial(BaseConnectionHandler.__getitem__, connections)
+        return {alias: look_up(alias) for alias in connections}
     finally:
         asyncio._set_running_loop(loop)  # noqa: SLF001 - likewise
 
@@ -111,6 +114,16 @@ def _call_with_connections(call: Callable[[], T], wrappers: dict[str, BaseDataba
     finally:
         if this_thread.helper is not None:  # The call has run a loop of its own.
             this_thread.helper.end()
+
+
+def _close_if_lost(wrapper: BaseDatabaseWrapper) -> None:
+    """Do for ``close_old_connections()`` only what cannot harm the job's transaction or cursors.
+
+    Channels calls that function around each call, as if the call had the connection to itself.
+    """
+    is_suspect = wrapper.connection is not None and wrapper.errors_occurred
+    if is_suspect and not wrapper.in_atomic_block and not wrapper.is_usable():
+        wrapper.close()
 
 
 @cache
@@ -129,6 +142,7 @@ def _make_waiting_class(real_class: Any) -> type:
         "__module__": real_class.__module__,
         "__getattribute__": take_back_first(real_class.__getattribute__),
         "__setattr__": take_back_first(real_class.__setattr__),
+        "close_if_unusable_or_obsolete": _close_if_lost,
     }
     return type(real_class.__name__, (real_class,), namespace)
 

@@ -22,7 +22,7 @@ from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.jobs.tags import InsertJobs
 from backwave_django.models import Job
-from backwave_django.store.tenant_jobs import extract_tenant_tags, other_tenants_job_ids
+from backwave_django.store.tenant_jobs import list_schema_tag_names, other_tenants_job_ids
 
 
 def insert_with_tenant_checks(
@@ -108,16 +108,17 @@ def _raise_if_tenants_differ(
     if not collisions:
         return
     with tenants.in_commit_callback_tenant():
-        own_tags = tenant_tags()
+        # The public schema has no tags of its own, so there the jobs' tags name the tenant.
+        names = tenant_tags().keys() or {tenants.TENANT_ID_TAG, *list_schema_tag_names()}
+    # A job of the public schema carries its name, or else no tenant at all.
+    public = tenants.public_schema()
     for job, stored_id in collisions:
         if (stored_tags := stored.get(stored_id)) is None:
             continue  # It has just been purged.
         new_tags = json.loads(job.tags)
-        # The public schema has no tags of its own, so there the jobs' tags name the tenant.
-        names = own_tags or extract_tenant_tags(stored_tags) | extract_tenant_tags(new_tags)
         # Jobs of earlier releases lack the tenant's ID, so only their carried tags are compared.
         if any(
-            new_tags.get(name) != stored_tags.get(name)
+            new_tags.get(name, public) != stored_tags.get(name, public)
             for name in names
             if name in stored_tags or name != tenants.TENANT_ID_TAG
         ):

@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
-from django.db import connection, connections, transaction
+from django.db import OperationalError, close_old_connections, connection, connections, transaction
 
 import backwave_django as backwave
 from backwave_django.core.groups import PumpStopConditions
@@ -160,3 +160,41 @@ def test_job_in_a_harness_uses_the_transaction_of_its_test():
         handle = count.enqueue()
         harness.run_until_idle()
         assert handle.refresh().output == 1
+
+
+def run_as_channels_does(function, *args):
+    """Call ``function`` from a loop, in the way of Channels' ``database_sync_to_async``."""
+
+    def call():
+        close_old_connections()
+        try:
+            function(*args)
+        finally:
+            close_old_connections()
+
+    asyncio.run(sync_to_async(call)())
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("atomic", [False, True])
+def test_close_old_connections_in_a_call_leaves_the_jobs_connection_open(atomic):
+    def job():
+        write("a")
+        write("b")
+        for group in Group.objects.filter(name__in="ab").iterator(chunk_size=1):
+            run_as_channels_does(write, f"{group.name} copy")
+
+    assert run(job, atomic=atomic) == ("succeeded", ["a", "a copy", "b", "b copy"])
+
+
+@pytest.mark.database("postgresql")
+def test_close_old_connections_in_a_call_replaces_a_lost_connection():
+    def lose_connection():
+        with suppress(OperationalError), connection.cursor() as cursor:
+            cursor.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    def job():
+        run_as_channels_does(lose_connection)
+        write("own")
+
+    assert run(job) == ("succeeded", ["own"])

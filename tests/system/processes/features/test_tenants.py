@@ -60,6 +60,16 @@ def test_each_kind_of_job_runs_in_its_tenant_with_only_carry_set(child_environ):
     assert seen == {"acme": kinds, "globex": kinds, "public": []}, log
 
 
+def test_coroutines_and_their_threads_have_the_tenant_of_the_code_around_them(child_environ):
+    seen, log = told(child_environ, "looking_from_coroutines")
+    kinds = ("async def", "asyncio.run", "atomic", "async_to_sync", "switch before the loop")
+    assert seen == {
+        **{kind: [["acme"], ["globex"], ["acme"], ["acme"]] for kind in kinds},
+        # A thread that jobs share keeps no job's tenant.
+        **{name: [name, "public"] for name in ("acme", "globex", "public")},
+    }, log
+
+
 @pytest.mark.cost("slow")
 def test_running_job_stops_when_somebody_else_deletes_its_tenant(child_environ):
     seen, log = told(child_environ, "dropping")
@@ -85,8 +95,9 @@ def test_each_tenant_has_its_own_saved_schedules_and_a_shared_hold_is_logged(chi
     assert re.findall(r"(\S+) holds a limit key that does not name", log) == ["tenants.shared"]
 
 
-def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ):
-    seen, log = told(child_environ, "colliding")
+@pytest.mark.parametrize("recipe", ["ours", "by hand"])
+def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ, recipe):
+    seen, log = told(child_environ, "colliding", RECIPE=recipe)
     assert seen == {"acme": ["first"], "globex": ["own"], "public": ["public"]}, log
 
 

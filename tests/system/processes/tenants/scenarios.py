@@ -27,6 +27,8 @@ from backwave_django import monitor
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor.database import database_clock
 from backwave_django.testing import Harness
+from tests.system.processes.tenants import request_ids
+from tests.system.processes.tenants.coroutines import LOOKING, use_shared_thread
 from tests.system.processes.tenants.jobs import (
     HOLDING,
     INTERRUPTED,
@@ -112,6 +114,16 @@ def running_each_kind(tenants):
                 enqueue(kind)
     drain()
     return {"kinds": sorted(ENQUEUE_BY_KIND), **read_group_names(*LIVE_TENANTS)}
+
+
+def looking_from_coroutines(tenants):
+    with tenant_context(tenants["acme"]):
+        handles = {kind: job_type.enqueue() for kind, job_type in LOOKING.items()}
+    for name in LIVE_TENANTS:
+        with tenant_context(tenants[name]):
+            handles[name] = use_shared_thread.enqueue()
+    drain()
+    return {name: handle.refresh().output for name, handle in handles.items()}
 
 
 def dropping(_tenants):
@@ -227,6 +239,8 @@ def colliding(tenants):
     assert waiting.history().arguments == {"name": "three"}
     shared = child.options(unique="report", if_duplicate="reject")
     assert shared.enqueue("public").id == shared.enqueue("again").id
+    with request_ids.applied("another request"):
+        assert not shared.enqueue("again").created
     for schema, call in (("public", plain), ("public", replacing), ("acme", shared)):
         # Without the tenant's row, a job of the public schema carries no tenant at all.
         for context in (schema_context(schema), tenant_context(tenants[schema])):

@@ -69,6 +69,10 @@ if BACKWAVE["CARRY"]:
         "django.utils.translation.get_language",
         "django.utils.translation.override",
     )
+    BACKWAVE["CARRY"]["request_id"] = (
+        "tests.system.processes.tenants.request_ids.current",
+        "tests.system.processes.tenants.request_ids.applied",
+    )
 TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
 _EMAIL_BACKENDS = (
     "backwave_django.mail.EmailBackend",

@@ -1,0 +1,87 @@
+"""Makes the tenant of a job follow its context into coroutines and threads (django-tenants).
+
+django-tenants keeps the tenant on Django's connection object. Each event loop and each thread has
+an object of its own, which starts in the public schema. Files, cache keys and queries would go
+there too.
+
+So in a tenant's job, a context variable has the latest choice of a tenant, and a connection adopts
+that choice whenever code looks the connection up. Choosing a tenant runs no query.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache
+from typing import Any, Final
+
+from django.db import connections
+from django.db.utils import ConnectionHandler
+from django.utils.connection import BaseConnectionHandler
+from msgspec import Struct
+
+#: The attribute in which a connection keeps the ``_Choice`` that it has last adopted.
+_ADOPTED: Final = "_backwave_tenant_choice"
+
+
+class _Choice(Struct, frozen=True):
+    """The arguments of one call of ``set_tenant``, and the connection of the job that made it."""
+
+    tenant: Any
+    includes_public: bool
+    job_connection: Any
+
+
+_choice: Final[ContextVar[_Choice | None]] = ContextVar("backwave_tenant_choice", default=None)
+_install_lock: Final = threading.Lock()
+
+
+@contextmanager
+def share_tenant_with_context(alias: str) -> Iterator[None]:
+    """Give the current tenant of a database to all code that inherits the context of the block."""
+    with _install_lock:
+        _install_hooks(alias)
+    connection: Any = connections[alias]
+    choice = _Choice(connection.tenant, connection.include_public_schema, connection)
+    setattr(connection, _ADOPTED, choice)
+    token = _choice.set(choice)
+    try:
+        yield
+    finally:
+        _choice.reset(token)
+
+
+@cache
+def _install_hooks(tenant_alias: str) -> None:
+    look_up: Any = BaseConnectionHandler.__getitem__
+    connection_class: Any = type(connections[tenant_alias])
+    set_tenant = connection_class.set_tenant
+
+    def set_and_share_tenant(self: Any, *args: Any, **kwargs: Any) -> None:
+        # A new connection chooses the public schema for itself, which is not the job's choice.
+        is_new = getattr(self, "tenant", None) is None
+        set_tenant(self, *args, **kwargs)
+        previous = _choice.get()
+        if previous is not None and not is_new and self is look_up(connections, tenant_alias):
+            choice = _Choice(self.tenant, self.include_public_schema, previous.job_connection)
+            setattr(self, _ADOPTED, choice)
+            _choice.set(choice)
+
+    def look_up_with_tenant(self: ConnectionHandler, alias: str) -> Any:
+        connection = look_up(self, alias)
+        if alias != tenant_alias or self is not connections:
+            return connection
+        choice, adopted = _choice.get(), getattr(connection, _ADOPTED, None)
+        if choice is not None and choice is not adopted:
+            set_tenant(connection, choice.tenant, choice.includes_public)
+            setattr(connection, _ADOPTED, choice)
+        elif choice is None and adopted is not None and adopted.job_connection is not connection:
+            # A thread that has worked for a tenant's job is now working for other code.
+            setattr(connection, _ADOPTED, None)
+            connection.set_schema_to_public()
+        return connection
+
+    connection_class.set_tenant = set_and_share_tenant
+    ConnectionHandler.__getitem__ = look_up_with_tenant  # type: ignore[method-assign, assignment]  # the hook

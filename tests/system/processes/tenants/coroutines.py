@@ -1,0 +1,73 @@
+"""Jobs that report which tenant their coroutines and threads see."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
+from pathlib import Path
+
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import connection
+from django_tenants.files.storage import TenantFileSystemStorage
+from django_tenants.utils import schema_context
+
+import backwave_django as backwave
+
+#: A thread that outlives jobs, and keeps its connection.
+SHARED_THREAD = ThreadPoolExecutor(1)
+
+
+def query_schema():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT current_schema()")
+        return cursor.fetchone()[0]
+
+
+async def look():
+    """Return the schemas of the loop, of its files and of its queries, each schema once."""
+    seen = {connection.schema_name, Path(TenantFileSystemStorage().location).name}
+    for _ in range(2):
+        seen |= {await sync_to_async(query_schema)(), await asyncio.to_thread(query_schema)}
+    return sorted(seen)
+
+
+async def look_in(schema):
+    with schema_context(schema):
+        return await look()
+
+
+async def look_around():
+    return [await look(), *await asyncio.gather(look_in("globex"), look()), await look()]
+
+
+def switch_before_loop():
+    with schema_context("globex"):
+        inside = asyncio.run(look())
+    return [asyncio.run(look()), inside, [query_schema()], asyncio.run(look())]
+
+
+def run_loop():
+    return asyncio.run(look_around())
+
+
+def bridge():
+    return async_to_sync(look_around)()
+
+
+@backwave.job("coroutines.shared_thread")
+def use_shared_thread():
+    def visit():
+        with schema_context("globex"):
+            query_schema()
+        return query_schema()
+
+    with_context = SHARED_THREAD.submit(copy_context().run, visit).result()
+    return [with_context, SHARED_THREAD.submit(query_schema).result()]
+
+
+LOOKING = {
+    "async def": backwave.job("coroutines.async")(look_around),
+    "asyncio.run": backwave.job("coroutines.run")(run_loop),
+    "atomic": backwave.job("coroutines.atomic", atomic=True)(run_loop),
+    "async_to_sync": backwave.job("coroutines.bridge")(bridge),
+    "switch before the loop": backwave.job("coroutines.switch")(switch_before_loop),
+}
