@@ -8,8 +8,9 @@ To have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
     "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter", "default": "-"}}
 
-The capture adds no handlers, and changes neither levels nor records. Where a project has set no
-level, its ``INFO`` lines are made for the attempt alone, and no handler sees them.
+The capture adds no handlers, and changes no levels. Where a project has set no level, its ``INFO``
+lines are made for the attempt alone, and no handler sees them. The only records that it changes are
+those in which Django or Celery quotes the job's error, which reach the handlers masked.
 
 A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code probably does
 not do what its author means.
@@ -39,6 +40,7 @@ from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.strings import make_storable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.masking.quotes import JobSecrets, get_attempt_secrets
+from backwave_django.jobs.masking.records import is_error_of_framework, mask_error_record
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 from backwave_django.logs import current_job_log
 from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_fields
@@ -388,11 +390,21 @@ def install_job_log_capture() -> None:
         # ``handle`` calls this once the record has passed the logger's filters.
         if log := _find_log():
             log.add(record)
+            _mask_if_error_of_framework(record, log)
         call_handlers(self, record)
 
     logging.Logger.isEnabledFor = is_enabled_or_captured  # type: ignore[method-assign]
     logging.Logger.handle = handle_or_only_store  # type: ignore[method-assign]
     logging.Logger.callHandlers = store_and_call_handlers  # type: ignore[method-assign]
+
+
+def _mask_if_error_of_framework(record: logging.LogRecord, log: JobLog) -> None:
+    try:
+        if is_error_of_framework(record):
+            mask_error_record(record, log.secrets)
+    except Exception as error:  # The message has no text form, which the handlers report.
+        if type(error) in interruption_errors:
+            raise
 
 
 def _find_log() -> JobLog | None:

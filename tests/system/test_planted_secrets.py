@@ -19,17 +19,19 @@ from django.core.mail import EmailMultiAlternatives
 from django.core.mail.backends.base import BaseEmailBackend
 from django.core.management import CommandError, call_command
 from django.db import transaction
+from django.utils.log import AdminEmailHandler
 
 import backwave_django as backwave
 from backwave_django import alerting
+from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job
 from backwave_django.testing import Harness
+from tests.celery_broker.conftest import app  # noqa: F401 - a fixture
 from tests.mail.conftest import send_through_jobs
 from tests.sentry.conftest import inbox, init_sentry  # noqa: F401 - fixtures
+from tests.support.pumps.running import RunningNode
 from tests.support.tasks.framework import task
 from tests.tools.admin_tour.pages import url
-
-pytestmark = pytest.mark.django_db
 
 #: Each secret begins with this, and ends with the name of its place.
 MARKER = "Zq7Xk2Vw9"
@@ -71,6 +73,17 @@ def after_commit():
     transaction.on_commit(call_api)
 
 
+def after_commit_robustly():
+    transaction.on_commit(call_api, robust=True)
+
+
+def retry_call(self):
+    try:
+        call_api()
+    except OSError as error:
+        raise self.retry(exc=error, countdown=0, max_retries=1) from error
+
+
 def observe(event):
     refuse(event)
 
@@ -90,6 +103,7 @@ def send_reset_mail():
     message.attach_alternative(f"<a href='{link(secret('Html'))}'>Reset</a>", "text/html")
     message.attach("codes.txt", secret("Attachment"), "text/plain")
     message.merge_data = {"ada@example.com": {"link": link(secret("MergeData"))}}
+    message.extra_headers["List-Unsubscribe"] = f"<{link(secret('Unsubscribe'))}>"
     message.send()
 
 
@@ -151,6 +165,7 @@ def read_command(*arguments):
     return printed.getvalue()
 
 
+@pytest.mark.django_db
 def test_no_secret_is_shown_logged_mailed_or_sent(
     *,
     settings,
@@ -189,3 +204,61 @@ def test_no_secret_is_shown_logged_mailed_or_sent(
     assert "Background jobs: " in texts["mail"]
     assert "planted.named" in texts["requeue"]
     assert Job.objects.filter(wire_name="planted.observer", state="dead_lettered").exists()
+
+
+#: For each place that logs an error, a function that takes Celery's app and enqueues a job.
+ENQUEUE_BY_PLACE = {
+    "job": lambda _: backwave.job("planted.api", retry=ONCE)(call_api).enqueue(),
+    "on_commit": lambda _: backwave.job("planted.commit", atomic=True)(after_commit).enqueue(),
+    "robust": lambda _: backwave.job("planted.robust")(after_commit_robustly).enqueue(),
+    "robust in atomic": lambda _: backwave.job("planted.robust", atomic=True)(
+        after_commit_robustly
+    ).enqueue(),
+    "celery": lambda celery: celery.task(name="planted.api", shared=False)(call_api).delay(),
+    "celery's retry": lambda celery: celery.task(name="planted.retry", bind=True, shared=False)(
+        retry_call
+    ).delay(),
+}
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("place", ENQUEUE_BY_PLACE)
+def test_error_in_a_worker_is_logged_mailed_and_sent_with_its_masked_traceback(
+    *,
+    place,
+    settings,
+    caplog,
+    mailoutbox,
+    monkeypatch,
+    app,  # noqa: F811 - a fixture
+    init_sentry,  # noqa: F811 - a fixture
+    inbox,  # noqa: F811 - a fixture
+):
+    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.BACKWAVE = {**settings.BACKWAVE, "ALERTS": None}
+    mail_handler = AdminEmailHandler()
+    mail_handler.setLevel(logging.ERROR)
+    monkeypatch.setattr(logging.root, "handlers", [*logging.root.handlers, mail_handler])
+    caplog.set_level(logging.INFO, logger="celery")
+    init_sentry()
+    try:
+        ENQUEUE_BY_PLACE[place](app)
+        with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
+            node.join()
+    finally:
+        for name in ("planted.api", "planted.retry"):
+            app.tasks.pop(name, None)
+    sentry_sdk.flush()
+
+    texts = {
+        "log": caplog.text,
+        "fields": str([vars(record) for record in caplog.records]),
+        "mail": "\n".join(mail.subject + mail.body for mail in mailoutbox),
+        "sentry": json.dumps(inbox.items, default=str),
+    }
+    assert [name for name, text in texts.items() if MARKER in text] == []
+    for name, text in texts.items():
+        assert "api_key=********" in text, name
+        assert "call_api" in text, name
+    assert [mail.subject for mail in mailoutbox if "Traceback" in mail.subject] == []
+    assert len(inbox.events) == 1

@@ -23,6 +23,8 @@ _SEQUENCE_TYPES: Final = (list, tuple)
 _PAIR_NAME_PATTERN: Final = re.compile(r":?[\w.\[\]-]{1,100}")
 #: The extra attributes of a mail that only label it. Any other may hold its text or its links.
 _MAIL_LABELS: Final = frozenset({"metadata", "tags", "template_id"})
+#: The extra headers that only address a mail. Any other may hold a link, such as to unsubscribe.
+_ADDRESS_HEADERS: Final = frozenset({"from", "sender", "to", "cc", "reply-to"})
 
 
 def mask_secrets(value: object, mask_string: Callable[[str], str] = mask_text) -> Any:
@@ -100,6 +102,11 @@ def _mask_mail_contents(mail: dict[str, object]) -> dict[str, object]:
             case "alternatives" | "attachments", list(parts):
                 # Each part has its content first, and then its file name or type.
                 return [[MASK, *part[1:]] if isinstance(part, list) else MASK for part in parts]
+            case "headers", dict(headers):
+                return {
+                    key: item if str(key).lower() in _ADDRESS_HEADERS else MASK
+                    for key, item in headers.items()
+                }
             case "more", dict(extra):
                 return {key: item if key in _MAIL_LABELS else MASK for key, item in extra.items()}
             case _:

@@ -16,8 +16,9 @@ from typing import Final
 from django.dispatch import Signal
 
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
+from backwave_django.jobs.masking.records import mask_error_record
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.logs import IS_FINAL_FAILURE, SafeLogger, find_masked_traceback
+from backwave_django.logs import IS_FINAL_FAILURE, SafeLogger
 
 logger = SafeLogger("backwave.job")
 
@@ -59,14 +60,7 @@ def _handle_safely(record: logging.LogRecord) -> bool:
 
 
 def _mask(record: logging.LogRecord, ctx: JobContext) -> None:
-    secrets = get_attempt_secrets(ctx.leased)
-    error = record.exc_info[1] if record.exc_info else None
-    if (traceback := find_masked_traceback(error, secrets.mask_traceback)) is None:
-        return
-    # The message may quote the exception. As a stack, the traceback stays out of a mail's subject.
-    if (message := secrets.mask(record.getMessage())) != record.getMessage():
-        record.msg, record.args = message, ()
-    vars(record).update(exc_info=None, stack_info=traceback)
-    if record.name in _TASK_LOGGERS:
+    has_lost_exception = mask_error_record(record, get_attempt_secrets(ctx.leased))
+    if has_lost_exception and record.name in _TASK_LOGGERS:
         # Without the exception, only these tell Sentry that it already has this failure.
         vars(record).update({IS_FINAL_FAILURE: True, "job_type": ctx.wire_name})

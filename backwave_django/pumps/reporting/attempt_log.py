@@ -217,11 +217,12 @@ class AttemptLogger(AttemptObserver):
                 job.wire_name,
                 job.attempt,
                 next_attempt or "no further attempt",
-                failure.error_class if printable or is_expected else traceback,
+                failure.error_class,
                 job.queue,
                 end.wait_seconds,
                 end.run_seconds,
                 exc_info=error if printable and not is_expected else None,
+                stack="" if printable or is_expected else traceback.rstrip(),
                 extra=failure_log_fields(job, pump=self.pump, is_final=is_final),
             )
 

@@ -4,6 +4,7 @@ Django's error mail and error trackers do that. ``@sensitive_variables`` is not 
 the decorated function and what that calls, but its callers hold the same arguments.
 """
 
+import logging
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
@@ -34,7 +35,9 @@ def log_error_without_secrets(
     secrets = get_attempt_secrets(job)
     traceback = secrets.mask_traceback(failure_from_exception(error, job).traceback)
     if MASK in traceback:
-        logger.error(f"{message}\n%s", *values, traceback, extra=extra)  # noqa: G004 - it is a format string
+        # Sentry reads no stack of a record, but it does read extra fields.
+        fields = {**(extra or {}), "traceback": traceback}
+        logger.log(logging.ERROR, message, *values, stack=traceback.rstrip(), extra=fields)
         return
     with hide_frame_locals(error, job):
         logger.error(message, *values, exc_info=error, extra=extra)

@@ -37,16 +37,16 @@ def test_an_error_outside_the_function_is_logged_without_the_secret(job, line, c
     job.enqueue("hunter22")
     drained()
     assert "hunter22" not in caplog.text
-    (message,) = (message for message in caplog.messages if line in message)
-    assert "https://example.com/bot********/send was refused" in message
+    (stack,) = (record.stack_info for record in caplog.records if line in record.message)
+    assert "https://example.com/bot********/send was refused" in stack
 
 
 def test_a_traceback_keeps_the_files_and_functions_that_a_secret_happens_to_name(caplog):
     bad_delay.enqueue("reporting")
     drained()
-    (message,) = (message for message in caplog.messages if "failed on attempt 1" in message)
-    assert "bot********/send" in message
-    assert f'File "{__file__}"' in message
+    (stack,) = (each.stack_info for each in caplog.records if "failed on attempt 1" in each.message)
+    assert "bot********/send" in stack
+    assert f'File "{__file__}"' in stack
     assert "botreporting/send" in Outcome.objects.get().traceback
 
 
