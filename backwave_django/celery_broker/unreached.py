@@ -7,7 +7,9 @@ task that has failed is requeued and succeeds, the others run, and their results
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from hashlib import sha256
 from typing import Any, Final
 
 from celery import VERSION, maybe_signature, states
@@ -34,9 +36,16 @@ def fail_unreached_tasks(
 
 def fail_chord_body(backend: Any, group_id: str, body: Any, error: Exception) -> None:
     """Fail a chord's body and all that follows it, and call the body's errbacks."""
-    fail_unreached_tasks(backend, [body, *reversed(body.options.get("chain") or ())], error)
-    if not body.options.get("link_error"):  # Celery looks no further.
-        body.set(link_error=_list_uncalled_errbacks(group_id, body))
+    steps = [body, *reversed(body.options.get("chain") or ())]
+    errbacks = _list_body_errbacks(group_id, body)
+    # Celery gives a chord's errbacks to the chords in its header too. Only one may call them.
+    # This comes first, because telling an outer chord of the failure may end that chord.
+    requests = _iter_unreached_tasks(steps, backend.app)
+    for outer_id in {request.group for request in requests if request.chord}:
+        for errback in _find_errbacks(body):
+            tables.try_create_marker(_inner_errback_key(outer_id, errback))
+    fail_unreached_tasks(backend, steps, error)
+    body.set(link_error=errbacks)  # Celery looks only there.
     # From 5.6 on, Celery revokes the members of a body that is a group. We take those revocations
     # back, because a requeue could otherwise never run the body.
     members = _iter_unreached_tasks([body], backend.app) if body.subtask_type == "group" else ()
@@ -50,7 +59,7 @@ def fail_chord_body(backend: Any, group_id: str, body: Any, error: Exception) ->
 def mark_errbacks_as_called(request: Any) -> None:
     """Remember the errbacks of a chord's failed member, so that the body does not repeat them."""
     for errback in maybe_list(request.errbacks) or ():
-        tables.try_create_marker(_errback_key(request.group, errback))
+        tables.try_create_marker(_member_errback_key(request.group, errback))
 
 
 def _iter_unreached_tasks(steps: Sequence[Any], app: Any) -> Iterator[Context]:
@@ -91,15 +100,29 @@ def _iter_tasks(signature: Any, place: dict[str, Any] | None, app: Any) -> Itera
                 yield Context(call | place, id=task_id, group=place.get("group_id"))
 
 
-def _list_uncalled_errbacks(group_id: str, body: Any) -> list[Any]:
-    """Return the errbacks inside a chord's body, except those that a failed member has called."""
-    errbacks = _find_errbacks(body)
-    called = tables.read_stored_values([_errback_key(group_id, errback) for errback in errbacks])
-    return [errback for errback in errbacks if _errback_key(group_id, errback) not in called]
+def _list_body_errbacks(group_id: str, body: Any) -> list[Any]:
+    """Return the errbacks of a chord's body, except those that the failure has called already."""
+    errbacks = _drop_marked(_find_errbacks(body), partial(_inner_errback_key, group_id))
+    if body.options.get("link_error"):  # Celery calls these even if a member has the same.
+        return errbacks
+    return _drop_marked(errbacks, partial(_member_errback_key, group_id))
 
 
-def _errback_key(group_id: str, errback: Any) -> str:
+def _drop_marked(errbacks: list[Any], get_key: Callable[[Any], str]) -> list[Any]:
+    markers = tables.read_stored_values([get_key(errback) for errback in errbacks])
+    return [errback for errback in errbacks if get_key(errback) not in markers]
+
+
+def _member_errback_key(group_id: str, errback: Any) -> str:
+    """Return the name of the marker that a failed member of a chord has called an errback."""
     return shorten_with_hash(f"errback:{group_id}:{errback['task']}")
+
+
+def _inner_errback_key(group_id: str, errback: Any) -> str:
+    """Return the name of the marker that a chord in the header has called an errback."""
+    call = repr((errback["task"], list(errback.get("args") or ()), errback.get("kwargs")))
+    digest = sha256(call.encode()).hexdigest()  # The arguments may be secret.
+    return shorten_with_hash(f"inner-errback:{group_id}:{digest}")
 
 
 def _find_errbacks(signature: Any) -> list[Any]:

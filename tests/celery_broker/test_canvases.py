@@ -102,6 +102,24 @@ def test_the_body_of_an_outer_chord_has_its_errback_called_once(t, harness):
     assert NOTES == ["errback"]
 
 
+@pytest.mark.parametrize("depth", [2, 3])
+@pytest.mark.parametrize("body_length", [1, 2])
+def test_the_errback_of_nested_chords_is_called_once(t, harness, depth, body_length):
+    canvas = t.bad()
+    for _ in range(depth):
+        canvas = chord([t.const(1), canvas], t.echo() | t.echo() if body_length == 2 else t.echo())
+    canvas.on_error(t.note.si("errback")).delay()
+    harness.run_until_idle()
+    assert NOTES == ["errback"]
+
+
+def test_nested_chords_with_different_errbacks_call_both(t, harness):
+    inner = chord([t.bad(), t.const(1)], t.echo().on_error(t.note.si("inner")))
+    chord([inner, t.const(2)], t.echo().on_error(t.note.si("outer"))).delay()
+    harness.run_until_idle()
+    assert sorted(NOTES) == ["inner", "outer"]
+
+
 def test_an_errback_that_a_member_of_a_replacement_has_called_is_not_called_again(t, harness):
     canvas = t.replace(group(chord(t.pair(), t.bad()), t.const(3))) | t.echo()
     canvas.on_error(t.note.si("errback")).delay()
