@@ -33,7 +33,9 @@ def on_summary(request):
 
 @pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
-def test_second_request_waits_for_the_result_of_the_first(on_summary):
+def test_second_request_waits_for_the_result_of_the_first(on_summary, monkeypatch):
+    # With several batches, two requests that both acted would share the jobs.
+    monkeypatch.setattr("backwave_django.core.bounds.MAX_BATCH", 2)
     many(5)
     first = Form.for_jobs(log_in("maria"), LIST, "cancel")
     second = copy(first)
