@@ -7,6 +7,7 @@ from typing import Final
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
+from msgspec.structs import replace
 
 from backwave_django import operations
 from backwave_django.admin.base.actions import (
@@ -103,7 +104,7 @@ def describe_results(
     if len(results) == 1 and results[0].detail and not has_changed:
         return nothing_changed_message(results[0].detail)
     if not results:
-        message = nothing_changed_message(_("no matching job needs this change"))
+        message = nothing_changed_message(_("none of the counted jobs needs this change"))
         more = [_("More jobs match: repeat the action to continue.")] if has_more else []
         return ActionMessage(" ".join([message.text, *more]), changed=False)
     counts = operations.tally(result for result in results if result.detail != WORKFLOW_CANCELLED)
@@ -138,6 +139,18 @@ def describe_results(
         texts.append(_("More jobs match: narrow the filters to reach them."))
     new_job = results[0].rerun_as if len(results) == 1 else None
     return ActionMessage(" ".join(texts), changed=has_changed, key=str(new_job or ""))
+
+
+def mention_dropped_jobs(message: ActionMessage, number: int) -> ActionMessage:
+    """Add to a result how many of the jobs that its confirmation counted no longer match."""
+    if not number:
+        return message
+    text = ngettext(
+        "%(count)s counted job no longer matches the filters, or has changed its state.",
+        "%(count)s counted jobs no longer match the filters, or have changed their state.",
+        number,
+    )
+    return replace(message, text=f"{message.text} {format_count(text, number)}")
 
 
 def describe_parts_and_events(results: Sequence[ActionAnswer | WorkflowAnswer]) -> Iterator[str]:

@@ -25,7 +25,7 @@ from backwave_django.admin.base.actions import (
     ActionMessage,
     PluralText,
 )
-from backwave_django.admin.jobs.action_results import describe_results
+from backwave_django.admin.jobs.action_results import describe_results, mention_dropped_jobs
 from backwave_django.admin.jobs.action_warnings import (
     warn_cancelled_jobs_excluded,
     warn_dependents_cancelled,
@@ -178,6 +178,7 @@ def _make_job_action(
                 queue=options["queue"], priority=options["priority"], has_more=has_more
             )
         message = describe_results(name, success_text, results, has_more=has_more, waiting=waiting)
+        message = mention_dropped_jobs(message, target.dropped_count)
         if name == "run_now":
             # Users who pick a job that is already due get the reasons why it does not start.
             reasons = monitor.blocking_reasons(

@@ -127,6 +127,7 @@ def _select_all_matching(
         selection=matching,
         filter_values=filters,
         has_more=has_more,
+        dropped_count=0 if confirmed is None else len(confirmed) - len(counted),
         move_progress=move_progress,
         **_view_permissions(request),
     )

@@ -68,8 +68,9 @@ class JobSelection(Struct, frozen=True, dict=True):
 
     ``selection`` is set if the user chose all jobs that match the conditions ``filter_values``.
     ``job_ids`` has up to ``MAX_JOBS_PER_ACTION`` of those, and ``has_more`` tells whether further
-    jobs match. ``back_url`` is the URL of the list that the jobs were chosen from, and ``hidden``
-    holds the form fields that select them again.
+    jobs match. ``dropped_count`` jobs were counted on the confirmation page, but no longer match.
+    ``back_url`` is the URL of the list that the jobs were chosen from, and ``hidden`` holds the
+    form fields that select them again.
     ``sees_queues`` is true if the user may see who paused a queue, and why. ``sees_arguments`` and
     ``sees_schedules`` say whether they may see those.
     """
@@ -82,6 +83,7 @@ class JobSelection(Struct, frozen=True, dict=True):
     selection: monitor.MatchingJobs | None = None
     filter_values: Mapping[str, str] = field(default_factory=dict)
     has_more: bool = False
+    dropped_count: int = 0
     move_progress: MoveProgress | None = None
     sees_queues: bool = False
     sees_arguments: bool = False

@@ -48,8 +48,25 @@ def test_jobs_that_start_after_the_confirmation_are_not_asked_to_stop(admin_clie
     form = Form.for_jobs(admin_client, f"{LIST}?state=leased", "cancel")
     Job.objects.update(state="scheduled")
     LeaseFactory.create_batch(2)
-    assert form.send().startswith("Nothing was changed")
+    assert form.send() == (
+        "Nothing was changed: none of the counted jobs needs this change. "
+        "2 counted jobs no longer match the filters, or have changed their state."
+    )
     assert not OperatorAction.objects.exists()
+
+
+@pytest.mark.parametrize("makes_a_mistake", [False, True])
+def test_result_explains_why_it_has_fewer_jobs_than_its_confirmation(admin_client, makes_a_mistake):
+    jobs = many(5)
+    form = Form.for_jobs(admin_client, f"{LIST}?state=scheduled", "move")
+    Job.objects.filter(pk__in=[job.pk for job in jobs[:2]]).update(state="leased")
+    if makes_a_mistake:  # The form then shows the new count.
+        assert form.send_mistake(priority="x").send(priority="5") == "Changed 3 jobs."
+    else:
+        assert form.send(priority="5") == (
+            "Changed 3 jobs. "
+            "2 counted jobs no longer match the filters, or have changed their state."
+        )
 
 
 def test_confirmation_names_the_filters(admin_client):
