@@ -250,10 +250,10 @@ class JobAdmin(RowActionsAdmin):
     def describe_target(self, target: JobSelection, *, clock: datetime) -> ConfirmationDetails:
         """Return the number of selected jobs and the first few, for the confirmation page."""
         row = target.jobs[0] if target.total == 1 else None
-        samples = target.format_sample_jobs() if row is None or target.selection is not None else []
-        return ConfirmationDetails(
-            row, list(target.iter_summary_lines()), samples, target.hidden, target.back_url
-        )
+        has_samples = row is None or target.selection is not None
+        samples = target.format_sample_jobs(clock=clock) if has_samples else []
+        lines = list(target.iter_summary_lines(clock=clock))
+        return ConfirmationDetails(row, lines, samples, target.hidden, target.back_url)
 
     def get_detail_context(
         self, request: HttpRequest, target: JobSelection, *, clock: datetime

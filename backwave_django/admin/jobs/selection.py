@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import cached_property
 from time import monotonic  # noqa: TID251 - A request has a time limit.
 from typing import TYPE_CHECKING, Any, Final
@@ -165,7 +165,7 @@ class JobSelection(Struct, frozen=True, dict=True):
             skipped.update(rows.values_list("pk", flat=True))
         return (job_id for job_id in self.job_ids if job_id not in skipped)
 
-    def iter_summary_lines(self) -> Iterator[object]:
+    def iter_summary_lines(self, *, clock: datetime) -> Iterator[object]:
         """Yield lines for the confirmation page: the filters, and a summary of the jobs."""
         if self.selection is not None:
             yield from self._describe_filters()
@@ -174,10 +174,9 @@ class JobSelection(Struct, frozen=True, dict=True):
         if self.selection is not None and self.selection.skipped_masked_arguments:
             yield monitor.describe_skipped_masked_arguments(self.selection.skipped_masked_arguments)
         if self.total == 1 and not self.has_more:
-            from backwave_django.monitor.jobs.lines import read_line_labels  # noqa: PLC0415
-
             job = self.jobs[0]
-            yield cells.state_badge(job.state, read_line_labels([job]).get(job.pk, ""))
+            wait_labels = monitor.read_wait_labels([job], clock=clock)
+            yield cells.state_badge(job.state, wait_labels.get(job.pk, ""))
         elif self.has_more:
             text = _(
                 "More than %(most)s jobs match. The action applies to the first %(most)s of them."
@@ -204,15 +203,14 @@ class JobSelection(Struct, frozen=True, dict=True):
         if self.move_progress and self.move_progress.values:
             yield _("Jobs that have the queue and priority of your last change are left out.")
 
-    def format_sample_jobs(self) -> list[object]:
+    def format_sample_jobs(self, *, clock: datetime) -> list[object]:
         """Return the ID, type, state and visible arguments of the first jobs, as HTML."""
         # Every process imports this module, and only pages need these.
         from backwave_django.monitor.jobs.details import read_payload_and_error_previews  # noqa: PLC0415
-        from backwave_django.monitor.jobs.lines import read_line_labels  # noqa: PLC0415
         from backwave_django.monitor.redaction import render_arguments_preview  # noqa: PLC0415
 
         jobs = self.jobs[:MAX_LISTED]
-        line_labels = read_line_labels(jobs)
+        wait_labels = monitor.read_wait_labels(jobs, clock=clock)
         previews_by_id = (
             read_payload_and_error_previews([job.pk for job in jobs]) if self.sees_arguments else {}
         )
@@ -221,7 +219,7 @@ class JobSelection(Struct, frozen=True, dict=True):
                 "<code>{}</code> {} ({}) {}",
                 job.pk,
                 readable_job_name(job.wire_name),
-                line_labels.get(job.pk) or job.get_state_display(),
+                wait_labels.get(job.pk) or job.get_state_display(),
                 render_arguments_preview(previews_by_id[job.pk][0], job.wire_name)
                 if job.pk in previews_by_id
                 else "",

@@ -128,3 +128,12 @@ def test_run_now_counts_neither_due_jobs_nor_waiting_ones(admin_client, is_ticke
     assert ("does not apply to 5 of the jobs" if is_ticked else "<li>2 jobs</li>") in form.text
     assert form.send().startswith("2 jobs are due now.")
     assert Job.objects.get(due_at__gt=timezone.now()).pk == waiting.id
+
+
+def test_confirmation_says_that_a_job_waits_for_an_event(admin_client):
+    with Harness(now=timezone.now()) as harness:
+        waiting = [approval.enqueue().id for _ in range(2)]
+        harness.run_until_idle()
+    for ticked in (waiting[:1], waiting):
+        text = Form.for_jobs(admin_client, LIST, "cancel", ticked).text
+        assert text.count("waiting for an event") == len(ticked)
