@@ -3,6 +3,7 @@
 from threading import Event
 
 import pytest
+from django.http import HttpResponse
 
 from backwave_django import JobContext
 from tests.support.browser import launch_browser
@@ -48,3 +49,17 @@ def test_page_outlasts_a_lost_request_and_approves_its_own_reply(
         browser.click_and_wait("[name=approve]")
         browser.wait_for("document.querySelector('output').value === 'The reply was approved.'")
         assert browser.run(DRAFT).startswith("Dear Ada")
+
+
+@pytest.mark.cost("long")
+def test_page_does_not_blame_the_job_for_a_bad_gateway(
+    live_server, admin_client, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("testproject.shop.views.JsonResponse", lambda _: HttpResponse(status=502))
+    with launch_browser(tmp_path) as browser:
+        browser.log_in(admin_client.cookies, live_server.url)
+        browser.open(f"{live_server.url}/reply/")
+        browser.click_and_wait("#start button")
+        note = "document.querySelector('output').value"
+        browser.wait_for(note)
+        assert browser.run(note) == "The server is not responding. Trying again."
