@@ -10,7 +10,7 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
-from backwave_django.core.errors import StoreError, StoreUnavailable
+from backwave_django.core.errors import KeyOfOtherJobType, StoreError, StoreUnavailable
 from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
 from backwave_django.models import Dependency, Job, Outcome, SettleQueue
 from backwave_django.store import default_store
@@ -75,13 +75,20 @@ def generate_job(random, number):
     )
 
 
+def result_or_refusal(enqueue):
+    try:
+        return enqueue()
+    except KeyOfOtherJobType as error:
+        return str(error)
+
+
 def compare_paths(store, job):
     """Enqueue ``job``, and return whether one query was enough."""
     before = read_rows()
     with transaction.atomic():
-        result, rows = try_enqueue_in_one_query(store, job), read_rows()
+        result, rows = result_or_refusal(lambda: try_enqueue_in_one_query(store, job)), read_rows()
         transaction.set_rollback(True)
-    (expected,) = enqueue_in_transaction(store, [job])
+    expected = result_or_refusal(lambda: enqueue_in_transaction(store, [job])[0])
     assert (result, rows) == ((expected, read_rows()) if result else (None, before)), job
     return result is not None
 
