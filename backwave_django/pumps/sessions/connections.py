@@ -119,8 +119,10 @@ class BorrowedConnection:
         return self.guard.session is not None and self.guard.session.idle_since is not None
 
     def _init_connection_state(self) -> None:
-        if self.guard.session is None or not self.guard.session.is_initialized:
+        if self.guard.session is None:
             type(self.wrapper).init_connection_state(self.wrapper)
+        elif not self.guard.session.is_initialized:
+            self.guard.session.initialize(self.wrapper)
 
     def _borrow_raw_connection(self, conn_params: Parameters) -> Any:
         acquire_session = partial(self._source.lend, self.wrapper, self._open, conn_params)
@@ -198,8 +200,7 @@ class BorrowedConnection:
         Either way, the connection may be left detached from Django's ``wrapper``.
         """
         wrapper: Any = self.wrapper
-        # A session is watched after a timeout. A request to cancel its statement may still arrive,
-        # and would then hit the next job.
+        # After a timeout, a request to cancel a statement may still arrive, and hit the next job.
         if session.obstacle or wrapper.errors_occurred or self.guard.has_timed_out:
             return session.obstacle or Obstacle.UNCLEAN
         # ``has_other_references`` must not count the wrapper, or the cursor of its last error.

@@ -30,10 +30,27 @@ _SELECT_STATE: Final = (
     " /*!80000 @@transaction_read_only, @@transaction_isolation, NULL */"
     " /*M! @@tx_read_only, @@tx_isolation, @@in_transaction */ LIMIT 1"
 )
+_SELECT_SERVER: Final = (
+    f"SELECT CONNECTION_ID(), {SERVER_RUN_SQL}, @@sql_mode, @@default_storage_engine,"
+    " @@sql_auto_is_null"
+)
 #: Where Django caches what it has asked the server, and what it has concluded from that.
 _SERVER_ATTRIBUTES: Final = ("mysql_server_data", "mysql_version", "mysql_is_mariadb")
 #: ``select()`` fails for large file descriptors, but Windows has nothing else.
 _Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
+
+class _Server(NamedTuple):
+    """One run of a server, with those of its settings that Django asks for and that can change."""
+
+    run: str
+    sql_mode: str
+    default_storage_engine: str
+    sql_auto_is_null: int
+
+
+#: The server that each alias has reached last, and Django's ``_SERVER_ATTRIBUTES`` for it.
+_last_server_by_alias: Final[dict[str, tuple[_Server | None, dict[str, Any]]]] = {}
 
 
 class _State(NamedTuple):
@@ -57,6 +74,20 @@ class MySQLSession(ServerSession):
         self._thread_id = raw.thread_id()
         self._server = _identify_server(raw)
 
+    def initialize(self, wrapper: BaseDatabaseWrapper) -> None:
+        """Set this connection up, but spare Django its query about a server that it already knows.
+
+        After a restart or a failover, the server is a new one. Only time zone tables that are
+        loaded into a running server go unnoticed, as they do on any open connection.
+        """
+        known_server, attributes = _last_server_by_alias.get(self._alias, (None, {}))
+        is_known = self._server is not None and self._server == known_server
+        if is_known:
+            vars(wrapper).update(attributes)
+        super().initialize(wrapper)
+        if not is_known:
+            _last_server_by_alias[self._alias] = self._server, _read_server_attributes(wrapper)
+
     def cancel_statement(self) -> None:
         """Kill the running statement."""
         self._kill("QUERY")
@@ -70,7 +101,8 @@ class MySQLSession(ServerSession):
         if self._server is None:
             raise ConnectionError("a proxy may share its session with other clients")
         with closing(connect_as_django(self._alias, _KILL_TIMEOUTS)) as other:
-            if _identify_server(other) != self._server:
+            reached = _identify_server(other)
+            if reached is None or reached.run != self._server.run:
                 raise ConnectionError("a new connection has reached another server")
             try:
                 other.query(f"KILL {target} {self._thread_id:d}")
@@ -116,8 +148,7 @@ class PersistentMySQLSession(MySQLSession):
         # one, and the engine adds no setup of its own.
         has_level = wrapper.isolation_level == state.isolation_level.replace("-", " ").lower()
         self.is_initialized = has_level and not self._has_custom_setup
-        for name in vars(wrapper).keys() & _SERVER_ATTRIBUTES:
-            self.engine_attributes[name] = vars(wrapper)[name]
+        self.engine_attributes |= _read_server_attributes(wrapper)
         if state.is_in_transaction is None:
             return super().is_in_transaction(wrapper)
         return bool(state.is_in_transaction)
@@ -159,15 +190,21 @@ def open_mysql(
 ) -> ServerSession:
     """Open a connection. Raises what ``connect`` raises."""
     session_class = PersistentMySQLSession if is_persistent else MySQLSession
-    return session_class(connect(parameters), wrapper, parameters)
+    # Otherwise the driver turns autocommit off, and Django needs a round trip to turn it on again.
+    raw = connect({**parameters, "autocommit": wrapper.settings_dict["AUTOCOMMIT"]})
+    return session_class(raw, wrapper, parameters)
 
 
-def _identify_server(raw: Any) -> str | None:
-    """Return a name for the server, or ``None`` unless ``raw`` has a session there to itself."""
+def _read_server_attributes(wrapper: BaseDatabaseWrapper) -> dict[str, Any]:
+    return {name: vars(wrapper)[name] for name in vars(wrapper).keys() & _SERVER_ATTRIBUTES}
+
+
+def _identify_server(raw: Any) -> _Server | None:
+    """Return the server, or ``None`` unless ``raw`` has a session there to itself."""
     try:
         with raw.cursor() as cursor:
-            cursor.execute(f"SELECT CONNECTION_ID(), {SERVER_RUN_SQL}")
-            connection_id, server = cursor.fetchone()
+            cursor.execute(_SELECT_SERVER)
+            connection_id, *server = cursor.fetchone()
     except raw.Error:  # Not every server that speaks this protocol has these functions.
         return None
-    return str(server) if connection_id == raw.thread_id() else None
+    return _Server(*server) if connection_id == raw.thread_id() else None

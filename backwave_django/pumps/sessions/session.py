@@ -64,6 +64,10 @@ class ServerSession:
             else time.perf_counter() + (max_age or _DEFAULT_MAX_AGE_SECONDS)
         )
 
+    def initialize(self, wrapper: BaseDatabaseWrapper) -> None:
+        """Set this connection up as Django does, now that it belongs to ``wrapper``."""
+        type(wrapper).init_connection_state(wrapper)
+
     def has_expired(self) -> bool:
         """Return whether this connection has reached its maximum age."""
         return time.perf_counter() >= self._expires_at
