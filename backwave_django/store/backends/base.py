@@ -34,7 +34,6 @@ COMMON_PLACEHOLDERS: Final = {
     "index": SqlPlaceholder(""),  # the index to use, on a database that may choose badly
     "in_index_order": "",  # see ``PostgreSQL.placeholders``
     "join_in_order": "JOIN",
-    "each": SqlPlaceholder("= %(?)s"),  # see ``Session.update_each_job``
     "or_update": SqlPlaceholder("ON CONFLICT (?) DO UPDATE SET"),
     "or_nothing": SqlPlaceholder("ON CONFLICT (?) DO NOTHING"),
     "new": SqlPlaceholder("excluded.?"),

@@ -69,9 +69,9 @@ _SELECT_JOBS_TO_LEASE: Final = Statement(
 )
 _MARK_JOB_LEASED: Final = Statement(
     """
-UPDATE {job} SET state = 'leased', run = run + 1, shelf = NULL, max_attempts = %(most)s,
-  at_most_once = CASE WHEN %(once)s THEN {true} ELSE {false} END
-WHERE id {each:job}
+UPDATE {job}{index:PRIMARY} SET state = 'leased', run = run + 1, shelf = NULL,
+  max_attempts = %(most)s, at_most_once = CASE WHEN %(once)s THEN {true} ELSE {false} END
+WHERE id {any:job}
 """
 )
 _INSERT_LEASE: Final = Statement(
@@ -122,6 +122,6 @@ def _lease_locked_jobs(
         }
         for job in jobs
     ]
-    session.update_each_job(_MARK_JOB_LEASED, lease_rows)
+    session.update_jobs_in_groups(_MARK_JOB_LEASED, lease_rows)
     session.executor.execute_many(_INSERT_LEASE, lease_rows)
     return jobs

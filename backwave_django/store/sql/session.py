@@ -236,18 +236,6 @@ class Session:
         with self.executor.transaction():
             return self.executor.fetch(statement, parameters)
 
-    def update_each_job(
-        self, statement: Statement[Any], rows: Sequence[Mapping[str, object]]
-    ) -> None:
-        """Run an UPDATE once for each of ``rows``, whose ``job`` value is the ID to update.
-
-        The statement must end with ``WHERE id {each:job}``. SQLite runs it in groups.
-        """
-        if self.database.has_one_writer:
-            self.update_jobs_in_groups(statement, rows)
-        else:
-            self.executor.execute_many(statement, rows)
-
     def update_jobs_in_groups(
         self, statement: Statement[Any], rows: Sequence[Mapping[str, object]]
     ) -> None:

@@ -52,7 +52,6 @@ class MySQL(Database):
         "lock": SqlPlaceholder("FOR UPDATE"),
         "type_and_version": SqlPlaceholder("CONCAT(?.wire_name, ' ', ?.payload_version)"),
         "any": SqlPlaceholder("IN %(?)s"),
-        "each": SqlPlaceholder("= %(?)s"),
         "texts": SqlPlaceholder(
             _json_table_sql("?", f"value varchar(255) {_EXACT_COLLATION} PATH '$'") + " AS s"
         ),

@@ -34,7 +34,6 @@ class SQLite(Database):
         "lock": SqlPlaceholder(""),
         "index": _IndexedByPlaceholder(" INDEXED BY ?"),
         "any": SqlPlaceholder("IN (SELECT value FROM json_each(%(?)s))"),
-        "each": SqlPlaceholder("IN (SELECT value FROM json_each(%(?)s))"),
         "delete": DeletePlaceholder(
             "DELETE FROM {table} WHERE id IN (SELECT value FROM json_each(%({ids})s))"
         ),
