@@ -24,6 +24,22 @@ def test_each_attempt_has_a_new_session(slot):
     assert slot.output(connection_number) != slot.output(connection_number)
 
 
+def count_statements_so_far():
+    with connection.cursor() as cursor:
+        cursor.execute("SHOW SESSION STATUS LIKE 'Questions'")
+        return int(cursor.fetchone()[1])
+
+
+def test_server_is_asked_for_its_version_again_only_after_it_has_changed(slot, set_up):
+    slot.output(connection_number)
+    options = {**connection.settings_dict["OPTIONS"], "sql_mode": "ANSI_QUOTES"}
+    set_up(OPTIONS=options)
+    assert slot.output(lambda: sorted(connection.sql_mode)) == ["ANSI_QUOTES"]
+    known = slot.output(count_statements_so_far)
+    set_up(OPTIONS=options | {"sql_mode": "STRICT_ALL_TABLES"})
+    assert known == slot.output(count_statements_so_far) - 1
+
+
 @pytest.mark.cost("slow")
 def test_refused_cancellation_is_tried_again_and_logged_once(transactional_db, on_connect, caplog):
     refusals, has_ended = [], threading.Event()
