@@ -16,18 +16,17 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import BooleanField, Case, OuterRef, Q, Subquery, Value, When
+from django.db.models import BooleanField, Case, Q, Value, When
 from django.db.models.expressions import RawSQL
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import FailureGroup, Job
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.labels import outcome_kind_label
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, ZERO, CappedCount
-from backwave_django.store import default_store
+from backwave_django.store import default_store, load_database_backend
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, render_sql
 from backwave_django.store.sql.steps import select_for_each_item
 
 #: The maximum number of groups that a list shows, most recent first.
@@ -181,6 +180,15 @@ GROUP BY f.id, {{hours_since:n.failed_at}}
 """,  # noqa: S608 - constants
     stepwise=_fetch_hourly_counts_stepwise,
 )
+_SAME_FAILURE_AS_ORM_ROW: Final = _same_failure_sql(
+    "j", name="{failure}.wire_name", fingerprint="{failure}.fingerprint"
+)
+_SELECT_AT_MOST_ONCE_OF_DEAD_LETTERS: Final = f"""
+SELECT j.at_most_once FROM {_JOB_TABLE_WITH_FAILING_INDEX}
+WHERE {_SAME_FAILURE_AS_ORM_ROW} AND j.state = 'dead_lettered'"""  # noqa: S608 - constants
+_FIRST_OR_LAST_HAS_AT_MOST_ONCE: Final = f"""
+({_SELECT_AT_MOST_ONCE_OF_DEAD_LETTERS} ORDER BY j.failed_at LIMIT 1)
+OR ({_SELECT_AT_MOST_ONCE_OF_DEAD_LETTERS} ORDER BY j.failed_at DESC LIMIT 1)"""
 
 
 def read_failure_groups(
@@ -218,15 +226,10 @@ def _at_most_once_expression(
     if not groups_with_dead_letters:
         # Django 6 would reduce the ``Case`` to a cast to ``bool``, which MySQL and MariaDB lack.
         return Value(value=False)
-    dead_letters = Job.objects.filter(
-        # SQLite needs the partial index's condition word for word.
-        RawSQL(f"state IN {tuple(FAILING_STATES)}", (), BooleanField()),  # noqa: S611 - constants
-        wire_name=OuterRef("wire_name"),
-        fingerprint=OuterRef("fingerprint"),
-        state=JobState.DEAD_LETTERED.value,
-    ).values("at_most_once")
-    first, last = (Q(Subquery(dead_letters.order_by(by)[:1])) for by in ("failed_at", "-failed_at"))
-    return Case(When(Q(pk__in=groups_with_dead_letters) & (first | last), then=True), default=False)
+    # The ORM cannot name the index, and MariaDB would then scan all of it for each failure.
+    sql = render_sql(_FIRST_OR_LAST_HAS_AT_MOST_ONCE, load_database_backend(get_config().database))
+    has_option = Q(RawSQL(sql.named, (), BooleanField()))  # noqa: S611 - constants
+    return Case(When(Q(pk__in=groups_with_dead_letters) & has_option, then=True), default=False)
 
 
 def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:

@@ -13,6 +13,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Bucket, Checkpoint, Dependency, Job, Lease, Outcome
 from backwave_django.models.queue import Hold, Reservation
+from backwave_django.monitor.failures import read_failure_groups
 from backwave_django.store.maintenance.purging.limit_state import purge_limit_state
 from backwave_django.store.reads.job_order import pagination_segments_for_state
 from backwave_django.store.report.postgresql import APPLY_OUTCOMES
@@ -20,6 +21,7 @@ from tests.support.builders import ACTOR, DAY, PUMP, T0, new_job, uid
 from tests.support.factories import (
     CheckpointFactory,
     DependencyFactory,
+    FailureGroupFactory,
     JobFactory,
     LeaseFactory,
     OutcomeFactory,
@@ -142,6 +144,28 @@ def test_purge_of_limits_is_linear_if_it_was_planned_for_none(open_store, model,
         return reads
 
     assert_grows_at_most(6, measure, sizes=(200, 800))
+
+
+@pytest.mark.database("mysql")
+@pytest.mark.cost("long")
+@pytest.mark.parametrize("count", [5_000, 100_000])
+def test_list_of_failures_does_not_read_other_jobs(count):
+    def count_reads():
+        with connection.cursor() as cursor:
+            cursor.execute("SHOW SESSION STATUS LIKE 'Handler_read%%'")
+            return sum(int(value) for _name, value in cursor.fetchall())
+
+    production.fill(count, workflow_size=20)
+    dead = Job.objects.filter(state="dead_lettered")
+    dead.update(failed_at=T0)
+    failures = set(dead.values_list("wire_name", "fingerprint"))
+    for name, fingerprint in failures:
+        FailureGroupFactory.create(wire_name=name, fingerprint=fingerprint)
+    for _ in range(10):  # The plan depends on statistics from a random sample.
+        production.analyze()
+        before = count_reads()
+        assert len(read_failure_groups(now=T0)) == len(failures) > 0
+        assert count_reads() - before < count / 2
 
 
 def parents_in_tables_without_joins(count):
