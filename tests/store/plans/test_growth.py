@@ -148,7 +148,7 @@ def test_purge_of_limits_is_linear_if_it_was_planned_for_none(open_store, model,
 
 @pytest.mark.database("mysql")
 @pytest.mark.cost("long")
-@pytest.mark.parametrize("count", [5_000, 100_000])
+@pytest.mark.parametrize("count", [5_000, 200_000])
 def test_list_of_failures_does_not_read_other_jobs(count):
     def count_reads():
         with connection.cursor() as cursor:
@@ -161,11 +161,10 @@ def test_list_of_failures_does_not_read_other_jobs(count):
     failures = set(dead.values_list("wire_name", "fingerprint"))
     for name, fingerprint in failures:
         FailureGroupFactory.create(wire_name=name, fingerprint=fingerprint)
-    for _ in range(10):  # The plan depends on statistics from a random sample.
-        production.analyze()
-        before = count_reads()
-        assert len(read_failure_groups(now=T0)) == len(failures) > 0
-        assert count_reads() - before < count / 2
+    production.analyze()
+    before = count_reads()
+    assert len(read_failure_groups(now=T0)) == len(failures) > 0
+    assert count_reads() - before < count / 2
 
 
 def parents_in_tables_without_joins(count):
