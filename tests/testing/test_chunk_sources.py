@@ -135,6 +135,11 @@ def test_added_key_still_refuses_rows_that_have_moved(key):
     assert resume(rows, rows[4:], done=4, added_key=key) is None
 
 
+def test_added_key_is_refused_if_the_list_has_shrunk():
+    before, after = (list(enumerate(users)) for users in (TEN, TEN[4:]))
+    assert resume(before, after, done=4, added_key=0) is None
+
+
 @pytest.mark.parametrize("key", [1, lambda pair: pair[1].pk])
 def test_added_key_can_be_an_instance_in_the_row_or_its_primary_key(key):
     users = [User.from_db("default", ["id"], [pk]) for pk in TEN]

@@ -6,7 +6,7 @@ of the saved position.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any, Final, TypeAlias
 
@@ -136,7 +136,7 @@ def iter_chunks_by_offset(
     finished = _take_finished_rows(iterator, done)
     if key is not None and "fields" in saved:
         # The position was saved without a key, so the digest of the keys cannot match it.
-        finished, saved_digest = _check_added_key(finished, key, saved["fields"]), None
+        finished, saved_digest = _check_added_key(finished, key, saved, length=length), None
     for row in finished:
         add_to_digests(row)
     if saved_digest not in {None, digest}:
@@ -215,17 +215,25 @@ def _take_finished_rows(rows: Iterator[Any], done: int) -> Iterator[Any]:
         )
 
 
-def _check_added_key(rows: Iterable[Any], key: RowKey, saved: Sequence[int]) -> Iterator[Any]:
+def _check_added_key(
+    rows: Iterable[Any], key: RowKey, saved: Mapping[str, Any], *, length: int | None
+) -> Iterator[Any]:
     """Yield the finished ``rows``, and then raise unless their keys show that they are the same."""
+    if _has_shrunk(length, saved):  # A key that only counts the rows would look unchanged.
+        raise UsageError(ROWS_CHANGED_MESSAGE)
     check = AddedKeyCheck()
     for row in rows:
         check.add(row, _read_key_parts(row, key))
         yield row
-    if not check.is_confirmed_by(saved):
+    if not check.is_confirmed_by(saved["fields"]):
         raise UsageError(
             f"{ROWS_CHANGED_MESSAGE}; a key that is added later must consist of fields of the "
             "rows that have not changed"
         )
+
+
+def _has_shrunk(length: int | None, saved: Mapping[str, Any]) -> bool:
+    return length is not None and length < (saved.get("length") or 0)
 
 
 def _verify_compound_rows(
@@ -237,8 +245,7 @@ def _verify_compound_rows(
     """
     has_changed = saved.get("fields", fields.values) != fields.values
     is_conclusive = "fields" in saved and fields.can_show_a_move
-    has_shrunk = length is not None and length < (saved.get("length") or 0)
-    if has_changed or (has_shrunk and not is_conclusive):
+    if has_changed or (_has_shrunk(length, saved) and not is_conclusive):
         raise UsageError(
             f"{ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}, and "
             "requeue the job"
