@@ -99,7 +99,7 @@ class Signature(Generic[R_co]):
         """Raise ``InvalidOption`` if this signature was created in another tenant."""
         if self._tenant is None or (current_tenant := carry_hooks.tenant()) == self._tenant:
             return
-        # Outside a tenant's job, an event loop has no tenant, so the check cannot be made there.
+        # Outside a job, an event loop has no tenant, so the check cannot be made there.
         if current_tenant is None and is_event_loop_running():
             return
         tenant_label = "the public schema" if current_tenant is None else repr(current_tenant)

@@ -189,8 +189,7 @@ def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator
                 _carried_values_check.set(tenants.make_tenant_deletion_check()),
             )
             tenants.install_per_schema_content_type_cache()
-            if tenants.current_non_public_schema() is not None:
-                stack.enter_context(share_tenant_with_context(tenants.database_alias()))
+            stack.enter_context(share_tenant_with_context(tenants.database_alias()))
         yield
     finally:
         try:

@@ -4,7 +4,7 @@ django-tenants keeps the tenant on Django's connection object. Each event loop a
 an object of its own, which starts in the public schema. Files, cache keys and queries would go
 there too.
 
-So in a tenant's job, a context variable has the latest choice of a tenant, and a connection adopts
+So in a job, a context variable has the latest choice of a tenant, and a connection adopts
 that choice whenever code looks the connection up. Choosing a tenant runs no query.
 """
 

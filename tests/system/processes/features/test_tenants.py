@@ -65,6 +65,7 @@ def test_coroutines_and_their_threads_have_the_tenant_of_the_code_around_them(ch
     kinds = ("async def", "asyncio.run", "atomic", "async_to_sync", "switch before the loop")
     assert seen == {
         **{kind: [["acme"], ["globex"], ["acme"], ["acme"]] for kind in kinds},
+        "in public": [["public"], ["globex"], ["public"], ["public"]],
         # A thread that jobs share keeps no job's tenant.
         **{name: [name, "public"] for name in ("acme", "globex", "public")},
     }, log

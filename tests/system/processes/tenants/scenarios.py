@@ -119,6 +119,7 @@ def running_each_kind(tenants):
 def looking_from_coroutines(tenants):
     with tenant_context(tenants["acme"]):
         handles = {kind: job_type.enqueue() for kind, job_type in LOOKING.items()}
+    handles["in public"] = LOOKING["async def"].enqueue()
     for name in LIVE_TENANTS:
         with tenant_context(tenants[name]):
             handles[name] = use_shared_thread.enqueue()
