@@ -136,7 +136,7 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
     }
     with suppress(UsageError):  # Another check reports a schedule that is not valid.
         for schedule in schedules.specs():
-            if schedule.queue not in config.queues:
+            if not (schedule.queue in config.queues or schedule.wire_name.startswith("celery:")):
                 own[schedule.name] = schedule.queue
     own_queues = set(own.values())
     # The registry has a source of further job types only if Celery uses Backwave as its broker.

@@ -4,6 +4,7 @@ from contextlib import closing
 from datetime import timedelta
 
 import pytest
+from django.db import connection
 from django.utils import timezone
 
 import backwave_django as backwave
@@ -28,7 +29,8 @@ def database_settings(database_url):
 def test_deploy_checks_migrates_and_plans_two_processes(transactional_db, settings):
     settings.SILENCED_SYSTEM_CHECKS = ["mail.E001"]  # Tests keep their mail in memory.
     checks = re.findall(r"backwave\.(\w+)", manage(GUIDE.command("check --deploy")))
-    assert sorted(checks) == ["I004", "I005", "I006", "I007"]  # the production checklist
+    checklist = ["I004", "I005", "I006", "I007"]
+    assert sorted(checks) == checklist + ["I097"] * (connection.vendor == "mysql")
     assert "No migrations to apply" in manage(GUIDE.command("also stores your schedules"))
     # Only a command line can start processes. test_supervisor.py does that.
     start = GUIDE.command("--group default")
