@@ -17,7 +17,7 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.context import current, is_event_loop_running
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.pooled import wrap_to_release_connection
-from backwave_django.store.sql.faults import is_transient
+from backwave_django.store.sql.faults import close_lost_django_connection, is_transient
 
 T = TypeVar("T")
 
@@ -66,7 +66,11 @@ def call_outside_event_loop(call: Callable[[], T]) -> T:
     """
     if is_event_loop_running():
         return _call_on_new_thread(call)
-    return wrap_to_release_connection(call, using=get_config().database)()
+    try:
+        return wrap_to_release_connection(call, using=get_config().database)()
+    except DatabaseError:
+        close_lost_django_connection()
+        raise
 
 
 def call_with_reconnect(call: Callable[[], T]) -> T:

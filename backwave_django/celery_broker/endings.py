@@ -7,7 +7,7 @@ returns, replaces itself, or raises ``Ignore``       succeeds
 raises an error, or ``Reject``                       fails, and the job is dead-lettered
 stores ``FAILURE``, and raises ``Ignore``            fails, and the job is dead-lettered
 raises ``Retry``, but has sent no retry              fails, and the job is dead-lettered
-retries                                              fails, and the retry is the job's next attempt
+retries, even if it then returns or raises           fails, and the retry is the job's next attempt
 retries under another ID, or in the last attempt     is cancelled, and the retry is a new job
 raises ``Reject(requeue=True)``                      is snoozed
 ===================================================  ===============================================
@@ -51,6 +51,8 @@ def finish_attempt(attempt: TaskAttempt, message: Message, info: Any) -> str | N
         raise Snooze(0) from info.retval
     if state == states.RETRY:
         raise _end_with_retry(attempt, message, info.retval)
+    if attempt.sent_retry is not None:
+        raise _end_with_retry(attempt, message, attempt.sent_retry)
     if state in {states.FAILURE, states.REJECTED}:
         error = _drop_frames_of_retry(info.retval)
     elif state == states.IGNORED and attempt.has_stored_failure and not attempt.replacements:

@@ -143,10 +143,12 @@ def _mark_as_done_with_follow_ups(
 ) -> None:
     call = partial(original, task_id, *args, **kwargs)
     step = get_running_attempt(task_id)
-    if step is not None and step.has_returned and step.has_next_steps:
+    if step is None or not step.has_returned or step.sent_retry is not None:
+        call()
+    elif step.has_next_steps:
         step.commit_result_and_messages(call)
     # Nothing in this attempt will read the result, so the pump may store it later.
-    elif step is not None and step.has_returned and not _has_success_hooks(step.request):
+    elif not _has_success_hooks(step.request):
         token = _is_storing_final_result.set(True)
         try:
             call()

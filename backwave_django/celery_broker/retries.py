@@ -55,7 +55,11 @@ def build_request(task: Any, message: Message, ctx: JobContext) -> Any:
 def take_retry(attempt: TaskAttempt) -> HeldMessage | None:
     """Remove and return the held message that can be the job's next attempt, if there is one."""
     job = attempt.ctx.leased
-    retries = [held for held in attempt.held_messages if held.job.wire_name == job.wire_name]
+    retries = [
+        held
+        for held in attempt.held_messages
+        if held.message.headers["id"] == attempt.request.id and held.job.wire_name == job.wire_name
+    ]
     if not retries or job.attempt >= attempt.ctx.max_attempts:
         return None
     # An exchange may route the message to several queues. The others get new jobs.

@@ -13,6 +13,7 @@ task's own ``transaction.atomic()`` would roll them back.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
@@ -20,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 from celery import maybe_signature, states
+from celery.exceptions import Retry
 from celery.utils.imports import symbol_by_name
 from django.apps import apps
 from django.db import router
@@ -98,6 +100,8 @@ class TaskAttempt:
         self.has_stored_failure = False
         self.stored_result: object = None
         self.held_messages: list[HeldMessage] = []
+        #: Stands for the ``Retry`` of a held retry, in case the task catches it or never raises it.
+        self.sent_retry: Retry | None = None
         #: The calls that publish the task's replacement.
         self.replacements: list[Callable[[], object]] = []
         #: Whether ``commit_result_and_messages`` is running.
@@ -167,11 +171,13 @@ class TaskAttempt:
 
         Return whether it was delayed.
         """
-        is_retry = message.headers["id"] == self.request.id
-        is_held = not self.is_ending and (is_retry or (self.has_returned and self.has_next_steps))
-        if is_held:
-            self.held_messages.append(HeldMessage(job, message))
-        return is_held
+        is_own = message.headers["id"] == self.request.id
+        if self.is_ending or not (is_own or (self.has_returned and self.has_next_steps)):
+            return False
+        self.held_messages.append(HeldMessage(job, message))
+        if is_own and (message.headers.get("retries") or 0) > self.request.request_dict["retries"]:
+            self.sent_retry = Retry(exc=sys.exception())
+        return True
 
     def commit_result_and_messages(
         self, store_result: Callable[[], object] = bool, *, is_final: bool = True

@@ -4,6 +4,12 @@ import subprocess
 import sys
 
 import pytest
+from celery import chord
+from django.db import OperationalError
+
+from backwave_django.models import Job
+from tests.celery_broker.test_effects import declare, note
+from tests.store.connections.test_lost_connection import lose_connection
 
 pytestmark = [pytest.mark.database("postgresql"), pytest.mark.django_db(transaction=True)]
 
@@ -123,3 +129,12 @@ def test_each_call_returns_the_connection_that_it_took_from_the_pool(run):
 @pytest.mark.cost("slow")
 def test_states_inside_a_transaction_share_one_connection(run):
     run(IN_A_TRANSACTION)
+
+
+def test_chord_after_the_one_that_meets_a_lost_connection_is_sent(make_app):
+    task = declare(make_app(), note)
+    lose_connection()
+    with pytest.raises(OperationalError):
+        chord([task.si()], task.si()).delay()
+    chord([task.si()], task.si()).delay()
+    assert Job.objects.count() == 1

@@ -1,6 +1,7 @@
 """Each way in which an attempt of a task can end, and what Backwave and Celery then say."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 import pytest
@@ -70,6 +71,26 @@ def retry_after_a_rejection(task):
 def retry_and_return(task):
     if not task.request.retries:
         task.retry(countdown=1, throw=False)
+
+
+def catch_the_retry(task):
+    with suppress(Exception):
+        if not task.request.retries:
+            retry_while_handling()(task)
+
+
+def retry_and_raise(task):
+    try:
+        if not task.request.retries:
+            raise Jam  # noqa: TRY301
+    except Jam:
+        task.retry(countdown=1, throw=False)
+        raise
+
+
+def send_itself_again(task, *, is_first=True):
+    if is_first:
+        task.apply_async(kwargs={"is_first": False}, task_id=task.request.id)
 
 
 def call_a_task_that_retries(task):
@@ -167,7 +188,12 @@ ENDINGS = {
         "RETRY",
     ),
     "sends a retry, and returns": Ending(
-        retry_and_return, "succeeded succeeded", "succeeded succeeded", "SUCCESS"
+        retry_and_return, "Retry succeeded", "succeeded", "SUCCESS"
+    ),
+    "catches its own Retry": Ending(catch_the_retry, "Jam succeeded", "succeeded", "SUCCESS"),
+    "sends a retry, and raises": Ending(retry_and_raise, "Jam succeeded", "succeeded", "SUCCESS"),
+    "sends itself again": Ending(
+        send_itself_again, "succeeded succeeded", "succeeded succeeded", "SUCCESS"
     ),
     "raises Retry without sending one": Ending(fail_with(Retry), "Retry", DEAD, "RETRY"),
     "calls a task that retries": Ending(call_a_task_that_retries, "Jam", DEAD, "RETRY"),
@@ -272,3 +298,17 @@ def test_an_interruption_has_its_state_failure_alert_and_observers(
         ending.event(pumps, result)
         until(lambda: observed and result.ready())
     assert_ending(ending, result, observed, now=timezone.now())
+
+
+def test_retry_that_returns_is_not_confused_with_the_next_step_of_its_chain(make_app, harness):
+    def work(self, step):
+        NOTES.append((step, self.request.retries))
+        if step == "first":
+            retry_and_return(self)
+
+    task = declare(make_app(), work, bind=True)
+    (task.si("first") | task.si("second")).delay()
+    harness.advance(minutes=5)
+    # As on Redis, the chain goes on after each return.
+    assert sorted(NOTES) == [("first", 0), ("first", 1), ("second", 0), ("second", 0)]
+    assert Outcome.objects.filter(kind="failed").count() == 1

@@ -287,13 +287,13 @@ def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
         try:
             return method(*args, **kwargs)
         except database_errors() as error:
-            _close_lost_django_connection()
+            close_lost_django_connection()
             raise translate_error(error) from error
 
     return call
 
 
-def _close_lost_django_connection() -> None:
+def close_lost_django_connection() -> None:
     """Close this thread's connection to the jobs' database if it is lost, so that a retry can work.
 
     Django does that only at the end of a request, which a scheduler or a daemon never has. A
