@@ -42,6 +42,8 @@ def export_model():
 
 @pytest.fixture
 def exports(transactional_db, export_model):
+    if connection.vendor == "mysql" and not connection.mysql_is_mariadb:
+        pytest.skip("MySQL refuses a foreign key to a job, as the manual says")
     with connection.schema_editor() as editor:
         editor.create_model(export_model)
     yield export_model.objects
