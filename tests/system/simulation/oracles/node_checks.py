@@ -70,8 +70,10 @@ class NodeChecker:
         self._check_reports_are_prompt(node, command)
         match command:
             case c.Report(outcomes=outcomes) | c.Release(outcomes=outcomes):
-                has_drained = node.driver.finishing and node.driver._config.stop.max_jobs is None
-                is_last = isinstance(command, c.Release) or has_drained
+                # A pump that stops when idle exits after its last report, which ends the function.
+                driver, stop = node.driver, node.driver._config.stop
+                is_exiting = (stop.when_idle or stop.once) and (driver.finishing or driver.draining)
+                is_last = isinstance(command, c.Release) or is_exiting
                 self._check_leases_are_kept(node, outcomes, is_last=is_last)
                 reported_again = [
                     o.job_id.int
