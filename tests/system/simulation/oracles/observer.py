@@ -195,7 +195,15 @@ class RunObserver:
             self.uncalled_charges.update(chain.from_iterable(answer.charges.values()))
         return answer
 
+    def _forget_work_of_repeated_jobs(self, step: Step) -> None:
+        """A retry of a workflow may run successful jobs again, from their beginning."""
+        for job_id, before, _after in step.changed if step.kind == "retry workflow" else ():
+            if before.state == "succeeded":
+                self.jobs_with_saved_charge.discard(job_id)
+                self.rows.pop(job_id, None)
+
     def _check_step(self, step: Step) -> None:
+        self._forget_work_of_repeated_jobs(step)
         for situation in situations.find_situations(step):
             self._world.record_situation(situation)
         if not step.changed and step.kind in QUIET_STEPS:
