@@ -134,13 +134,13 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
         for job_type in unserved
         if not job_type.wire_name.startswith("celery:")
     }
-    with suppress(UsageError):  # Another check reports a schedule that is not valid.
-        for schedule in schedules.specs():
-            if not (schedule.queue in config.queues or schedule.wire_name.startswith("celery:")):
-                own[schedule.name] = schedule.queue
-    own_queues = set(own.values())
     # The registry has a source of further job types only if Celery uses Backwave as its broker.
     named_queues = registry.source.queues() if registry.source else set()
+    with suppress(UsageError):  # Another check reports a schedule that is not valid.
+        for schedule in schedules.specs():
+            if not (schedule.queue in config.queues or schedule.queue in named_queues):
+                own[schedule.name] = schedule.queue
+    own_queues = set(own.values())
     named_queues = named_queues.union(own_queues, (job_type.queue for job_type in unserved))
     queues = sorted(named_queues - config.queues)
     hint = _suggest_serving(queues, config)

@@ -26,7 +26,7 @@ from backwave_django.checks.settings import (
 )
 from backwave_django.conf import config
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from backwave_django.jobs.declare.registry import JobTypeRegistry
+from backwave_django.jobs.declare.registry import JobTypeRegistry, registry
 
 SQLITE_OPTIONS = {
     "transaction_mode": "IMMEDIATE",
@@ -128,7 +128,10 @@ def test_path_that_leads_nowhere_is_an_error(values, identifier, words):
     assert words in found.msg
 
 
-def test_schedule_whose_queue_no_group_serves_is_an_error():
+def test_schedule_whose_queue_no_group_serves_is_an_error(settings):
+    queues = {each.queue for each in registry.all()}  # Those of other tests' job types too.
+    settings.BACKWAVE = {"GROUPS": {"default": {"QUEUES": sorted({"default", *queues})}}}
+
     @backwave.job("shop.sweep")
     def sweep() -> None: ...
 

@@ -23,12 +23,12 @@ DIFFERENCES = (
         like="reject_on_worker_lost",
     ),
     Difference(
-        "`Reject(requeue=True)` works without `acks_late`",
+        "raises `Reject(requeue=True)`, even without `acks_late`",
         ("end:reject_requeue:*",),
         like="acks_late",
     ),
     Difference(
-        "`Reject(requeue=True)` works without `acks_late`",
+        "raises `Reject(requeue=True)`, even without `acks_late`",
         ("end:reject_requeue:own_request",),
         more=("Request.on_accepted (2 times)", "Request.on_failure"),
     ),

@@ -110,7 +110,9 @@ def check_cancel_requests_honored(evidence: Evidence) -> Violations:
     """An attempt that was asked to cancel ends as cancelled, unless it succeeded."""
     for action in evidence.actions:
         is_left = action["target"] in evidence.jobs  # and was not deleted by hand
-        if is_left and action["action"] == "cancel" and action["result"] == "requested":
+        is_request = action["action"] == "cancel" and action["result"] == "requested"
+        # The dependents of a running job have such an entry too, but no attempt.
+        if is_left and is_request and "with" not in action.get("after", {}):
             history = evidence.history(action["target"])
             under_lease = [row for row in history if row["run"] is not None]
             if not any(row["state"] in {"cancelled", "succeeded"} for row in under_lease):
