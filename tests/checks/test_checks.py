@@ -26,7 +26,7 @@ from backwave_django.checks.settings import (
 )
 from backwave_django.conf import config
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from backwave_django.jobs.declare.registry import JobTypeRegistry, registry
+from backwave_django.jobs.declare.registry import JobTypeRegistry
 
 SQLITE_OPTIONS = {
     "transaction_mode": "IMMEDIATE",
@@ -129,7 +129,8 @@ def test_path_that_leads_nowhere_is_an_error(values, identifier, words):
 
 
 def test_schedule_whose_queue_no_group_serves_is_an_error(settings):
-    queues = {each.queue for each in registry.all()}  # Those of other tests' job types too.
+    # Other tests' job types have queues too.
+    queues = {each.queue for each in setting_checks.registry.all()}
     settings.BACKWAVE = {"GROUPS": {"default": {"QUEUES": sorted({"default", *queues})}}}
 
     @backwave.job("shop.sweep")

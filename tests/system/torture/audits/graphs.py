@@ -112,7 +112,7 @@ def check_cancel_requests_honored(evidence: Evidence) -> Violations:
         is_left = action["target"] in evidence.jobs  # and was not deleted by hand
         is_request = action["action"] == "cancel" and action["result"] == "requested"
         # The dependents of a running job have such an entry too, but no attempt.
-        if is_left and is_request and "with" not in action.get("after", {}):
+        if is_left and is_request and "with" not in (action.get("after") or {}):
             history = evidence.history(action["target"])
             under_lease = [row for row in history if row["run"] is not None]
             if not any(row["state"] in {"cancelled", "succeeded"} for row in under_lease):
