@@ -44,9 +44,7 @@ class _Server(NamedTuple):
     """One run of a server, with those of its settings that Django asks for and that can change."""
 
     run: str
-    sql_mode: str
-    default_storage_engine: str
-    sql_auto_is_null: int
+    settings: tuple[object, ...]
 
 
 #: The server that each alias has reached last, and Django's ``_SERVER_ATTRIBUTES`` for it.
@@ -204,7 +202,7 @@ def _identify_server(raw: Any) -> _Server | None:
     try:
         with raw.cursor() as cursor:
             cursor.execute(_SELECT_SERVER)
-            connection_id, *server = cursor.fetchone()
+            connection_id, run, *settings = cursor.fetchone()
     except raw.Error:  # Not every server that speaks this protocol has these functions.
         return None
-    return _Server(*server) if connection_id == raw.thread_id() else None
+    return _Server(run, tuple(settings)) if connection_id == raw.thread_id() else None
