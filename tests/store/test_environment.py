@@ -62,6 +62,23 @@ def test_nothing_starts_in_the_database_of_another_environment(staging):
     assert_nothing_starts(staging)
 
 
+@pytest.mark.database(each=True)
+def test_nothing_starts_if_the_name_arrives_during_a_claim(open_store, monkeypatch):
+    store = open_store(environment=None)
+    JobFactory(due_at=T0)
+    fetch = store.executor.fetch
+
+    def fetch_and_then_rename(statement, parameters):
+        rows = fetch(statement, parameters)
+        if "environment" in parameters:
+            Environment.objects.get_or_create(name="production")
+        return rows
+
+    monkeypatch.setattr(store.executor, "fetch", fetch_and_then_rename)
+    assert store.claim(claim_request(), now=T0).jobs == ()
+    assert (Environment.objects.get().name, Job.objects.get().state) == ("production", "scheduled")
+
+
 @postgres
 @pytest.mark.parametrize("staging", [None, "staging"], indirect=True)
 def test_nothing_starts_in_a_half_restored_database(staging, half_restored):

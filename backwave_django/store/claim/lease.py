@@ -11,8 +11,9 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.store.claim.subqueues import build_first_jobs_query, claimable_parameters
 from backwave_django.store.job_columns import leased_job_sql
+from backwave_django.store.sql.own_environment import IS_OWN, environment_sql_parameters
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 
 LOCK_FIRST_PLAIN_JOBS: Final = build_first_jobs_query(
     "j.id", IdRow, keyed=False, suffix="{skip_locked:j}"
@@ -63,8 +64,15 @@ class _JobToLeaseRow(NamedTuple):
 _LEASED_JOB_SQL: Final = leased_job_sql(
     lease_id="j.id", run="j.run + 1", retry="''", expires_at="j.due_at"
 )
+# The survey has checked the environment too, but a dump may have been restored since.
 _SELECT_JOBS_TO_LEASE: Final = Statement(
-    f"SELECT {_LEASED_JOB_SQL}, j.own_retry, j.own_attempts FROM {{job}} j WHERE j.id {{any:ids}}",  # noqa: S608 - names of columns
+    fill_sql(
+        """
+SELECT {leased_job}, j.own_retry, j.own_attempts FROM {job} j WHERE j.id {any:ids} AND {is_own}
+""",
+        leased_job=_LEASED_JOB_SQL,
+        is_own=IS_OWN,
+    ),
     _JobToLeaseRow,
 )
 _MARK_JOB_LEASED: Final = Statement(
@@ -88,7 +96,10 @@ def _lease_locked_jobs(
     session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
 ) -> list[LeasedJob]:
     """Lease jobs that this transaction has locked, in the order of ``ids``."""
-    rows = session.executor.fetch(_SELECT_JOBS_TO_LEASE, {"ids": list(ids)})
+    parameters = {"ids": list(ids), **environment_sql_parameters(session)}
+    rows = session.executor.fetch(_SELECT_JOBS_TO_LEASE, parameters)
+    if not rows:
+        return []
     jobs_by_id = {row.job.job_id: row.job for row in rows}
     policies = {
         job.job_id: request.retries.policy_for(
