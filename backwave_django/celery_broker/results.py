@@ -147,15 +147,13 @@ def _mark_as_done_with_follow_ups(
         call()
     elif step.has_next_steps:
         step.commit_result_and_messages(call)
-    # Nothing in this attempt will read the result, so the pump may store it later.
-    elif not _has_success_hooks(step.request):
-        token = _is_storing_final_result.set(True)
+    else:
+        # If nothing in this attempt will read the result, the pump may store it later.
+        token = _is_storing_final_result.set(not _has_success_hooks(step.request))
         try:
             call()
         finally:
             _is_storing_final_result.reset(token)
-    else:
-        call()
 
 
 def _mark_as_failure_and_note_it(
