@@ -320,7 +320,7 @@ def prereleases(session: nox.Session, of: str) -> None:
 def sentry(session: nox.Session, version: str) -> None:
     """Test the Sentry integration with version 2 of the SDK. The lock file has version 3."""
     install(session, f"sentry-sdk=={version}")
-    run_tests(session, "--database=sqlite", "--tier=all", "tests/sentry")
+    run_tests(session, "--database=postgresql", "--tier=all", "tests/sentry")
 
 
 @nox.session(python=OLDEST, tags=["matrix"])

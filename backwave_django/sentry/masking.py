@@ -135,13 +135,20 @@ class AttemptMasker(Struct):
         """Mask or remove the local variables in the event's stack frames."""
         hides_variables = self.secrets.hides_variables
         has_secrets = hides_variables or not self.secrets.is_empty
-        if has_secrets and event.keys().isdisjoint({"exception", "stacktrace"}):
+        # The stack that an old SDK adds to a transaction is ours, and may show other jobs.
+        hides_stack = has_secrets or event.get("type") == "transaction"
+        if hides_stack and event.keys().isdisjoint({"exception", "stacktrace"}):
             # Otherwise ``attach_stacktrace`` would add the current stack, after all processors.
             # The SDK adds no stack to an event that already has a "threads" field.
             event.setdefault("threads", {"values": []})
         for frame in _iter_frames(event):
             if (variables := frame.pop("vars", None)) is not None and not hides_variables:
-                frame["vars"] = self._mask_free_data(variables)
+                frame["vars"] = mask_secrets(variables, self._mask_variable_text)
+
+    def _mask_variable_text(self, text: str) -> str:
+        # An old SDK has already cut long values, and a part of a secret would not be recognized.
+        may_have_cut_secret = text.endswith("...") and not self.secrets.is_empty
+        return MASK if may_have_cut_secret else self._mask_string(text)
 
     def mask_fields(self, part: Any) -> Any:
         """Return a masked copy of an event, span, log or metric, or of a part of one."""

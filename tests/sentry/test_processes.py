@@ -107,6 +107,7 @@ def test_jobs_in_a_web_process_have_the_tags_of_the_project_but_not_of_a_request
     assert (event["tags"]["region"], "customer" in event["tags"]) == ("eu", False)
 
 
+@pytest.mark.database("postgresql", "mysql")  # On SQLite, an atomic job allows only one pump.
 def test_a_job_that_is_lost_with_its_pump_is_one_event(studio, inbox, is_on_pool):
     studio.configure(PLAIN)
     enqueue(studio, "crash_once")
@@ -217,7 +218,8 @@ def test_a_secret_in_a_url_is_in_none_of_the_sdks_http_spans(studio, inbox, tmp_
             "call_command('runpumps', '--drain')"
         )
     assert [error_name(each) for each in inbox.events] == ["OSError"]
-    (span,) = inbox.spans("http.client")
+    # If a DSN has a port, version 2 also traces its own request that sends the event.
+    (span,) = [each for each in inbox.spans("http.client") if "/envelope/" not in each.name]
     assert "********" in str(span)
     assert "hunter2" not in json.dumps(inbox.items)
 

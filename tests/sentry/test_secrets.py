@@ -295,6 +295,21 @@ def fail_and_read(init_with_all_data, inbox, admin_client, caplog):
     return run
 
 
+def test_a_variable_that_the_sdk_cuts_shows_no_part_of_a_secret(init_with_all_data, inbox):
+    def call(password) -> None:
+        _request, _attempts = "-" * 1_000 + password, 3  # Version 2.20 keeps 1,024 characters.
+        raise ConnectionError
+
+    init_with_all_data()
+    with temporary_job_type(call, retry=ONCE) as job, Harness(raises=False) as harness:
+        job.enqueue(MARKER * 10)
+        harness.advance(seconds=1)
+    sentry_sdk.flush()
+    (event,) = inbox.events
+    variables = event["exception"]["values"][-1]["stacktrace"]["frames"][-1]["vars"]
+    assert (MARKER in variables["_request"], variables["_attempts"]) == (False, "3")
+
+
 @pytest.mark.parametrize("is_replayed", [False, True])
 @pytest.mark.parametrize(
     ("name", "result"), [("access_token", MARKER), ("log in", {"access_token": MARKER})]
