@@ -138,7 +138,8 @@ def test_purge_of_limits_is_linear_if_it_was_planned_for_none(open_store, model,
         production.sql(f"ANALYZE {model._meta.db_table}")
         store = open_store()
         purge_limit_state(store, now=LATER)
-        model.objects.bulk_create(model(key=f"key {n}", **fields) for n in range(count))
+        # With keys this long, the index is equally deep at both sizes.
+        model.objects.bulk_create(model(key=f"key {n:080}", **fields) for n in range(count))
         reads = reads_of(store, lambda: purge_limit_state(store, now=LATER))
         assert not model.objects.exists()
         return reads
