@@ -77,7 +77,8 @@ class Limit:
         if self.by is _NOT_GIVEN:
             object.__setattr__(self, "by", None)
         if callable(self.key):
-            raise InvalidOption("limit", self.key, 'use Limit("tenant:*", 2, by=function)')
+            hint = 'use Limit("tenant:*", 2, by=function), whose function returns the part for *'
+            raise InvalidOption("limit", self.key, hint)
         _validate_limit_key(self.key)
         if is_pattern(self.key) != (self.by is not None):
             hint = "end the key with * and pass by=, or do neither"

@@ -41,6 +41,14 @@ def test_key_of_an_enqueue_needs_a_policy_unless_its_job_type_has_one():
     assert [keyed.enqueue(pk).state for pk in (1, 2)] == ["scheduled", "awaiting"]
 
 
+@pytest.mark.parametrize("policy", [*BLOCKING, "wait", "supersede"])
+def test_key_of_an_enqueue_may_be_none_beside_its_policy(policy):
+    keyless = declare("plain").options(unique=None, if_duplicate=policy)
+    keyless.enqueue(1)
+    keyless.enqueue_many([(1,), (1,)])
+    assert stored() == [("keys.plain", "scheduled")] * 3
+
+
 def test_key_on_the_command_line_blocks_after_a_success():
     declare("plain")
     with Harness() as harness:
