@@ -291,6 +291,10 @@ PATCHES: Final = (
         "each attempt opens new connections", "django.db:connections.create_connection"
     ),
     *_apis_from_paths(
+        "a ThreadSensitiveContext in a job's asyncio.run() gets no thread of its own",
+        "asgiref.sync:ThreadSensitiveContext.__aenter__",
+    ),
+    *_apis_from_paths(
         "Backwave's migrations are not applied first",
         "django.db.migrations.graph:MigrationGraph.leaf_nodes",
     ),

@@ -151,9 +151,27 @@ def _register_with_asgiref() -> Callable[[], object]:
     context = ThreadSensitiveContext()
     try:
         SyncToAsync.context_to_thread_executor[context] = _HelperThreadExecutor()
+        _let_inner_contexts_replace(context)
         return partial(SyncToAsync.thread_sensitive_context.set, context)
     except AttributeError:  # ``private_apis`` reports it. Jobs without a loop must still run.
         return lambda: None
+
+
+def _let_inner_contexts_replace(ours: ThreadSensitiveContext) -> None:
+    """Give a job's own ``ThreadSensitiveContext`` its own thread, and so its own transactions.
+
+    asgiref heeds only the outermost context, which would always be ours.
+    """
+    current = SyncToAsync.thread_sensitive_context
+    enter: Any = ThreadSensitiveContext.__aenter__
+
+    async def enter_and_replace_ours(context: ThreadSensitiveContext) -> ThreadSensitiveContext:
+        await enter(context)
+        if current.get(None) is ours:
+            context.token = current.set(context)
+        return context
+
+    ThreadSensitiveContext.__aenter__ = enter_and_replace_ours  # type: ignore[method-assign]  # the patch
 
 
 #: Sends the ``sync_to_async`` calls of the current context to helper threads.

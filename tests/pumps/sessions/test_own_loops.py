@@ -8,7 +8,7 @@ from contextvars import copy_context
 from functools import partial
 
 import pytest
-from asgiref.sync import sync_to_async
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.contrib.auth.models import Group
 from django.db import OperationalError, close_old_connections, connection, connections, transaction
 
@@ -198,3 +198,25 @@ def test_close_old_connections_in_a_call_replaces_a_lost_connection():
         write("own")
 
     assert run(job) == ("succeeded", ["own"])
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_coroutines_with_their_own_asgiref_context_have_their_own_transactions():
+    async def write_in_transaction(name, both_have_written):
+        async with ThreadSensitiveContext():
+            block = transaction.atomic()
+            await sync_to_async(block.__enter__)()
+            await Group.objects.acreate(name=name)
+            await both_have_written.wait()
+            await sync_to_async(transaction.set_rollback)(name == "undone")
+            await sync_to_async(block.__exit__)(None, None, None)
+            await sync_to_async(connections.close_all)()
+
+    async def write_both():
+        barrier = asyncio.Barrier(2)
+        await asyncio.gather(*(write_in_transaction(name, barrier) for name in ("undone", "kept")))
+
+    def job():
+        asyncio.run(write_both())
+
+    assert run(job) == ("succeeded", ["kept"])
