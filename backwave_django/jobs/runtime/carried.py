@@ -121,6 +121,12 @@ def current_tenant_schema() -> str | None:
     return None
 
 
+def uses_tenants() -> bool:
+    """Return whether the project has django-tenants, together with its database backend."""
+    tenants = import_tenants_module()
+    return tenants is not None and hasattr(connections[tenants.database_alias()], "set_tenant")
+
+
 def import_tenants_module() -> ModuleType | None:
     """Import and return ``backwave_django.tenants``.
 

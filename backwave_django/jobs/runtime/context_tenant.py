@@ -5,7 +5,10 @@ an object of its own, which starts in the public schema. Files, cache keys and q
 there too.
 
 So in a job, a context variable has the latest choice of a tenant, and a connection adopts
-that choice whenever code looks the connection up. Choosing a tenant runs no query.
+that choice whenever code looks up a connection. Choosing a tenant runs no query.
+
+That goes for the lookup of any database, because a project's ``EXTRA_SET_TENANT_METHOD`` may switch
+others too, such as a replica. That method may itself look connections up, which adopts nothing.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ from msgspec import Struct
 
 #: The attribute in which a connection keeps the ``_Choice`` that it has last adopted.
 _ADOPTED: Final = "_backwave_tenant_choice"
+#: The attribute with the arguments of ``set_tenant`` that restore a connection's own tenant.
+_OWN: Final = "_backwave_own_tenant"
 
 
 class _Choice(Struct, frozen=True):
@@ -35,6 +40,7 @@ class _Choice(Struct, frozen=True):
 
 
 _choice: Final[ContextVar[_Choice | None]] = ContextVar("backwave_tenant_choice", default=None)
+_is_switching: Final = ContextVar("backwave_is_switching_tenant", default=False)
 _install_lock: Final = threading.Lock()
 
 
@@ -62,26 +68,48 @@ def _install_hooks(tenant_alias: str) -> None:
     def set_and_share_tenant(self: Any, *args: Any, **kwargs: Any) -> None:
         # A new connection chooses the public schema for itself, which is not the job's choice.
         is_new = getattr(self, "tenant", None) is None
-        set_tenant(self, *args, **kwargs)
+        with _switching():
+            set_tenant(self, *args, **kwargs)
         previous = _choice.get()
-        if previous is not None and not is_new and self is look_up(connections, tenant_alias):
+        if previous is None or is_new or _is_switching.get() or self.alias != tenant_alias:
+            return
+        if self is look_up(connections, tenant_alias):
             choice = _Choice(self.tenant, self.include_public_schema, previous.job_connection)
             setattr(self, _ADOPTED, choice)
             _choice.set(choice)
 
     def look_up_with_tenant(self: ConnectionHandler, alias: str) -> Any:
         connection = look_up(self, alias)
-        if alias != tenant_alias or self is not connections:
-            return connection
-        choice, adopted = _choice.get(), getattr(connection, _ADOPTED, None)
-        if choice is not None and choice is not adopted:
-            set_tenant(connection, choice.tenant, choice.includes_public)
-            setattr(connection, _ADOPTED, choice)
-        elif choice is None and adopted is not None and adopted.job_connection is not connection:
-            # A thread that has worked for a tenant's job is now working for other code.
-            setattr(connection, _ADOPTED, None)
-            connection.set_schema_to_public()
+        if self is connections and not _is_switching.get():
+            _adopt_choice(connection if alias == tenant_alias else look_up(self, tenant_alias))
         return connection
 
     connection_class.set_tenant = set_and_share_tenant
     ConnectionHandler.__getitem__ = look_up_with_tenant  # type: ignore[method-assign, assignment]  # the hook
+
+
+@contextmanager
+def _switching() -> Iterator[None]:
+    token = _is_switching.set(True)
+    try:
+        yield
+    finally:
+        _is_switching.reset(token)
+
+
+def _adopt_choice(connection: Any) -> None:
+    """Give a connection the tenant of the current context, or its own if there is none."""
+    choice, adopted = _choice.get(), getattr(connection, _ADOPTED, None)
+    if choice is not None and choice is not adopted:
+        if adopted is None:
+            setattr(connection, _OWN, (connection.tenant, connection.include_public_schema))
+        with _switching():
+            connection.set_tenant(choice.tenant, choice.includes_public)
+        setattr(connection, _ADOPTED, choice)
+    elif choice is None and adopted is not None and adopted.job_connection is not connection:
+        # A thread that has worked for a tenant's job is now working for other code.
+        setattr(connection, _ADOPTED, None)
+        if (own := vars(connection).pop(_OWN, None)) is None:
+            connection.set_schema_to_public()
+        else:
+            connection.set_tenant(*own)

@@ -65,10 +65,17 @@ def test_coroutines_and_their_threads_have_the_tenant_of_the_code_around_them(ch
     kinds = ("async def", "asyncio.run", "atomic", "async_to_sync", "switch before the loop")
     assert seen == {
         **{kind: [["acme"], ["globex"], ["acme"], ["acme"]] for kind in kinds},
-        "in public": [["public"], ["globex"], ["public"], ["public"]],
+        **{f"{kind} in public": [["public"], ["globex"], ["public"], ["public"]] for kind in kinds},
+        "thread with a tenant": ["acme", "globex"],
         # A thread that jobs share keeps no job's tenant.
         **{name: [name, "public"] for name in ("acme", "globex", "public")},
     }, log
+
+
+@pytest.mark.cost("long")
+def test_replica_that_the_project_switches_along_has_the_tenant_of_each_coroutine(child_environ):
+    seen, log = told(child_environ, "reading_a_replica", HAS_REPLICA="1")
+    assert seen == ["succeeded", [["acme"], ["globex"], ["acme"], ["acme"]]], log
 
 
 @pytest.mark.cost("slow")

@@ -6,7 +6,7 @@ from contextvars import copy_context
 from pathlib import Path
 
 from asgiref.sync import async_to_sync, sync_to_async
-from django.db import connection
+from django.db import connection, connections
 from django_tenants.files.storage import TenantFileSystemStorage
 from django_tenants.utils import schema_context
 
@@ -16,8 +16,8 @@ import backwave_django as backwave
 SHARED_THREAD = ThreadPoolExecutor(1)
 
 
-def query_schema():
-    with connection.cursor() as cursor:
+def query_schema(alias="default"):
+    with connections[alias].cursor() as cursor:
         cursor.execute("SELECT current_schema()")
         return cursor.fetchone()[0]
 
@@ -62,6 +62,26 @@ def use_shared_thread():
 
     with_context = SHARED_THREAD.submit(copy_context().run, visit).result()
     return [with_context, SHARED_THREAD.submit(query_schema).result()]
+
+
+@backwave.job("coroutines.own_choice")
+def use_thread_with_a_tenant():
+    with ThreadPoolExecutor(1, initializer=lambda: connection.set_schema("globex")) as thread:
+        with_context = thread.submit(copy_context().run, query_schema).result()
+        return [with_context, thread.submit(query_schema).result()]
+
+
+@backwave.job("coroutines.replica")
+async def read_replica():
+    async def read_in(schema):
+        with schema_context(schema):
+            return await read()
+
+    async def read():
+        calls = (sync_to_async(query_schema)("replica"), asyncio.to_thread(query_schema, "replica"))
+        return sorted({connection.schema_name, *await asyncio.gather(*calls)})
+
+    return [await read(), *await asyncio.gather(read_in("globex"), read()), await read()]
 
 
 LOOKING = {

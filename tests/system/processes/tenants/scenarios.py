@@ -28,7 +28,12 @@ from backwave_django.models import Job, Schedule
 from backwave_django.monitor.database import database_clock
 from backwave_django.testing import Harness
 from tests.system.processes.tenants import request_ids
-from tests.system.processes.tenants.coroutines import LOOKING, use_shared_thread
+from tests.system.processes.tenants.coroutines import (
+    LOOKING,
+    read_replica,
+    use_shared_thread,
+    use_thread_with_a_tenant,
+)
 from tests.system.processes.tenants.jobs import (
     HOLDING,
     INTERRUPTED,
@@ -119,12 +124,21 @@ def running_each_kind(tenants):
 def looking_from_coroutines(tenants):
     with tenant_context(tenants["acme"]):
         handles = {kind: job_type.enqueue() for kind, job_type in LOOKING.items()}
-    handles["in public"] = LOOKING["async def"].enqueue()
+        handles["thread with a tenant"] = use_thread_with_a_tenant.enqueue()
+    with translation.override(None):  # These jobs carry nothing, like those of a declared schedule.
+        handles |= {f"{kind} in public": job_type.enqueue() for kind, job_type in LOOKING.items()}
     for name in LIVE_TENANTS:
         with tenant_context(tenants[name]):
             handles[name] = use_shared_thread.enqueue()
     drain()
     return {name: handle.refresh().output for name, handle in handles.items()}
+
+
+def reading_a_replica(tenants):
+    with tenant_context(tenants["acme"]):
+        handle = read_replica.enqueue()
+    drain()
+    return handle.refresh().state, handle.output
 
 
 def dropping(_tenants):

@@ -13,6 +13,9 @@ exec(Guide("integrate/carry-context.md").block("current_schema"), _RECIPE)  # no
 SECRET_KEY = "for tests"  # noqa: S105
 DATABASES = {"default": environ.Env().db_url()}
 DATABASES["default"]["ENGINE"] = "django_tenants.postgresql_backend"
+if os.environ.get("HAS_REPLICA"):
+    DATABASES["replica"] = dict(DATABASES["default"])
+    EXTRA_SET_TENANT_METHOD_PATH = "tests.system.processes.tenants.replica.switch_replica_too"
 DATABASE_ROUTERS = ["django_tenants.routers.TenantSyncRouter"]
 TENANT_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
 SHARED_APPS = INSTALLED_APPS = [
