@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from inspect import getattr_static
 from typing import Any
 
 from celery import VERSION, group
@@ -20,16 +21,19 @@ from backwave_django.celery_broker.unreached import PLACE_OPTIONS
 from backwave_django.core.errors import UsageError
 
 
-def replace_and_link_last_task(task: Any, replace: Callable[[Any], Any], sig: Any) -> Any:
-    """Call ``replace``, but give the task's callbacks to the last task of the replacement.
+def replace_and_link_last_task(task: Any, /, sig: Any, *args: Any, **kwargs: Any) -> Any:
+    """Call the ``replace`` of the task's class, but give its callbacks to the very last task.
 
     Celery gives them to the last step of a chain, where they are lost or run early if that is a
     canvas itself. Raises ``UsageError`` if a chord or a callback has no last task to wait for.
     The parameter ``sig`` has Celery's name, because a task may pass it by keyword.
     """
+    method = getattr_static(type(task), "replace")  # A test may have put a mock there.
+    bound = method.__get__(task) if hasattr(type(method), "__get__") else method
+    replace = partial(bound, sig, *args, **kwargs)
     request = task.request
     if get_running_attempt(request.id) is None or request.is_eager or _gets_last_task(sig):
-        return replace(sig)
+        return replace()
     last = _get_last_step(sig)
     own_callbacks = sig.options.pop("link", None) if sig.subtask_type == "chain" else None
     callbacks = [*(maybe_list(own_callbacks) or ()), *(maybe_list(request.callbacks) or ())]
@@ -43,7 +47,7 @@ def replace_and_link_last_task(task: Any, replace: Callable[[Any], Any], sig: An
         last.link(callback)
     request_callbacks, request.callbacks = request.callbacks, None
     try:
-        return replace(sig)
+        return replace()
     finally:
         request.callbacks = request_callbacks
 

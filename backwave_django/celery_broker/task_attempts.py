@@ -106,6 +106,8 @@ class TaskAttempt:
         self.replacements: list[Callable[[], object]] = []
         #: Whether ``commit_result_and_messages`` is running.
         self.is_ending = False
+        #: Whether the task is marked as ended, so that a retry from a hook needs a job of its own.
+        self._has_ended = False
         #: The job of the last message that was written on the task's own connection.
         self.last_sent_job_id: UUID | None = None
         #: The calls of the result backend that wait for the hooks. ``None`` outside the tracer.
@@ -172,7 +174,8 @@ class TaskAttempt:
         Return whether it was delayed.
         """
         is_own = message.headers["id"] == self.request.id
-        if self.is_ending or not (is_own or (self.has_returned and self.has_next_steps)):
+        is_follow_up = self.has_returned and self.has_next_steps
+        if self.is_ending or self._has_ended or not (is_own or is_follow_up):
             return False
         self.held_messages.append(HeldMessage(job, message))
         if is_own and (message.headers.get("retries") or 0) > self.request.request_dict["retries"]:
@@ -209,6 +212,7 @@ class TaskAttempt:
         self.is_ending = True
         try:
             call_with_reconnect(commit)
+            self._has_ended |= is_final
         finally:
             self.is_ending = False
 

@@ -131,6 +131,8 @@ class CeleryTaskRunner:
         # The tracer is built on the first run, and again whenever a test has replaced the function.
         if self._task.run is not self._traced_function:
             self._instrument_task_and_build_tracer()
+        # This keeps a mock that a test has put on the task, and takes its place afterwards.
+        vars(self._task).setdefault("replace", partial(replace_and_link_last_task, self._task))
         value, info, runtime, text = self._trace(
             request.id, request.args, request.kwargs, request.request_dict
         )
@@ -146,7 +148,6 @@ class CeleryTaskRunner:
                 trace.setup_worker_optimizations(primary_celery_app(), HOSTNAME)
                 task.run = _wrap_task_function(task, task.run)
                 if self._trace is None:
-                    task.replace = partial(replace_and_link_last_task, task, task.replace)
                     task.on_replace = partial(defer_replacement, task, task.on_replace)
                     if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
                         type(task).__call__ = _wrap_task_function(task, type(task).__call__)

@@ -1,7 +1,9 @@
 """A task's replacement takes its place: its result, its callbacks and its position in a chord."""
 
+from unittest import mock
+
 import pytest
-from celery import VERSION, chain, chord, exceptions, group
+from celery import VERSION, Task, chain, chord, exceptions, group
 
 from backwave_django import operations
 from backwave_django.models import Job
@@ -104,3 +106,38 @@ def test_requeue_lets_a_chord_continue_after_a_failure_in_a_replacement(make_app
     operations.requeue([failed.pk], actor=ACTOR, now=harness.now)
     harness.run_until_idle()
     assert app.AsyncResult(result.id).get(timeout=1) == expected
+
+
+def test_subclass_may_give_replace_more_parameters(make_app, harness):
+    class Adding(Task):
+        def replace(self, sig, extra):
+            return super().replace(sig.clone([extra]))
+
+    def hand_over(self):
+        return self.replace(echo_task.s(), extra=7)
+
+    app = make_app()
+    echo_task = declare(app, echo)
+    result = declare(app, hand_over, bind=True, base=Adding).delay()
+    harness.run_until_idle()
+    assert result.result == 7
+
+
+@pytest.mark.parametrize("is_mocked", [(True, False), (False, True)])
+def test_mock_of_replace_lasts_as_long_as_its_patch(make_app, harness, is_mocked):
+    def hand_over(self):
+        return self.replace(echo_task.s("real"))
+
+    def run():
+        result = task.delay()
+        harness.run_until_idle()
+        return result.result
+
+    def run_with_mock():
+        with mock.patch.object(Task, "replace", return_value="mock"):
+            return run()
+
+    app = make_app()
+    echo_task, task = declare(app, echo), declare(app, hand_over, bind=True)
+    results = [run_with_mock() if each else run() for each in is_mocked]
+    assert results == ["mock" if each else "real" for each in is_mocked]

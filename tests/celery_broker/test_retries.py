@@ -17,7 +17,7 @@ from backwave_django.pumps.joblog import install_job_log_capture
 from backwave_django.store import celery_results as tables
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
-from tests.celery_broker.test_effects import declare
+from tests.celery_broker.test_effects import declare, note
 from tests.support.builders import ACTOR
 from tests.support.celery.mill.work import NOTES, Jam
 
@@ -226,3 +226,18 @@ def test_a_retry_deletes_the_headers_that_version_1_8_1_would_prefer(make_app, h
     tables.write_value(f"headers:{Job.objects.get().pk}", b"{}", is_final=False, keep_for=None)
     harness.advance(seconds=90)
     assert not CeleryValue.objects.filter(name__startswith="headers:").exists()
+
+
+def test_a_retry_from_on_success_runs_although_the_link_has_been_sent(make_app, harness):
+    def poll(self):
+        NOTES.append(self.request.retries)
+
+    def retry_once(self, *_details):
+        if not self.request.retries:
+            self.retry(throw=False, countdown=60)
+
+    app = make_app()
+    task = declare(app, poll, bind=True, on_success=retry_once)
+    task.apply_async(link=declare(app, note).si("link"))
+    harness.advance(seconds=90)
+    assert NOTES == [0, "link", 1, "link"]
