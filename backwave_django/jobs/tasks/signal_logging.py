@@ -52,11 +52,18 @@ def _handle_safely(record: logging.LogRecord) -> bool:
         return True
     try:
         _mask(record, ctx)
-        logging.getLogger(record.name).callHandlers(record)
+        _handle_after_our_filter(record)
     except Exception as error:
         # Without a traceback, which would include the task's own exception.
         logger.warning("job %s: a handler of %s failed: %r", ctx.job_id, record.name, error)
     return False
+
+
+def _handle_after_our_filter(record: logging.LogRecord) -> None:
+    source, later = logging.getLogger(record.name), logging.Filterer()
+    later.filters = source.filters[source.filters.index(_handle_safely) + 1 :]
+    if result := later.filter(record):  # Since Python 3.12, a filter can return another record.
+        source.callHandlers(result if isinstance(result, logging.LogRecord) else record)
 
 
 def _mask(record: logging.LogRecord, ctx: JobContext) -> None:

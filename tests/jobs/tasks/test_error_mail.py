@@ -1,5 +1,6 @@
 """What Django's own logging does with a failed task, in a project that has ``ADMINS``."""
 
+import logging
 import socket
 
 import django
@@ -49,6 +50,16 @@ def test_mail_about_a_failed_task_has_the_masked_traceback(run, mailoutbox, capl
     assert "GiveUp: ******** was refused" in mail.body
     assert "in log_in" in mail.body
     assert PIN not in mail.subject + mail.body + caplog.text
+
+
+def test_filter_that_is_added_after_the_first_task_applies_too(run, mailoutbox, monkeypatch):
+    enqueue_log_in()
+    run()
+    logger = logging.getLogger("django.tasks")
+    monkeypatch.setattr(logger, "filters", [*logger.filters, lambda _record: False])
+    enqueue_log_in()
+    run()
+    assert (Job.objects.filter(state="dead_lettered").count(), len(mailoutbox)) == (2, 1)
 
 
 def test_mail_about_a_failed_receiver_is_masked_too(run, mailoutbox, connect):
