@@ -112,9 +112,13 @@ def dashboard_context(request: HttpRequest) -> dict[str, Any]:
 
 
 def _find_admin_sites(request: HttpRequest) -> list[AdminSite]:
-    """Return the admin site of the request, or all sites if the dashboard is on another page."""
+    """Return the admin site of the request. On another page, return the user's sites, or all."""
     name = getattr(request, "current_app", None)
-    return [site for site in all_sites if site.name == name] or list(all_sites)
+    return (
+        [site for site in all_sites if site.name == name]
+        or [site for site in all_sites if site.has_permission(request)]
+        or list(all_sites)
+    )
 
 
 def _is_about_failed_jobs(alert: Alert) -> bool:

@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 import pytest
+from django.contrib.admin.sites import AdminSite, all_sites
 from django.db import connection
 from django.template import RequestContext, Template
 from django.test import RequestFactory
@@ -10,6 +11,7 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
+from backwave_django.admin import JobAdmin
 from backwave_django.models import Job
 from tests.admin.conftest import checked_html
 from tests.support.admin.dashboard import EVERYTHING, PAGE, fail, pump
@@ -142,6 +144,25 @@ def test_project_shows_the_same_on_a_page_of_its_own(admin_user, django_user_mod
     with CaptureQueriesContext(connection) as captured:
         assert page.render(RequestContext(request)).strip() == "<h1>Shop</h1>"
     assert not [query for query in captured if "backwave" in query["sql"]], "nothing is read"
+
+
+def test_page_of_the_project_ignores_a_site_that_is_for_other_users(admin_user, request):
+    class PartnerSite(AdminSite):
+        def has_permission(self, request):
+            return hasattr(request.user, "partner")
+
+    class PartnerJobAdmin(JobAdmin):
+        def get_queryset(self, request):
+            return super().get_queryset(request).filter(queue=request.user.partner)
+
+    site = PartnerSite(name="partners")
+    request.addfinalizer(lambda: all_sites.discard(site))
+    site.register(Job, PartnerJobAdmin)
+    fail("mail.campaign")
+    page_request = RequestFactory().get("/shop/")
+    page_request.user = admin_user
+    page = Template("{% load backwave %}{% backwave_overview %}")
+    assert "mail.campaign is failing" in page.render(RequestContext(page_request))
 
 
 @pytest.mark.parametrize("has_had_pumps", [False, True])
