@@ -188,10 +188,10 @@ _ENUM_KEY_WARNING: Final = (
 )
 # No default would do: a receipt must not be sent again, but an index must be updated again.
 _POLICY_REQUIRED_HINT: Final = (
-    'is required with unique=. Pass "allow_after_failure" for work that should succeed once, such '
-    'as a receipt; "allow" for work that may be repeated once it has finished, such as a reindex; '
-    '"reject" for work that must not be repeated even after a failure, such as a payout; or '
-    '"wait" to run all jobs with the key in order'
+    'is required with unique=, in the same call. Pass "allow_after_failure" for work that should '
+    'succeed once, such as a receipt; "allow" for work that may be repeated once it has finished, '
+    'such as a reindex; "reject" for work that must not be repeated even after a failure, such as '
+    'a payout; or "wait" to run all jobs with the key in order'
 )
 _DEBOUNCE_CONFLICT_HINT: Final = "cannot be combined with debounce: remove one of them"
 _CHECK_PRIORITY_RANGE: Final = integer_validator(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)

@@ -71,8 +71,8 @@ def test_each_job_succeeds_at_its_first_attempt(tmp_path, count, seconds):
 
 def test_options_of_the_project_and_of_other_databases_are_kept(tmp_path):
     more_settings = (
-        'DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}\n'
+        'DATABASES["default"]["OPTIONS"] = {"transaction_mode": None}\n'
         'DATABASES["other"] = {**DATABASES["default"], "NAME": "other.sqlite3"}\n'
     )
-    own = {"transaction_mode": "DEFERRED"}
+    own = {"transaction_mode": None}
     assert run(SHOW_OPTIONS, tmp_path, more_settings).strip() == str([own | {"timeout": 20}, own])
