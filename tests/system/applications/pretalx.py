@@ -8,6 +8,7 @@ import zipfile
 from datetime import date
 
 from tests.system.applications.scripting import (
+    IS_PREFORK,
     print_step,
     read_received_mails,
     run_command_in_background,
@@ -83,7 +84,8 @@ def exercise_application():
     GlobalSettings().settings.update_check_enabled = False
     collect_static_files()
     names, text = run_system_check(MANAGE)
-    assert not names, text
+    # A pool of processes has a short shutdown, and the tasks have no time limit.
+    assert names == (set() if IS_PREFORK else {"I041"}), text
     user = User.objects.create_superuser(email="ada@example.com", password=None)
     event, browser = create_event(user), Client(HTTP_HOST="localhost")
     browser.force_login(user)

@@ -96,7 +96,8 @@ def exercise_application():
     with run_command_in_background(MANAGE, "runpumps"):
         names, text = run_system_check(MANAGE)
         # Only prefork sends after_setup_task_logger, for which pretix has a receiver.
-        assert names == (set() if IS_PREFORK else {"W041"}), text
+        # Its shutdown is also long enough for tasks without a time limit.
+        assert names == (set() if IS_PREFORK else {"W041", "I041"}), text
         sell_tickets(event, item)
         table = export_orders(event)
         until_all_jobs_have_ended()
