@@ -211,6 +211,11 @@ async def aapply_carried_values(tags: str) -> AsyncIterator[None]:
     They apply both to the job's context and to its database connections.
     """
     manager = apply_carried_values(tags, shares_threads=True)
+    if CARRY_TAG_PREFIX not in tags:
+        # This runs no query. While a finished job waited for a thread, it could time out.
+        with manager:
+            yield
+        return
 
     def enter() -> Context:
         # Each synchronous call has another context, and ContextVar.reset needs the same as set.

@@ -78,6 +78,13 @@ def test_replica_that_the_project_switches_along_has_the_tenant_of_each_coroutin
     assert seen == ["succeeded", [["acme"], ["globex"], ["acme"], ["acme"]]], log
 
 
+@pytest.mark.cost("long")
+@pytest.mark.not_on_pool("its jobs share the threads of one event loop")
+def test_async_job_of_the_public_schema_needs_no_thread_to_end(child_environ):
+    seen, log = told(child_environ, "ending_beside_a_busy_thread", HAS_ONE_ASYNC_THREAD="1")
+    assert seen == ["succeeded", "succeeded"], log
+
+
 @pytest.mark.cost("slow")
 def test_running_job_stops_when_somebody_else_deletes_its_tenant(child_environ):
     seen, log = told(child_environ, "dropping")

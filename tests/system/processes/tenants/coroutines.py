@@ -1,6 +1,7 @@
 """Jobs that report which tenant their coroutines and threads see."""
 
 import asyncio
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from pathlib import Path
@@ -14,6 +15,7 @@ import backwave_django as backwave
 
 #: A thread that outlives jobs, and keeps its connection.
 SHARED_THREAD = ThreadPoolExecutor(1)
+IS_THREAD_HELD = threading.Event()
 
 
 def query_schema(alias="default"):
@@ -82,6 +84,22 @@ async def read_replica():
         return sorted({connection.schema_name, *await asyncio.gather(*calls)})
 
     return [await read(), *await asyncio.gather(read_in("globex"), read()), await read()]
+
+
+@backwave.job("coroutines.hog", retry=backwave.Retry(max_attempts=1))
+async def hold_the_only_thread(other_id):
+    """Keep the thread for synchronous calls until the other job has ended, and return its state."""
+
+    def wait_for_other():
+        IS_THREAD_HELD.set()
+        return backwave.JobHandle(other_id).wait(20).state
+
+    return await sync_to_async(wait_for_other)()
+
+
+@backwave.job("coroutines.no_thread")
+async def end_without_a_thread():
+    await asyncio.to_thread(IS_THREAD_HELD.wait, 20)
 
 
 LOOKING = {

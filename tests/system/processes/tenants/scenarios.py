@@ -30,6 +30,8 @@ from backwave_django.testing import Harness
 from tests.system.processes.tenants import request_ids
 from tests.system.processes.tenants.coroutines import (
     LOOKING,
+    end_without_a_thread,
+    hold_the_only_thread,
     read_replica,
     use_shared_thread,
     use_thread_with_a_tenant,
@@ -139,6 +141,13 @@ def reading_a_replica(tenants):
         handle = read_replica.enqueue()
     drain()
     return handle.refresh().state, handle.output
+
+
+def ending_beside_a_busy_thread(_tenants):
+    with translation.override(None):
+        handle = hold_the_only_thread.enqueue(end_without_a_thread.enqueue().id)
+    drain()
+    return handle.refresh().state, handle.state == "succeeded" and handle.output
 
 
 def dropping(_tenants):

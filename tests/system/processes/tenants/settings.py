@@ -51,6 +51,8 @@ TENANT_LIMIT_SET_CALLS = True
 TENANT_MODEL = "tenants.Tenant"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 3}}}
+if os.environ.get("HAS_ONE_ASYNC_THREAD"):
+    BACKWAVE["GROUPS"]["default"]["ASYNC_THREADS"] = 1
 apply_pool_type(BACKWAVE)
 if os.environ.get("IS_TENANT_APP"):
     TENANT_APPS = [*TENANT_APPS, "backwave_django.apps.BackwaveConfig"]
