@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from inspect import getattr_static
-from typing import Any
+from typing import Any, Final
 
-from celery import VERSION, group
+from celery import VERSION, Task, group
 from celery.app import pop_current_task, push_current_task
 from kombu.utils.functional import maybe_list
 
@@ -20,20 +19,19 @@ from backwave_django.celery_broker.task_attempts import get_running_attempt
 from backwave_django.celery_broker.unreached import PLACE_OPTIONS
 from backwave_django.core.errors import UsageError
 
+_celery_replace: Final = Task.replace
 
-def replace_and_link_last_task(task: Any, /, sig: Any, *args: Any, **kwargs: Any) -> Any:
-    """Call the ``replace`` of the task's class, but give its callbacks to the very last task.
+
+def replace_and_link_last_task(task: Any, sig: Any) -> Any:
+    """Do what ``Task.replace`` does, but give the task's callbacks to the replacement's last task.
 
     Celery gives them to the last step of a chain, where they are lost or run early if that is a
     canvas itself. Raises ``UsageError`` if a chord or a callback has no last task to wait for.
     The parameter ``sig`` has Celery's name, because a task may pass it by keyword.
     """
-    method = getattr_static(type(task), "replace")  # A test may have put a mock there.
-    bound = method.__get__(task) if hasattr(type(method), "__get__") else method
-    replace = partial(bound, sig, *args, **kwargs)
     request = task.request
     if get_running_attempt(request.id) is None or request.is_eager or _gets_last_task(sig):
-        return replace()
+        return _celery_replace(task, sig)
     last = _get_last_step(sig)
     own_callbacks = sig.options.pop("link", None) if sig.subtask_type == "chain" else None
     callbacks = [*(maybe_list(own_callbacks) or ()), *(maybe_list(request.callbacks) or ())]
@@ -47,7 +45,7 @@ def replace_and_link_last_task(task: Any, /, sig: Any, *args: Any, **kwargs: Any
         last.link(callback)
     request_callbacks, request.callbacks = request.callbacks, None
     try:
-        return replace()
+        return _celery_replace(task, sig)
     finally:
         request.callbacks = request_callbacks
 

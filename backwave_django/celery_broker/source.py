@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from celery import signals
+from celery import Task, signals
 from celery.app import amqp
 from django.apps import apps
 from django.db import router
@@ -24,6 +24,7 @@ from backwave_django.celery_broker.messages import (
     default_args_repr,
     task_wire_name,
 )
+from backwave_django.celery_broker.replacements import replace_and_link_last_task
 from backwave_django.celery_broker.task_attempts import current_task_attempt
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.bounds import MAX_PRIORITY
@@ -44,6 +45,8 @@ def install_celery_integration() -> None:
     """Hook Celery into Backwave: let the registry find its tasks, and observe how they end."""
     # A message does not say whether its ``argsrepr`` is a custom one, so mark Celery's default.
     amqp.saferepr = default_args_repr
+    # This is on the base class, because a subclass may change the replacement first.
+    Task.replace = replace_and_link_last_task
     signals.beat_init.connect(beat.exit_if_pumps_run_beat)
     observer_job_type = _make_internal_job_type(
         external_outcomes.report_outcome_to_celery, "backwave.celery_end"

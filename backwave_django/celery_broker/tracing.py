@@ -32,7 +32,7 @@ from backwave_django.celery_broker.messages import (
     Message,
     revocation_key,
 )
-from backwave_django.celery_broker.replacements import defer_replacement, replace_and_link_last_task
+from backwave_django.celery_broker.replacements import defer_replacement
 from backwave_django.celery_broker.results import patch_result_backend
 from backwave_django.celery_broker.retries import build_request
 from backwave_django.celery_broker.task_attempts import (
@@ -131,8 +131,6 @@ class CeleryTaskRunner:
         # The tracer is built on the first run, and again whenever a test has replaced the function.
         if self._task.run is not self._traced_function:
             self._instrument_task_and_build_tracer()
-        # This keeps a mock that a test has put on the task, and takes its place afterwards.
-        vars(self._task).setdefault("replace", partial(replace_and_link_last_task, self._task))
         value, info, runtime, text = self._trace(
             request.id, request.args, request.kwargs, request.request_dict
         )

@@ -108,19 +108,19 @@ def test_requeue_lets_a_chord_continue_after_a_failure_in_a_replacement(make_app
     assert app.AsyncResult(result.id).get(timeout=1) == expected
 
 
-def test_subclass_may_give_replace_more_parameters(make_app, harness):
-    class Adding(Task):
-        def replace(self, sig, extra):
-            return super().replace(sig.clone([extra]))
+def test_link_follows_the_replacement_that_a_subclass_builds(make_app, harness):
+    class Extending(Task):
+        def replace(self, *steps):
+            return super().replace(chain(*steps, echo_task.si("last")))
 
     def hand_over(self):
-        return self.replace(echo_task.s(), extra=7)
+        return self.replace(echo_task.si("first"), echo_task.si("second"))
 
     app = make_app()
     echo_task = declare(app, echo)
-    result = declare(app, hand_over, bind=True, base=Adding).delay()
+    declare(app, hand_over, bind=True, base=Extending).apply_async(link=declare(app, note).s())
     harness.run_until_idle()
-    assert result.result == 7
+    assert NOTES == ["last"]
 
 
 @pytest.mark.parametrize("is_mocked", [(True, False), (False, True)])
