@@ -25,6 +25,7 @@ from backwave_django.admin.display import audit, cells, history
 from backwave_django.admin.display.charts import recent_runs_chart
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.models import Job
 from backwave_django.monitor import Alert, SystemOverview
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_approximate_duration, format_number
@@ -112,13 +113,12 @@ def dashboard_context(request: HttpRequest) -> dict[str, Any]:
 
 
 def _find_admin_sites(request: HttpRequest) -> list[AdminSite]:
-    """Return the admin site of the request. On another page, return the user's sites, or all."""
+    """Return the admin site of the request, or the sites whose filters of jobs apply elsewhere."""
     name = getattr(request, "current_app", None)
-    return (
-        [site for site in all_sites if site.name == name]
-        or [site for site in all_sites if site.has_permission(request)]
-        or list(all_sites)
-    )
+    if own_site := [site for site in all_sites if site.name == name]:
+        return own_site
+    sites = [site for site in all_sites if site.is_registered(Job)]
+    return [site for site in sites if site.has_permission(request)] or sites
 
 
 def _is_about_failed_jobs(alert: Alert) -> bool:

@@ -146,7 +146,11 @@ def test_project_shows_the_same_on_a_page_of_its_own(admin_user, django_user_mod
     assert not [query for query in captured if "backwave" in query["sql"]], "nothing is read"
 
 
-def test_page_of_the_project_ignores_a_site_that_is_for_other_users(admin_user, request):
+def test_page_of_the_project_ignores_sites_that_are_for_other_users(admin_user, request):
+    class VendorSite(AdminSite):
+        def has_permission(self, request):
+            return request.user.vendor.is_active
+
     class PartnerSite(AdminSite):
         def has_permission(self, request):
             return hasattr(request.user, "partner")
@@ -155,9 +159,9 @@ def test_page_of_the_project_ignores_a_site_that_is_for_other_users(admin_user, 
         def get_queryset(self, request):
             return super().get_queryset(request).filter(queue=request.user.partner)
 
-    site = PartnerSite(name="partners")
-    request.addfinalizer(lambda: all_sites.discard(site))
-    site.register(Job, PartnerJobAdmin)
+    partners, vendors = PartnerSite(name="partners"), VendorSite(name="vendors")
+    request.addfinalizer(lambda: all_sites.difference_update([partners, vendors]))
+    partners.register(Job, PartnerJobAdmin)
     fail("mail.campaign")
     page_request = RequestFactory().get("/shop/")
     page_request.user = admin_user
