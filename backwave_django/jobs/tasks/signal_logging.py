@@ -42,28 +42,33 @@ def send_task_signal(signal: Signal, ctx: JobContext) -> None:
 @cache
 def _install_filter() -> None:
     for name in (*_TASK_LOGGERS, "django.dispatch"):
-        logging.getLogger(name).addFilter(_handle_safely)
+        source = logging.getLogger(name)
+        source.addFilter(_SafeHandling(source))
 
 
-def _handle_safely(record: logging.LogRecord) -> bool:
-    """Pass an error to the handlers here, because only so can a filter catch their exceptions."""
-    ctx = _sender.get()
-    if ctx is None or record.levelno < logging.ERROR:
-        return True
-    try:
-        _mask(record, ctx)
-        _handle_after_our_filter(record)
-    except Exception as error:
-        # Without a traceback, which would include the task's own exception.
-        logger.warning("job %s: a handler of %s failed: %r", ctx.job_id, record.name, error)
-    return False
+class _SafeHandling:
+    """Passes errors to the handlers itself, because only so can a filter catch their exceptions."""
 
+    def __init__(self, source: logging.Logger) -> None:
+        self._source = source
 
-def _handle_after_our_filter(record: logging.LogRecord) -> None:
-    source, later = logging.getLogger(record.name), logging.Filterer()
-    later.filters = source.filters[source.filters.index(_handle_safely) + 1 :]
-    if result := later.filter(record):  # Since Python 3.12, a filter can return another record.
-        source.callHandlers(result if isinstance(result, logging.LogRecord) else record)
+    def __call__(self, record: logging.LogRecord) -> bool:
+        ctx = _sender.get()
+        if ctx is None or record.levelno < logging.ERROR:
+            return True
+        try:
+            _mask(record, ctx)
+            self._filter_further_and_handle(record)
+        except Exception as error:
+            # Without a traceback, which would include the task's own exception.
+            logger.warning("job %s: a handler of %s failed: %r", ctx.job_id, record.name, error)
+        return False
+
+    def _filter_further_and_handle(self, record: logging.LogRecord) -> None:
+        filters, later = self._source.filters, logging.Filterer()
+        later.filters = filters[filters.index(self) + 1 :]
+        if result := later.filter(record):  # Since Python 3.12, this can be another record.
+            self._source.callHandlers(result if isinstance(result, logging.LogRecord) else record)
 
 
 def _mask(record: logging.LogRecord, ctx: JobContext) -> None:

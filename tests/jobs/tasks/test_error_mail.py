@@ -62,6 +62,20 @@ def test_filter_that_is_added_after_the_first_task_applies_too(run, mailoutbox, 
     assert (Job.objects.filter(state="dead_lettered").count(), len(mailoutbox)) == (2, 1)
 
 
+def test_record_that_an_earlier_filter_has_renamed_is_still_mailed(run, mailoutbox, monkeypatch):
+    def rename(record):
+        record.name = "django.jobs"
+        return True
+
+    enqueue_log_in()
+    run()
+    logger = logging.getLogger("django.tasks")
+    monkeypatch.setattr(logger, "filters", [rename, *logger.filters])
+    enqueue_log_in()
+    run()
+    assert len(mailoutbox) == 2
+
+
 def test_mail_about_a_failed_receiver_is_masked_too(run, mailoutbox, connect):
     def broken(**_details):
         raise ValueError(f"could not report {PIN}")
