@@ -100,8 +100,6 @@ class Options(Struct, frozen=True, kw_only=True):
                 name, _FIELD_AND_CHECK_BY_OPTION, api_suggestions.ENQUEUE_OPTION_SUGGESTIONS
             )
             raise InvalidOption(name, values[name], hint)
-        if "unique" in options and "unique" not in values and self.unique is None and rule is None:
-            values.pop("if_duplicate", None)  # The caller's key is optional, and this job has none.
         if "delay" in values and "due_at" in values:
             hint = "cannot be combined with delay: pass one of them"
             raise InvalidOption("due_at", values["due_at"], hint)
@@ -109,6 +107,10 @@ class Options(Struct, frozen=True, kw_only=True):
         for name, value in values.items():
             attribute, check = _FIELD_AND_CHECK_BY_OPTION[name]
             changes[attribute] = check(value)
+        if "unique" in options and "unique" not in values and self.unique is None and rule is None:
+            # The caller's key is optional, and this job has none.
+            values.pop("if_duplicate", None)
+            changes.pop("if_duplicate", None)
         if "after" in values:
             parents = _as_list(values["after"])
             changes["handles"] = {
