@@ -38,6 +38,8 @@ CELERY_WORKER_CONCURRENCY = 2
 # The guide
 QUEUES = {queue.name: 1 for queue in CELERY_TASK_QUEUES}
 BACKWAVE = {"GROUPS": {"default": {"QUEUES": QUEUES}}}
+# The filter of its log handlers only adds a request ID.
+SILENCED_SYSTEM_CHECKS = [*globals().get("SILENCED_SYSTEM_CHECKS", ()), "backwave.E102"]
 """
 TICKETS, BUYERS = 5, 12
 
