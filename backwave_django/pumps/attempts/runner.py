@@ -135,7 +135,8 @@ class AttemptRunner:
         self._observers: tuple[AttemptObserver, ...] = (self.attempt_logger, *observers)
         self._observers_except_logger = tuple(observers)
         self._own_process_runner = own_process
-        self._uses_tenants = uses_tenants()
+        # A job of the public schema needs no tag, but its coroutines must follow it into a tenant.
+        self._always_carries = uses_tenants()
         # A sync middleware would return before the coroutine inside it has begun.
         is_async_capable = all(getattr(layer, "async_capable", False) for layer in middleware)
         self._new_sync_calls = new_sync_calls if is_async_capable else None
@@ -337,7 +338,8 @@ class AttemptRunner:
         signals = assignment.signals
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
-        run = self._run_with_carried_values if self._carries_values(job) else self._run_in_scope
+        carries = self._always_carries or CARRY_TAG_PREFIX in job.tags
+        run = self._run_with_carried_values if carries else self._run_in_scope
         try:
             return self._scopes.run(partial(run, assignment, started_at=started_at))
         except BaseException as error:
@@ -355,7 +357,8 @@ class AttemptRunner:
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
         sync_calls = assignment.sync_calls = self._new_sync_calls()
-        run = self._arun_with_carried_values if self._carries_values(job) else self._arun_in_scope
+        carries = self._always_carries or CARRY_TAG_PREFIX in job.tags
+        run = self._arun_with_carried_values if carries else self._arun_in_scope
         try:
             return await self._scopes.arun(
                 lambda services: run(assignment, services, started_at=started_at), sync_calls
@@ -384,10 +387,6 @@ class AttemptRunner:
             placeholder = RuntimeError("the job function raised an exception that cannot be shown")
             return self._fail_outside_job_function(assignment, placeholder, started_at=started_at)
         return failure
-
-    def _carries_values(self, job: LeasedJob) -> bool:
-        # A job of the public schema needs no tag, but its coroutines must follow it into a tenant.
-        return self._uses_tenants or CARRY_TAG_PREFIX in job.tags
 
     def _run_with_carried_values(
         self, assignment: Assignment, services: AttemptServices, *, started_at: datetime
