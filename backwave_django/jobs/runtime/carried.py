@@ -21,7 +21,6 @@ from django.utils.module_loading import import_string
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, InvalidOption
-from backwave_django.jobs.runtime.context_tenant import share_tenant_with_context
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX, TagValue, validate_tags
 from backwave_django.logs import SafeLogger, warn_once
 
@@ -189,13 +188,15 @@ def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator
             with _reject_thread_local_state(name, reader_path) if shares_threads else ExitStack():
                 stack.enter_context(import_string(applier_path)(values[name]))
         if tenants := import_tenants_module():
+            from backwave_django.jobs.runtime import context_tenant  # noqa: PLC0415
+
             tenants.verify_job_tenant(stored)
             stack.callback(
                 _carried_values_check.reset,
                 _carried_values_check.set(tenants.make_tenant_deletion_check()),
             )
             tenants.install_per_schema_content_type_cache()
-            stack.enter_context(share_tenant_with_context(tenants.database_alias()))
+            stack.enter_context(context_tenant.share_tenant_with_context(tenants.database_alias()))
         yield
     finally:
         try:
