@@ -1,7 +1,10 @@
 """Pages that list related jobs show no data of those that ``JobAdmin.get_queryset`` hides."""
 
 import pytest
+from django.contrib.admin.sites import AdminSite, all_sites
 from django.core.exceptions import PermissionDenied
+from django.template import RequestContext, Template
+from django.test import RequestFactory
 from django.urls import reverse
 from django.utils import timezone
 
@@ -106,6 +109,25 @@ def test_pages_about_all_jobs_quote_no_error_if_any_job_may_be_hidden(
     assert "Your account lacks" not in page
     monkeypatch.undo()
     assert "no account for Hidden Hanna" in admin_client.get(address).text
+
+
+def test_page_of_the_project_quotes_no_hidden_error_to_the_user_of_a_site_without_jobs(
+    admin_user, request
+):
+    class Portal(AdminSite):
+        def has_permission(self, request):
+            return request.user.is_active
+
+    portal = Portal(name="portal")
+    request.addfinalizer(lambda: all_sites.discard(portal))
+    run(pay.options(queue="payroll").s("Hidden Hanna").enqueue)
+    admin_user.is_staff = False
+    page_request = RequestFactory().get("/shop/")
+    page_request.user = admin_user
+    template = Template("{% load backwave %}{% backwave_overview %}")
+    page = template.render(RequestContext(page_request))
+    assert "tests.hidden.pay" in page
+    assert "Hanna" not in page
 
 
 def test_user_who_may_not_view_jobs_sees_none_of_their_errors(login_with):

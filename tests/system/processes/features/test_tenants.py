@@ -67,6 +67,7 @@ def test_coroutines_and_their_threads_have_the_tenant_of_the_code_around_them(ch
         **{kind: [["acme"], ["globex"], ["acme"], ["acme"]] for kind in kinds},
         **{f"{kind} in public": [["public"], ["globex"], ["public"], ["public"]] for kind in kinds},
         "thread with a tenant": ["acme", "globex"],
+        "closed generator": [["globex"], ["acme"]],
         # A thread that jobs share keeps no job's tenant.
         **{name: [name, "public"] for name in ("acme", "globex", "public")},
     }, log

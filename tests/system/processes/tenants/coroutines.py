@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from contextvars import copy_context
 from pathlib import Path
 
@@ -71,6 +72,18 @@ def use_thread_with_a_tenant():
     with ThreadPoolExecutor(1, initializer=lambda: connection.set_schema("globex")) as thread:
         with_context = thread.submit(copy_context().run, query_schema).result()
         return [with_context, thread.submit(query_schema).result()]
+
+
+@backwave.job("coroutines.generator")
+async def leave_a_generator_early():
+    async def visit():
+        with schema_context("globex"):
+            while True:
+                yield await look()
+
+    async with aclosing(visit()) as visits:
+        inside = await anext(visits)
+    return [inside, await look()]
 
 
 @backwave.job("coroutines.replica")

@@ -32,6 +32,7 @@ from tests.system.processes.tenants.coroutines import (
     LOOKING,
     end_without_a_thread,
     hold_the_only_thread,
+    leave_a_generator_early,
     read_replica,
     use_shared_thread,
     use_thread_with_a_tenant,
@@ -127,6 +128,7 @@ def looking_from_coroutines(tenants):
     with tenant_context(tenants["acme"]):
         handles = {kind: job_type.enqueue() for kind, job_type in LOOKING.items()}
         handles["thread with a tenant"] = use_thread_with_a_tenant.enqueue()
+        handles["closed generator"] = leave_a_generator_early.enqueue()
     with translation.override(None):  # These jobs carry nothing, like those of a declared schedule.
         handles |= {f"{kind} in public": job_type.enqueue() for kind, job_type in LOOKING.items()}
     for name in LIVE_TENANTS:
