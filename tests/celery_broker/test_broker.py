@@ -520,9 +520,8 @@ def test_a_check_names_a_mistyped_task_in_job_options(db, settings):
     assert [("'celery:mill.ad'" in each) for each in found] == [True]
 
 
-def test_a_check_names_a_mistyped_task_outside_the_transaction(db, app, monkeypatch):
-    names = ["mill.ad", "mill.e*"]
-    monkeypatch.setitem(app.conf, "broker_transport_options", {"outside_transaction": names})
+def test_a_check_names_a_mistyped_task_outside_the_transaction(db, conf):
+    conf.broker_transport_options = {"outside_transaction": ["mill.ad", "mill.e*"]}
     found = [each.msg for each in checks.run_checks(tags=["backwave"]) if each.id.endswith("W062")]
     assert [("'mill.ad'" in each) for each in found] == [True]
 

@@ -19,16 +19,15 @@ from tests.support.waiting import until
 
 
 @pytest.fixture
-def start(app, transactional_db, monkeypatch):
+def start(app, conf, transactional_db, monkeypatch):
     """Return the block in which this process is a worker with a pool and settings."""
     for name in ("celery", "celery.task", "celery.redirected"):
         monkeypatch.setattr(logging.getLogger(name), "handlers", [])
         monkeypatch.setattr(logging.getLogger(name), "propagate", True)
 
     def start(pool="prefork", **settings):
-        monkeypatch.setitem(app.conf.broker_transport_options, "pool", pool)
-        for name, value in settings.items():
-            monkeypatch.setitem(app.conf, name, value)
+        monkeypatch.setitem(conf.broker_transport_options, "pool", pool)
+        conf.update(settings)
         return worker.worker_lifecycle(app, is_main=True, runs_tasks=True)
 
     worker.run_worker_init.cache_clear()
