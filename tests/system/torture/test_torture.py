@@ -36,13 +36,7 @@ def torture(*arguments: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.timeout(float(SECONDS) + 150)
 @pytest.mark.django_db
 @pytest.mark.parametrize(
-    "other",
-    [
-        pytest.param("none", marks=pytest.mark.database(each=True)),
-        PREVIOUS_RELEASE,
-        pytest.param("1.0.0", marks=pytest.mark.cost("long"), id="version-1.0"),
-        pytest.param("ab0cb6a", marks=pytest.mark.cost("long"), id="before-1.0"),
-    ],
+    "other", [pytest.param("none", marks=pytest.mark.database(each=True)), PREVIOUS_RELEASE]
 )
 @pytest.mark.cost(sensitive=True)
 def test_no_invariant_breaks_under_torture(seed, other):

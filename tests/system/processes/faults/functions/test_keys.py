@@ -2,11 +2,9 @@
 
 from datetime import timedelta
 from itertools import pairwise
-from typing import Any
 
 import pytest
 
-import backwave_django as backwave
 from backwave_django.models import Lease, Outcome, Pump
 from tests.support.waiting import until
 from tests.system.processes.app.ledger import now
@@ -29,21 +27,17 @@ def test_lost_jobs_come_back_though_the_key_of_one_is_asked_for_again(
     runner, ledger, assert_healthy, first
 ):
     others = jobs.first_waits.enqueue_many([(str(runner.gate),)] * 10)
-    keyed: backwave.JobHandle[Any]
-    if first == "lost":
-        keyed = jobs.first_waits.options(unique="k", if_duplicate="allow_after_failure").enqueue(
-            str(runner.gate)
-        )
-    else:
-        keyed = jobs.fail_first.options(unique="k", if_duplicate="allow_after_failure").enqueue()
+    job_type, args = (
+        (jobs.first_waits, [str(runner.gate)]) if first == "lost" else (jobs.fail_first, [])
+    )
+    with_key = job_type.options(unique="k", if_duplicate="allow_after_failure")
+    keyed = with_key.enqueue(*args)
     killed = runner.start_pump_and_wait(**ENDLESS)
     until(lambda: len(ledger.of("start")) == 11)
     if first != "lost":
         until(lambda: kinds(keyed) == ["failed"])
     killed.kill()
-    again = jobs.first_waits.options(unique="k", if_duplicate="allow_after_failure").enqueue(
-        str(runner.gate)
-    )
+    again = with_key.enqueue(*args)
     assert (again.id, again.created) == (keyed.id, False)
     second = runner.start_pump_and_wait(**ENDLESS)
     until(lambda: all(handle.refresh().state == "succeeded" for handle in [keyed, *others]))
