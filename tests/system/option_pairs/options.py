@@ -96,8 +96,8 @@ class OptionCase:
     def values(self):
         return self.options() if callable(self.options) else self.options
 
-    def function(self):
-        def body(word: str = "a", ctx=backwave.context()):
+    def function(self, default="a"):
+        def body(word: str = default, ctx=backwave.context()):
             return {"word": isinstance(word, str) and word, **(self.behaviour(ctx) or {})}
 
         body.__name__ = body.__qualname__ = self.name.replace(".", "_")
@@ -106,9 +106,9 @@ class OptionCase:
     def declared(self, *, without=False):
         return self.base | ({} if without or self.is_per_job else self.values())
 
-    def declare(self, *, without=False, **more):
+    def declare(self, *, without=False, default="a", **more):
         return backwave.job(self.wire_name, **self.declared(without=without) | more)(
-            self.function()
+            self.function(default)
         )
 
 

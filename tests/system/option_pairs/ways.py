@@ -128,7 +128,8 @@ class Pair:
             )
             self.job_type = backwave.job_of(self.task_)
         else:
-            extra = {"schedulable": True} if self.way.startswith("admin") else {}
+            # The admin's form passes no value that is the parameter's default.
+            extra = {"schedulable": True, "default": "b"} if self.way.startswith("admin") else {}
             if self.way == "stored":
                 row.declare(without=True).enqueue("a")
             self.job_type = row.declare(without=self.way == "without", **extra)
