@@ -20,6 +20,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from tests.support.pumps.attempts import AttemptHarness, build_leased_job, call_on_new_thread
 from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO, SEEN
+from tests.support.timeouts import has_timed_out
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cost("slow")
@@ -246,6 +247,7 @@ def test_slot_of_a_job_function_that_cannot_be_interrupted_is_replaced(caplog):
     handle, after = in_c.enqueue(), plain.enqueue()
     with RunningNode(POOL_SIZE=1):
         until(lambda: after.refresh().state == "succeeded")
-        assert handle.refresh().cause == "timed_out"
+        assert has_timed_out(handle)
         GO.set()
+        until(lambda: handle.refresh().cause == "timed_out")
     assert "a new worker takes its slot" in caplog.text

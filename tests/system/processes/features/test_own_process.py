@@ -123,13 +123,14 @@ def test_without_a_temporary_folder_jobs_are_released_or_run_in_the_pump(runner,
 def test_log_and_page_say_why_a_type_runs_in_separate_processes(runner, admin_client):
     url, note = "/admin/backwave/jobtype/field.overdue/change/", "separate processes for an hour"
     assert note not in admin_client.get(url).text
-    jobs.overdue.options(timeout=1).enqueue(600)
+    late = jobs.overdue.options(timeout=1).enqueue(20)
     first, last = (jobs.overdue.enqueue(0) for _ in range(2))
     process = runner.runpumps(POOL_SIZE=1)
     runner.until(lambda: last.refresh().state == "succeeded")
     assert first.refresh().output == last.output != process.pid
     assert "processes are reused" in process.log
     assert process.log.count(note) == 1
+    runner.until(lambda: late.refresh().cause == "timed_out")
     assert f"{note}. These processes are reused" in admin_client.get(url).text
 
 
