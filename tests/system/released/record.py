@@ -68,6 +68,7 @@ def save_rows(folder, path):
     text = Path(folder, "data.json").read_text()
     text = re.sub(rf'"{re.escape(socket.gethostname())}(?=[":])', '"host', text)
     text = re.sub(r'File \\"[^"]*/(keeper|backwave_django)/', r'File \\"\1/', text)
+    text = re.sub(r'File \\"/[^"]*/', r'File \\"', text)
     path.write_text(_one_row_in_each_line(json.loads(text)))
 
 
