@@ -70,7 +70,8 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
     for package in ("tests", "tests/system", "tests/support"):
         (tmp_path / package).mkdir(exist_ok=True)
         (tmp_path / package / "__init__.py").touch()
-    shutil.copy(ROOT / "tests/support/paths.py", tmp_path / "tests/support")
+    for name in ("paths.py", "surface.py"):
+        shutil.copy(ROOT / "tests/support" / name, tmp_path / "tests/support")
     for name in RELEASED:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
@@ -88,6 +89,8 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
 @pytest.mark.cost("long")
 @pytest.mark.timeout(600)
 def test_release_is_dated_built_committed_and_tagged(project):
+    surface = "tests/system/released/surface.txt"
+    project.commit(surface, "backwave.removed_name\n")
     answer = project.release("7.1.0")
     assert answer.returncode == 0, answer.stdout + answer.stderr
     assert project.git("describe", "--tags", "--dirty").strip() == "v7.1.0"
@@ -99,7 +102,9 @@ def test_release_is_dated_built_committed_and_tagged(project):
             f"tests/system/released/data/7.1.0.{end}"
             for end in ("json", "postgresql.txt", "sqlite.txt")
         ),
+        surface,
     ]
+    assert "removed_name" not in (project.root / surface).read_text()
     assert 'RELEASE = "7.1.0"' in (project.root / "hatch_version.py").read_text()
     assert "\n## 7.1.0 (20" in (project.root / "docs/changelog.md").read_text()
     wheel = project.root / "dist/backwave_django-7.1.0-py3-none-any.whl"
