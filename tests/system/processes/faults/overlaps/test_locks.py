@@ -59,6 +59,7 @@ def test_drain_does_not_wait_for_a_hung_function(runner):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.database("postgresql", "mysql")  # SQLite refuses two pumps beside atomic jobs.
 @pytest.mark.not_on_pool("is about a thread that outlives its timeout")
 def test_drain_keeps_the_lease_while_another_pump_keeps_the_function_alive(runner, ledger):
     handle = jobs.free.options(timeout=0.5).enqueue(str(runner.gate))
