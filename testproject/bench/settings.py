@@ -56,6 +56,8 @@ if os.environ.get("BENCH_SENTRY"):
         transport=Discarding,
         traces_sample_rate=float(os.environ["BENCH_SENTRY"]) or None,
     )
+# With BENCH_QUEUES, a worker need not serve the queue that the job types declare.
+SILENCED_SYSTEM_CHECKS = ["backwave.W001"]
 BACKWAVE = {
     "HINTS": not os.environ.get("BENCH_NO_HINTS"),
     "GROUPS": {
