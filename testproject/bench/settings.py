@@ -25,7 +25,6 @@ DATABASES["default"]["CONN_MAX_AGE"] = int(os.environ.get("BENCH_CONN_MAX_AGE", 
 if "sqlite" in DATABASES["default"]["ENGINE"]:
     # Unlike the shop, the benchmark makes durable commits, as the manual recommends.
     DATABASES["default"]["OPTIONS"]["init_command"] = "PRAGMA journal_mode=WAL;"
-    SILENCED_SYSTEM_CHECKS = []
 if os.environ.get("BENCH_DJANGO_POOL"):
     DATABASES["default"]["CONN_MAX_AGE"] = 0
     DATABASES["default"].setdefault("OPTIONS", {})["pool"] = {"min_size": 4, "max_size": 120}
