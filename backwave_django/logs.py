@@ -153,9 +153,8 @@ def _escape_value(value: object, *, keep_line_breaks: bool = False) -> object:
         text = str(value)
     except Exception:  # the handlers report it
         return value
-    escaped = (
-        "\n".join(map(escape_control_chars, text.split("\n")))
-        if keep_line_breaks
-        else escape_control_chars(text)
-    )
+    if keep_line_breaks:
+        escaped = "\n".join(map(escape_control_chars, text.split("\n")))
+    else:
+        escaped = escape_control_chars(text)
     return value if escaped == text else escaped

@@ -189,8 +189,9 @@ class _WebProcessPumps:
             return
         thread, self._thread = self._thread, None
         self._drain()
-        for pump in self._node.pumps if self._node else ():
-            pump.allow_exit()
+        if self._node:
+            for pump in self._node.pumps:
+                pump.allow_exit()
         thread.join(self._max_wait_seconds)
 
     def _drain_when(self, is_server_stopping: Callable[[], bool]) -> None:

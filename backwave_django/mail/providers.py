@@ -144,11 +144,8 @@ def _reason_not_to_retry(error: Exception, message: EmailMessage) -> str | None:
     if isinstance(response := error.response, dict):  # Amazon SES
         first, *_ = response.get("BulkEmailEntryResults") or [{}]
         code = first.get("Status") or response.get("Error", {}).get("Code", "")
-        return (
-            _PERMANENT_REFUSAL_MESSAGE
-            if code.replace("_", "").lower().startswith(_SES_PERMANENT_CODE_PREFIXES)
-            else None
-        )
+        is_permanent = code.replace("_", "").lower().startswith(_SES_PERMANENT_CODE_PREFIXES)
+        return _PERMANENT_REFUSAL_MESSAGE if is_permanent else None
     is_message_error = isinstance(
         error, tuple(getattr(anymail, name) for name in _PERMANENT_ANYMAIL_ERRORS)
     )

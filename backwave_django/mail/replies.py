@@ -73,11 +73,9 @@ class DeliveryStatuses:
 
     def __init__(self, ctx: JobContext) -> None:
         # The token counts the job's runs, and the first run has no earlier replies to read.
-        stored = (
-            inputs.read_input(ctx.job_id, label=_STORED_REPLIES_LABEL)
-            if ctx.lease_token > 1
-            else []
-        )
+        stored = []
+        if ctx.lease_token > 1:
+            stored = inputs.read_input(ctx.job_id, label=_STORED_REPLIES_LABEL)
         self._ctx = ctx
         self._save_count = 0
         self._latest_by_address = {

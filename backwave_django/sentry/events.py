@@ -159,8 +159,6 @@ def _drop_duplicate_event(event: Event, hint: Hint) -> Event | None:
     if is_final is None or not telemetry.reports_to_sentry():
         return event
     wire_name = vars(record)["job_type"]
-    return (
-        None
-        if is_celery_task(wire_name) or should_report_failure(wire_name, is_final=is_final)
-        else event
-    )
+    if is_celery_task(wire_name) or should_report_failure(wire_name, is_final=is_final):
+        return None
+    return event

@@ -380,8 +380,9 @@ class Harness:
         self._check_open()
         if self._is_running:
             return  # A job is calling the harness, and its callbacks run after its attempt.
-        for error, _is_from_atomic_step in self._hooks.run():
-            raise error
+        # As in Django, the first callback that fails keeps the later ones from running.
+        if first_failure := next(self._hooks.run(), None):
+            raise first_failure.error
 
     def _run_due_jobs(self, run: AttemptFunction) -> int:
         if self._is_running:

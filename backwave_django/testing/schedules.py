@@ -53,11 +53,9 @@ class HarnessStore(DatabaseStore):
         """Return the schedules that a pump should examine now, among those the test has chosen."""
         if self.chosen is None:
             return super().load_due_schedules(query, now=now)
-        rows = (
-            read_schedules(self, _SELECT_CHOSEN_SCHEDULES, chosen=[*self.chosen], now=now)
-            if self.chosen
-            else ()
-        )
+        if not self.chosen:
+            return SchedulePage(schedules=(), full=False, clock=self.clock())
+        rows = read_schedules(self, _SELECT_CHOSEN_SCHEDULES, chosen=[*self.chosen], now=now)
         return SchedulePage(schedules=tuple(rows), full=False, clock=self.clock())
 
     @contextmanager

@@ -231,7 +231,8 @@ def build_declaration(wire_name: str | None, /, **options: object) -> Declaratio
 
     Raises ``InvalidOption``.
     """
-    for name in sorted(options.keys() - OPTIONS.keys()):
+    if unknown := options.keys() - OPTIONS.keys():
+        name = min(unknown)
         hint = api_suggestions.unknown_option_hint(
             name, OPTIONS, api_suggestions.JOB_OPTION_SUGGESTIONS
         )

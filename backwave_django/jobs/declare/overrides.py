@@ -66,7 +66,8 @@ class JobOptionOverrides:
 
 def _parse_override_entry(pattern: str, entry: Mapping[str, object]) -> dict[str, Any]:
     try:
-        for option in entry.keys() - SETTINGS_PARSERS_BY_OPTION.keys():
+        if unknown := entry.keys() - SETTINGS_PARSERS_BY_OPTION.keys():
+            option = unknown.pop()
             raise InvalidOption(  # noqa: TRY301
                 option, entry[option], f"use one of {', '.join(SETTINGS_PARSERS_BY_OPTION)}"
             )

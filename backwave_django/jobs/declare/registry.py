@@ -326,8 +326,10 @@ class JobTypeRegistry:
         self._by_name = {**self._by_name, **dict.fromkeys(names, job_type)}
 
     def _reject_conflicting_limits(self, job_type: AnyJobType) -> None:
+        if not job_type.limits:
+            return
         limits_by_key = {limit.key: limit for limit in job_type.limits}
-        for other in self._by_name.values() if limits_by_key else ():
+        for other in self._by_name.values():
             if other is job_type or is_redeclared_by_reload(job_type, other):
                 continue
             for other_limit in other.limits:

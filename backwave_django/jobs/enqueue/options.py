@@ -95,7 +95,8 @@ class Options(Struct, frozen=True, kw_only=True):
         ``rule`` holds the job type's options for unique keys.
         """
         values = {name: value for name, value in options.items() if value is not None}
-        for name in values.keys() - _FIELD_AND_CHECK_BY_OPTION.keys():
+        if unknown := values.keys() - _FIELD_AND_CHECK_BY_OPTION.keys():
+            name = min(unknown)
             hint = api_suggestions.unknown_option_hint(
                 name, _FIELD_AND_CHECK_BY_OPTION, api_suggestions.ENQUEUE_OPTION_SUGGESTIONS
             )
@@ -313,9 +314,10 @@ _FIELD_AND_CHECK_BY_OPTION: Final[dict[str, tuple[str, Callable[[Any], Any]]]] =
 def _check_combination(
     options: Options, values: Mapping[str, object], rule: UniquenessOptions | None
 ) -> None:
-    if rule is not None and rule.debounce is not None:
-        for name in values.keys() & {"delay", "due_at", "deadline", "if_duplicate"}:
-            raise InvalidOption(name, values[name], _DEBOUNCE_CONFLICT_HINT)
+    is_debounced = rule is not None and rule.debounce is not None
+    if is_debounced and (given := values.keys() & {"delay", "due_at", "deadline", "if_duplicate"}):
+        name = min(given)
+        raise InvalidOption(name, values[name], _DEBOUNCE_CONFLICT_HINT)
     if "if_duplicate" in values and options.unique is None and rule is None:
         raise InvalidOption("if_duplicate", values["if_duplicate"], "needs unique=: pass both")
     if options.unique is not None and rule is None:

@@ -146,11 +146,10 @@ class Signature(Generic[R_co]):
         With ``include_carried_values``, its jobs get the current values of ``CARRY``. Raises the
         errors of ``enqueue`` for arguments that do not fit or cannot be stored.
         """
-        job = (
-            self.new_job()
-            if include_carried_values
-            else self.caller.new_job(self.args, self.kwargs, include_carried_values=False)
-        )
+        if include_carried_values:
+            job = self.new_job()
+        else:
+            job = self.caller.new_job(self.args, self.kwargs, include_carried_values=False)
         if SECRET_TAG in job.payload:  # Each migrate or save would change its ciphertext.
             hint = "a schedule cannot have secret arguments: let the job function look them up"
             raise InvalidOption("job", job.wire_name, hint)

@@ -4,6 +4,15 @@ Such text is often escaped, as in a URL, in JSON or in HTML, and each library es
 characters. So the text is decoded and searched for the plain secret, rather than searched for each
 spelling of it.
 
+Each decoding shortens the text, so a match must be traced back to the original. Take the secret
+``top/secret``, which was quoted twice::
+
+    text           k=top%252Fsecret&x    the match is [2:16], and is masked here
+    decoded once   k=top%2Fsecret&x      the match is [2:14]
+    decoded twice  k=top/secret&x        the secret is found at [2:12]
+
+``_decode_escapes`` returns each decoded text with a function that maps its indexes one line up.
+
 The *forms* of a secret are the strings to search for: the secret itself, and the parts of it that
 are often quoted alone.
 """
@@ -103,13 +112,11 @@ class KnownSecrets:
             return MASK
         if not (spans := list(self._find(text, depth=0, seen={text}))):
             return text
-        locations = [(0, 0), *(match.span() for match in _FRAME_LOCATION_PATTERN.finditer(text))]
+        locations = [match.span() for match in _FRAME_LOCATION_PATTERN.finditer(text)]
         findings = (
             Finding("", start, end, ())
             for start, end in spans
-            # Keep a match only if it extends past the last frame location that starts at or before
-            # it.
-            if end > locations[bisect_right(locations, (start, len(text))) - 1][1]
+            if not _is_inside_any(locations, start=start, end=end)
         )
         return replace_findings(text, findings)
 
@@ -219,6 +226,15 @@ def _iter_forms(secret: str) -> Iterator[str]:
         yield secret.strip().encode(errors="replace").decode("latin-1")  # as Base64 is decoded
 
 
+def _is_inside_any(spans: list[tuple[int, int]], *, start: int, end: int) -> bool:
+    """Return whether one of the sorted ``spans`` contains all from ``start`` to ``end``."""
+    begun_count = bisect_right(spans, start, key=lambda span: span[0])
+    if begun_count == 0:
+        return False
+    _, span_end = spans[begun_count - 1]
+    return end <= span_end
+
+
 def _may_have_escapes(text: str) -> bool:
     return "%" in text or "\\" in text or "&" in text
 
@@ -228,7 +244,8 @@ def _decode_escapes(
 ) -> tuple[str, Callable[[int], int]]:
     """Return ``text`` decoded, and a function that maps an index in that to one in ``text``."""
     # ``indexes`` has the place of each decoded character in the result. ``shifts[n]`` is how much
-    # shorter the text has become through the first n escapes.
+    # shorter the text has become through the first n escapes. For ``a%2Fb%2Fc``, they are [1, 3]
+    # and [0, 2, 4]. So ``c``, which follows two escapes, maps from index 4 to index 4 + 4.
     indexes = []
     shifts = [0]
 
@@ -238,4 +255,8 @@ def _decode_escapes(
         shifts.append(shifts[-1] + len(match[0]) - len(character))
         return character
 
-    return re.sub(regex, decode, text), lambda index: index + shifts[bisect_left(indexes, index)]
+    def locate(index: int) -> int:
+        escapes_before = bisect_left(indexes, index)
+        return index + shifts[escapes_before]
+
+    return re.sub(regex, decode, text), locate

@@ -46,36 +46,54 @@ def _find_end_of_credentials(text: str, start: int) -> int:
     The result is less than ``start`` if the URL has no credentials.
 
     The *authority* is the part of a URL before the first ``/``, ``?`` or ``#``. It normally has the
-    form ``user:password@host:port``.
+    form ``user:password@host:port``, and its part after the last ``@`` is the *address*. In
+    ``redis://ann:p@ss/word@cache.example``, the authority is ``ann:p@ss`` and the address is
+    ``ss``. That is no plausible host, so the credentials extend to the second ``@``.
+
+    ===================================  ===========  ===============
+    URL                                  Address      Credentials
+    ===================================  ===========  ===============
+    ``amqp://ann:secret@mq.example/a``   plausible    ``ann:secret``
+    ``amqp://ann:se/cret@mq.example``    invalid      ``ann:se/cret``
+    ``amqp://ann:se cret@mq.example``    invalid      ``ann:se cret``
+    ``amqp://ann:12/ab@mq.example/a``    ``ann:12``   ``ann:12/ab``
+    ``https://web:80/to/ann@example``    ``web:80``   none
+    ===================================  ===========  ===============
     """
     url_end = _URL_END_PATTERN.search(text, start)
     url = text[start : url_end.start() if url_end else None]
     authority = re.split("[/?#]", url, maxsplit=1)[0]
-    credentials, at_sign, address = authority.rpartition("@")
-    host = _parse_host(address)
     authority_end = start + len(authority)
-    end = start + len(credentials) if at_sign else -1
+    credentials, at_sign, address = authority.rpartition("@")
+    # There are two candidates: the last ``@`` of the authority, and the last one before the query.
+    regular_end = start + len(credentials) if at_sign else -1
     last_at_sign = start + _QUERY_PATTERN.split(url, maxsplit=1)[0].rfind("@")
+
+    host = _parse_host(address)
     if host is None:
-        # What stands in the place of the host is invalid. If it has a colon, it is probably
-        # ``user:`` and the start of a password, which goes on to a later ``@``.
         if ":" not in authority:
-            return end
-        rest = _REST_OF_PASSWORD_PATTERN.match(text, authority_end)
+            return regular_end
+        # The authority is probably ``user:`` and the start of a password.
         if last_at_sign >= authority_end:
             return last_at_sign
-        return rest.end() - 1 if rest else end
+        # A space or a quote in the password has ended the URL early.
+        rest = _REST_OF_PASSWORD_PATTERN.match(text, authority_end)
+        return rest.end() - 1 if rest else regular_end
+
     is_bare_name = "." not in host and ":" not in host and host != "localhost"
-    if at_sign and is_bare_name and ":" not in address:
+    has_port = ":" in address
+    if at_sign and is_bare_name and not has_port:
         # As in ``user:p@ss/word@host``, the supposed host may be the middle of the password.
-        return max(end, last_at_sign)
+        return max(regular_end, last_at_sign)
+
     # As in ``user:12/ab@host/db``, even a valid address may be the start of the credentials. A web
     # address is exempt, because an ``@`` is common in its path.
-    may_be_password = at_sign or (is_bare_name and ":" in address)
-    if may_be_password and not text.endswith(("http://", "https://"), 0, start):
-        rest = _PASSWORD_BEFORE_HOST_PATTERN.match(text, authority_end)
-        return max(rest.end() - 1, last_at_sign) if rest else end
-    return end
+    may_be_password = at_sign or (is_bare_name and has_port)
+    is_web_address = text.endswith(("http://", "https://"), 0, start)
+    if not may_be_password or is_web_address:
+        return regular_end
+    rest = _PASSWORD_BEFORE_HOST_PATTERN.match(text, authority_end)
+    return max(rest.end() - 1, last_at_sign) if rest else regular_end
 
 
 def _parse_host(address: str) -> str | None:

@@ -196,11 +196,9 @@ def get_celery_kwargsrepr(call: Any) -> str | None:
         kwargsrepr = str(message["headers"].get("kwargsrepr") or "{}")
     except (LookupError, TypeError, ValueError, AttributeError):  # This is not a task of Celery.
         return None
-    return (
-        ""
-        if kwargsrepr == "{}" or any(map(is_secret, re.split("['\"=,]", kwargsrepr)))
-        else mask_text(kwargsrepr)
-    )
+    if kwargsrepr == "{}" or any(map(is_secret, re.split("['\"=,]", kwargsrepr))):
+        return ""
+    return mask_text(kwargsrepr)
 
 
 def _decode_bytes(name: object) -> object:

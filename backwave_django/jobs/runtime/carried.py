@@ -95,11 +95,9 @@ def switch_to_public_schema() -> Any:
     The jobs of all tenants are accessible from there.
     """
     tenants = import_tenants_module()
-    return (
-        tenants.in_public_schema()
-        if tenants and tenants.current_non_public_schema()
-        else ExitStack()
-    )
+    if tenants and tenants.current_non_public_schema():
+        return tenants.in_public_schema()
+    return ExitStack()
 
 
 def _is_carried_value_active(reader_path: str, value: TagValue) -> bool:
@@ -175,9 +173,9 @@ def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator
         if str(name).startswith(CARRY_TAG_PREFIX)
     }
     entries = get_config().carry
-    for name in values.keys() - entries.keys():
+    if unknown := values.keys() - entries.keys():
         raise NoEntry(
-            f'The job carries {name!r}, but BACKWAVE["CARRY"] has no such entry.',
+            f'The job carries {min(unknown)!r}, but BACKWAVE["CARRY"] has no such entry.',
             "Keep an entry until the jobs that carry its value have finished.",
         )
     stack = ExitStack()

@@ -83,13 +83,12 @@ class JobParameters:
         parameters_by_wrapper = [
             get_function_parameters(wrapper, follow_wrapped=False) for wrapper in self._wrappers
         ]
+        outermost_parameters = parameters_by_wrapper[0] if parameters_by_wrapper else []
+        positional_names = tuple(
+            p.name for p in outermost_parameters if p.kind in _POSITIONAL_KINDS
+        )
         #: The names that the outermost wrapper gives to the first arguments.
-        self._wrapper_positional_names = tuple(
-            p.name
-            for wrapper_parameters in parameters_by_wrapper[:1]
-            for p in wrapper_parameters
-            if p.kind in _POSITIONAL_KINDS
-        )[1 if bound else 0 :]
+        self._wrapper_positional_names = positional_names[1:] if bound else positional_names
         #: The keyword-only parameters of the wrappers, with their defaults.
         self.wrapper_keyword_defaults: Final = {
             p.name: p.default
@@ -183,9 +182,9 @@ class JobParameters:
     def _bind_with_inspect(
         self, wire_name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Call:
-        for name in self.injected.keys() & kwargs.keys():
+        if injected := self.injected.keys() & kwargs.keys():
             raise WrongArguments(
-                wire_name, f"{name!r} is filled in when the job runs and cannot be passed"
+                wire_name, f"{min(injected)!r} is filled in when the job runs and cannot be passed"
             )
         try:
             self._bind_to_signature(args, kwargs)

@@ -64,11 +64,10 @@ def _encode_with_special_values(value: object, *, where: str, limit: int) -> str
                 "uuid", f'"{special_value.id}"', note={"workflow": True}
             )
         if type(special_value) is ActionAnswer or type(special_value) is WorkflowAnswer:
-            subject_id = (
-                special_value.job_id
-                if isinstance(special_value, ActionAnswer)
-                else special_value.workflow_id
-            )
+            if isinstance(special_value, ActionAnswer):
+                subject_id = special_value.job_id
+            else:
+                subject_id = special_value.workflow_id
             return tags.wrap_in_tag_with_metadata(
                 "uuid", f'"{subject_id}"', note={"answer": to_builtins(special_value)}
             )

@@ -146,14 +146,11 @@ class BackwaveBackend(BaseTaskBackend):
         """
         if self._queues is not None:
             return self._queues
-        # The system checks report invalid settings, so no queue is refused then. The default queue
-        # is always valid, as with Django's own backends, because a third-party app must not keep a
-        # project from starting.
-        return (
-            set()
-            if conf.get_setting_problems()
-            else {DEFAULT_TASK_QUEUE_NAME, *conf.get_config().queues}
-        )
+        if conf.get_setting_problems():
+            return set()  # The system checks report invalid settings, so no queue is refused.
+        # The default queue is always valid, as with Django's own backends, because a third-party
+        # app must not keep a project from starting.
+        return {DEFAULT_TASK_QUEUE_NAME, *conf.get_config().queues}
 
     @queues.setter
     def queues(self, queues: set[str]) -> None:

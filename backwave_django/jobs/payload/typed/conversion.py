@@ -179,8 +179,8 @@ class Converter:
         annotations = resolve_annotations(cls)
         names = map_keys_to_fields(cls)
         data = remove_labels(value, cls)
-        for key in data.keys() - names.keys():
-            raise ValueRefused(f"{cls.__name__} has no field {key!r}")
+        if unknown := data.keys() - names.keys():
+            raise ValueRefused(f"{cls.__name__} has no field {unknown.pop()!r}")
         fields = {
             names[key]: at_key(key, self.convert, item, annotations[names[key]])
             for key, item in data.items()

@@ -131,12 +131,14 @@ def apply_edits(original: dict[str, Any], edited: dict[str, Any]) -> dict[str, A
     """Apply the edit of each value in a dict. A value keeps its class under a new name too."""
     # A new name counts as a rename if its value looks the same as that of a name that has gone.
     removed = {repr(to_plain(item)): item for name, item in original.items() if name not in edited}
-    return {
-        name: apply_edit(original[name], item)
-        if name in original
-        else Edited(apply_edit(removed.get(repr(item)), item), is_renamed=repr(item) in removed)
-        for name, item in edited.items()
-    }
+    result = {}
+    for name, item in edited.items():
+        if name in original:
+            result[name] = apply_edit(original[name], item)
+        else:
+            value = apply_edit(removed.get(repr(item)), item)
+            result[name] = Edited(value, is_renamed=repr(item) in removed)
+    return result
 
 
 def _mark_objects(value: Any) -> Any:

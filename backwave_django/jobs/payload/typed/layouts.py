@@ -78,16 +78,12 @@ class Layout:
             return field.default_factory() if field.default is missing else field.default
 
         annotations = resolve_annotations(self.cls)
-        return {
-            field.name: Field(
-                field.name,
-                annotations.get(field.name, Any),
-                None
-                if field.default is field.default_factory is missing
-                else partial(make_default, field),
-            )
-            for field in declared
-        }
+        fields = {}
+        for field in declared:
+            is_required = field.default is missing and field.default_factory is missing
+            default = None if is_required else partial(make_default, field)
+            fields[field.name] = Field(field.name, annotations.get(field.name, Any), default)
+        return fields
 
     def read(self, value: Any) -> State:
         """Return the state of an instance. Raises ``ValueRefused``."""
@@ -179,7 +175,8 @@ class _ModelLayout(Layout):
 
     def read(self, value: Any) -> State:
         extra = value.model_extra or {}
-        for name in extra.keys() & self.fields.keys():
+        if clashing := extra.keys() & self.fields.keys():
+            name = min(clashing)
             raise ValueRefused(f"it has both a field and an extra value {name!r}", "use the alias")
         fields = {name: vars(value).get(name, _ABSENT) for name in self.fields} | extra
         state = self._build_state(fields, vars(value) | (value.__pydantic_private__ or {}))

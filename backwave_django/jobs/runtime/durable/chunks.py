@@ -145,11 +145,10 @@ class ResumableChunkLoops:
         call = current_remembered_call.get()
         while True:
             self._unnamed_count += 1
-            name = (
-                POSITION_CHECKPOINT
-                if self._unnamed_count == 1
-                else f"{LOOP_PREFIX}{self._unnamed_count}"
-            )
+            if self._unnamed_count == 1:
+                name = POSITION_CHECKPOINT
+            else:
+                name = f"{LOOP_PREFIX}{self._unnamed_count}"
             marker_key = ReplayMarker.WITHIN.key(name)
             enclosing_call_marker = checkpoints.take(marker_key)
             if enclosing_call_marker is None:

@@ -66,9 +66,8 @@ def is_waiting_for_tasks(task: Task, tasks: Set[Task]) -> bool:
 
 def is_awaiting_sync_call(task: Task) -> bool:
     """Return whether a task awaits ``sync_to_async``, whose call cannot be cancelled."""
-    return any(
-        _get_module_name(frame) == "asgiref.sync" for frame in _get_coroutine_frames(task)[-1:]
-    )
+    frames = _get_coroutine_frames(task)
+    return bool(frames) and _get_module_name(frames[-1]) == "asgiref.sync"
 
 
 def is_awaited(task: Task) -> bool:

@@ -223,8 +223,9 @@ class DurableWaits:
             for candidate in waits
             if candidate.wait.kind is WaitKind.EVENT
         }
-        for event in self._checkpoints.store.read(list(event_waits)) if event_waits else ():
-            event_waits[event.name].event = event
+        if event_waits:
+            for event in self._checkpoints.store.read(list(event_waits)):
+                event_waits[event.name].event = event
         for pending in waits:
             pending.parts = _read_gathered_jobs([part.id for part in pending.parts])
 
@@ -234,17 +235,17 @@ class DurableWaits:
         if wait.kind is WaitKind.GATHER:
             if pending.parts and not pending.is_from_snapshot:
                 self._checkpoints.queue_markers(GatherSnapshot(wait.name, pending.parts))
-            for part in pending.parts if pending.raises else ():
-                raise_unless_succeeded(part, PartFailed)
+            if pending.raises:
+                for part in pending.parts:
+                    raise_unless_succeeded(part, PartFailed)
             handles = (set_record(JobHandle(record.id), record) for record in pending.parts)
             return [guard_output(handle, PartFailed) for handle in handles]
         if wait.kind is WaitKind.SNOOZE:
             return None
-        value = (
-            self._save_timeout_unless_event_arrived(event_key(wait.name))
-            if pending.event is None
-            else pending.event.value
-        )
+        if pending.event is None:
+            value = self._save_timeout_unless_event_arrived(event_key(wait.name))
+        else:
+            value = pending.event.value
         if value == EVENT_TIMED_OUT:
             raise WaitTimeout(f"event {wait.name!r} was not sent by {wait.until}")
         self._checkpoints.on_step_result(wait.name, value)
@@ -341,11 +342,9 @@ class DurableWaits:
         )
         with self._checkpoints.save_transaction():
             members = [replace(job, workflow=flow.id) for job in jobs]
-            ids = (
-                [enqueued.id for enqueued in telemetry.insert_in_producer_span(members, insert)]
-                if jobs
-                else []
-            )
+            ids = []
+            if members:
+                ids = [part.id for part in telemetry.insert_in_producer_span(members, insert)]
             self._save_wait(
                 WaitKind.GATHER, name, encode([job_id.hex for job_id in ids], where=name)
             )
@@ -382,8 +381,8 @@ class DurableWaits:
         with checkpoints.save_transaction(with_markers=False):
             if checkpoints.try_save(Checkpoint(key, EVENT_TIMED_OUT), differs=False):
                 return EVENT_TIMED_OUT
-        for event in checkpoints.store.read([key]):
-            return event.value
+        if events := checkpoints.store.read([key]):
+            return events[0].value
         raise checkpoints.record_ending_error(Released("nothing was saved: the lease is lost"))
 
 
@@ -394,8 +393,8 @@ def _restore_timed_wait(kind: WaitKind, name: str, saved: StoredCheckpoint) -> W
 
 def _read_gathered_jobs(ids: Sequence[UUID]) -> Sequence[JobRecord]:
     records = ports.get_ports().ancestors.records(ids) if ids else ()
-    for deleted_id in set(ids) - {record.id for record in records}:
-        raise JobGone(deleted_id)
+    if deleted_ids := set(ids) - {record.id for record in records}:
+        raise JobGone(min(deleted_ids))
     return records
 
 
