@@ -672,7 +672,7 @@ class Driver:
         if not (self._in_flight or self._has_released):
             yield from self._iter_round_deadlines()
 
-    def _iter_round_deadlines(self) -> Iterator[datetime]:  # noqa: C901 - a flat list of timers
+    def _iter_round_deadlines(self) -> Iterator[datetime]:
         if self._contact.retry_at is not None:
             yield self._contact.retry_at
             return

@@ -144,7 +144,7 @@ def read_page(
     )
 
 
-def read_page_by_scanning(  # noqa: C901 - Both directions share the inner function.
+def read_page_by_scanning(
     rows: QuerySet[Any],
     segments: Sequence[Segment],
     *,

@@ -194,7 +194,7 @@ class DriverModel:
                     "not in order after a fault"
                 )
 
-    def _apply_command(self, command: c.Command) -> None:  # noqa: C901, PLR0912 - one dispatch
+    def _apply_command(self, command: c.Command) -> None:
         match command:
             case c.Execute(jobs=jobs, own_process=own_process_leases):
                 assert jobs == self.to_execute

@@ -367,7 +367,7 @@ class Node:
         while self._pending and not isinstance(self._pending[0], c.StoreCommand) and self.alive:
             self._run_command(self._pending.popleft())
 
-    def _run_command(self, command: c.Command) -> None:  # noqa: C901, PLR0912 - one dispatch
+    def _run_command(self, command: c.Command) -> None:
         match command:
             case c.Execute(jobs=jobs):
                 for job in jobs:
