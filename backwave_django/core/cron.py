@@ -179,11 +179,9 @@ class Cron(Struct, frozen=True, dict=True):
         """Iterate over the scheduled times after ``instant``, strictly increasing, in UTC."""
         if instant.year > MAX_SCHEDULE_YEAR:
             return iter(())
-        return (
-            self._iter_fixed_times(instant)
-            if self._has_fixed_times
-            else self._iter_wildcard_times(instant)
-        )
+        if self._has_fixed_times:
+            return self._iter_fixed_times(instant)
+        return self._iter_wildcard_times(instant)
 
     def clock_change_skips_run(self, run_at: datetime, next_run_at: datetime) -> bool:
         """Return whether a clock change skips a fixed-hour run between two scheduled times."""

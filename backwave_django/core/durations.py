@@ -108,11 +108,10 @@ def describe_valid_durations(
     *, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURATION
 ) -> str:
     """Return a phrase for error messages that describes the accepted durations."""
-    bounds = (
-        f"from {format_exact_duration(minimum)} to"
-        if minimum != MIN_POSITIVE_DURATION
-        else "above 0 s, at most"
-    )
+    if minimum == MIN_POSITIVE_DURATION:
+        bounds = "above 0 s, at most"
+    else:
+        bounds = f"from {format_exact_duration(minimum)} to"
     return f"a timedelta or a number of seconds, {bounds} {format_exact_duration(maximum)}"
 
 

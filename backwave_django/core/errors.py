@@ -176,13 +176,17 @@ class UnknownJobType(UsageError, LookupError):
     """
 
     def __init__(self, wire_name: str, known: Sequence[str] = (), *, in_pump: bool = False) -> None:
-        restart = "if it is new, restart the pump, or use runpumps --reload; otherwise "
-        hint = (
-            f"; did you mean {' or '.join(map(repr, known))}?"
-            if known
-            else f": {restart if in_pump else ''}declare it in the jobs or tasks module of an "
-            "installed app, or import its module there"
+        declare = (
+            "declare it in the jobs or tasks module of an installed app, or import its module there"
         )
+        if known:
+            hint = f"; did you mean {' or '.join(map(repr, known))}?"
+        elif in_pump:
+            hint = (
+                f": if it is new, restart the pump, or use runpumps --reload; otherwise {declare}"
+            )
+        else:
+            hint = f": {declare}"
         super().__init__(f"no job type is registered as {quote_start(wire_name)}{hint}")
         self.wire_name = wire_name
 

@@ -142,9 +142,10 @@ def stored_job_name(text: str, known: Container[str]) -> str:
     # Otherwise, it is escaped, and keeps any ``*`` at its end.
     name = text.removesuffix("*")
     escaped = escape_task_name(name.removeprefix(CELERY_JOB_PREFIX))
-    return (
-        text if escaped not in known and _unescape_task_name(name) else escaped + text[len(name) :]
-    )
+    if escaped not in known and _unescape_task_name(name):
+        return text
+    wildcard = text.removeprefix(name)
+    return escaped + wildcard
 
 
 def _unescape_task_name(wire_name: str) -> str | None:

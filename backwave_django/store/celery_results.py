@@ -134,12 +134,9 @@ def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
     parts = _query_chord_parts(name)
     if chord.is_done:
         return None
-    hex_value = _to_hex_on_mysql(part.value)
-    value = (
-        part.value
-        if hex_value is None
-        else Func(Value(hex_value), function="UNHEX", output_field=BinaryField())
-    )
+    value: object = part.value
+    if (hex_value := _to_hex_on_mysql(part.value)) is not None:
+        value = Func(Value(hex_value), function="UNHEX", output_field=BinaryField())
     fields = {"value": value, "has_failed": part.has_failed}
     had_failed = parts.filter(task=part.task).values_list("has_failed", flat=True).first()
     # The task either ends for the first time, succeeds after a failure, or has nothing new to
@@ -172,7 +169,7 @@ def _lock_chord(name: str) -> CeleryChord:
     """Lock and return the row of a chord, after creating it if necessary."""
     using = get_config().database
     chords = CeleryChord.objects.using(using).select_for_update()
-    for chord in chords.filter(name=name):
+    if chord := chords.filter(name=name).first():
         return chord
     load_database_backend(using).lock_unique_keys(DjangoExecutor(using), [f"chord {name}"])
     return chords.get_or_create(name=name)[0]

@@ -145,15 +145,17 @@ def save_checkpoint(
     """
     values = checkpoint._asdict() | {"lease": lease_id, "now": now}
     job_id = session.database.save_checkpoint_row(session, values, max_wait=max_wait)
-    if job_id is not None and failure_counts is not None:
+    if job_id is None:
+        return False
+    if failure_counts is not None:
         session.executor.execute(
             _UPDATE_FAILURE_COUNTS, {"job": job_id, **failure_counts._asdict()}
         )
     # Each handle in the value gets a row of its own, which keeps the purge from deleting its job.
-    for referenced_id in sorted({*_JOB_HANDLE_PATTERN.findall(checkpoint.value)}) if job_id else ():
+    for referenced_id in sorted({*_JOB_HANDLE_PATTERN.findall(checkpoint.value)}):
         row = {"name": HANDLE_PREFIX + referenced_id, "value": UUID(referenced_id).hex, "saves": 0}
         session.database.save_checkpoint_row(session, values | row, max_wait=max_wait)
-    return job_id is not None
+    return True
 
 
 def upsert_checkpoint_row(

@@ -91,11 +91,9 @@ class DjangoExecutor(Executor):
 
     def _cursor(self) -> AbstractContextManager[Any]:
         wrapper = connections[self.using]
-        return (
-            _cursor_marking_rollback(wrapper)
-            if self.database.deadlock_ends_transaction
-            else wrapper.cursor()
-        )
+        if self.database.deadlock_ends_transaction:
+            return _cursor_marking_rollback(wrapper)
+        return wrapper.cursor()
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` after the caller's transaction, or now if there is none."""

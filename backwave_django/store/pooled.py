@@ -79,8 +79,6 @@ class ConnectionReleasingProxy:
 
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(self._target, name)
-        return (
-            wrap_to_release_connection(attribute, using=self._using)
-            if isroutine(attribute)
-            else attribute
-        )
+        if isroutine(attribute):
+            return wrap_to_release_connection(attribute, using=self._using)
+        return attribute

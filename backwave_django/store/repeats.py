@@ -119,11 +119,9 @@ def find_jobs_already_done(session: Session, job_ids: Collection[UUID]) -> set[U
 
     That is the case if a job of the same tenant has succeeded with their unique key.
     """
-    candidates = (
-        session.executor.fetch(SELECT_JOBS_WITH_LATER_SUCCESS, {"jobs": list(job_ids)})
-        if job_ids
-        else ()
-    )
+    if not job_ids:
+        return set()
+    candidates = session.executor.fetch(SELECT_JOBS_WITH_LATER_SUCCESS, {"jobs": list(job_ids)})
     return {job.id for job in candidates if _has_succeeded_in_same_tenant(session, job)}
 
 

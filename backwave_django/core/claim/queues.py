@@ -248,8 +248,10 @@ class QueueSearch:
     def _recheck_keys(self, keys_and_patterns: Iterable[str]) -> None:
         """Have the next search measure the blocking keys that match these keys or patterns."""
         keys = set(keys_and_patterns)
+        if not keys:
+            return
         prefixes = tuple(key[:-1] for key in keys if is_pattern(key))
-        for level in self._memory.levels.values() if keys else ():
+        for level in self._memory.levels.values():
             blocked = level.backlog.blocked
             for key in blocked if prefixes else sorted(keys & blocked.keys()):
                 if key in keys or key.startswith(prefixes):

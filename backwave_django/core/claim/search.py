@@ -84,13 +84,8 @@ class ClaimSearch:
     def build_partial_result(self, jobs: Sequence[LeasedJob], *, clock: datetime) -> ClaimResult:
         """Return a result that has this claim's ``jobs``, and asks for another claim."""
         charges = self._find_charges(jobs)
-        blocking_keys = self._blocking_keys
         strict_rates = select_strict_rates(charges)
-        blocking = (
-            job.lease_id
-            for job in (jobs if blocking_keys else ())
-            if not blocking_keys.isdisjoint(queue_and_limit_keys(job.queue, job.limit_key))
-        )
+        blocking = self._find_leases_that_block_others(jobs)
         return ClaimResult(
             jobs=tuple(map(self._mark_if_exclusive, jobs) if self._ledger.capacities else jobs),
             exhausted=False,
@@ -101,6 +96,16 @@ class ClaimSearch:
             charges=charges,
             needs_housekeeping=self._needs_housekeeping,
         )
+
+    def _find_leases_that_block_others(self, jobs: Sequence[LeasedJob]) -> list[UUID]:
+        blocking_keys = self._blocking_keys
+        if not blocking_keys:
+            return []
+        return [
+            job.lease_id
+            for job in jobs
+            if not blocking_keys.isdisjoint(queue_and_limit_keys(job.queue, job.limit_key))
+        ]
 
     def _mark_if_exclusive(self, job: LeasedJob) -> LeasedJob:
         measured = self._ledger.capacities
@@ -228,13 +233,15 @@ class ClaimSearch:
     def _find_charges(self, jobs: Sequence[LeasedJob]) -> dict[UUID, tuple[Charge, ...]]:
         """Return what these jobs were charged under their rates, by lease."""
         charged = self._ledger.charges
+        if not charged:
+            return {}
         by_lease = {
             job.lease_id: tuple(
                 charged[key]
                 for key in queue_and_limit_keys(job.queue, job.limit_key)
                 if key in charged
             )
-            for job in (jobs if charged else ())
+            for job in jobs
         }
         return {lease_id: rates for lease_id, rates in by_lease.items() if rates}
 

@@ -34,11 +34,9 @@ def release_event_if_unrecorded(outcome: Outcome, row: ReportedOutcome) -> e.Att
 
     The pump reports that event after the rollback. If the lease is gone, the store refuses it.
     """
-    return (
-        None
-        if row.verdict is ReportStatus.APPLIED
-        else release_event_for_outcome(outcome, failure=LEASE_GONE_FAILURE)
-    )
+    if row.verdict is ReportStatus.APPLIED:
+        return None
+    return release_event_for_outcome(outcome, failure=LEASE_GONE_FAILURE)
 
 
 def release_event_for_outcome(

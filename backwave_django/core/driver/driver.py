@@ -190,7 +190,7 @@ class Driver:
 
     # Reactions
 
-    def _handle_event(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0911, PLR0912, PLR0915 - one dispatch
+    def _handle_event(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0912, PLR0915 - one dispatch
         match event:
             case e.AttemptsEnded(ends=ends):
                 self._on_attempts_ended(*ends)
@@ -499,9 +499,8 @@ class Driver:
         # failing, that could take for ever.
         self._maintenance.is_starting = False
         # Only the first command counts as failing. The pump may not even have sent the others.
-        for failed in event.commands[:1]:
-            if isinstance(failed, c.MaintenanceCommand):
-                self._maintenance.failing.record_store_error(failed, now=self._now)
+        if event.commands and isinstance(event.commands[0], c.MaintenanceCommand):
+            self._maintenance.failing.record_store_error(event.commands[0], now=self._now)
         for command in event.commands:
             self._in_flight.pop_failed(command)
             if isinstance(command, c.Claim):

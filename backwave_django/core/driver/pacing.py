@@ -182,11 +182,10 @@ class PollScheduler:
             sleeps_until_due = self._max_delay > self._interval and not busy
             self._is_polling_for_due_time = next_due < self.poll_at
             staggered_at = self.contention_backoff.staggered_poll_time(next_due)
-            self.poll_at = (
-                min(max(staggered_at, now + self._interval), now + self._max_delay)
-                if sleeps_until_due
-                else min(self.poll_at, staggered_at)
-            )
+            if sleeps_until_due:
+                self.poll_at = min(max(staggered_at, now + self._interval), now + self._max_delay)
+            else:
+                self.poll_at = min(self.poll_at, staggered_at)
         if self._has_hint:
             self._schedule_poll_for_hint(now=now)
         elif self._has_deferred_hint:

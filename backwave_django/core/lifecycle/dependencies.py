@@ -69,10 +69,10 @@ def resolve_parent_dependencies(
         stored_parent = holders.get(parent, parent)
         if edges.get(stored_parent) is not EdgeMode.ON_SUCCESS:
             edges[stored_parent] = mode
-        # If the parent is a duplicate, and so is not stored, the child inherits its parents.
-        for grandparent, grandparent_mode in (
-            _deduplicate_parents(batch[parent]).items() if stored_parent != parent else ()
-        ):
+        if stored_parent == parent:
+            continue
+        # The parent is a duplicate, and so is not stored. The child inherits its parents.
+        for grandparent, grandparent_mode in _deduplicate_parents(batch[parent]).items():
             edge = grandparent, grandparent_mode if mode is EdgeMode.ON_SUCCESS else mode
             if edge not in visited:
                 visited.add(edge)

@@ -228,8 +228,6 @@ def to_stored_version(version: int, text: str) -> int:
 
 def to_job_type_version(stored: int) -> int:
     """Return the version of the job type in a result of ``to_stored_version``."""
-    return (
-        stored - _TYPED_OFFSET
-        if _TYPED_OFFSET < stored < _TYPED_OFFSET + _MAX_TYPED_VERSION
-        else stored
-    )
+    if _TYPED_OFFSET < stored < _TYPED_OFFSET + _MAX_TYPED_VERSION:
+        return stored - _TYPED_OFFSET
+    return stored

@@ -80,13 +80,13 @@ def percent_from_counts(
 def _mean_fraction(
     jobs: Sequence[JobReport], parts: Mapping[UUID, Sequence[JobReport]]
 ) -> float | None:
+    def fraction_of(job: JobReport, depth: int) -> float | None:
+        if job.fraction is None and job.id in parts:
+            return mean_of_parts(job.id, depth + 1)
+        return job.fraction
+
     def mean(group: Sequence[JobReport], depth: int) -> float | None:
-        fractions = (
-            mean_of_parts(job.id, depth + 1)
-            if job.id in parts and job.fraction is None
-            else job.fraction
-            for job in group
-        )
+        fractions = (fraction_of(job, depth) for job in group)
         known = [fraction for fraction in fractions if fraction is not None]
         return sum(known) / len(group) if known else None
 

@@ -120,7 +120,8 @@ class Retry(SettingsSection):
 
         def __new__(cls, *args: object, **options: object) -> Retry:
             """Refuse an unknown option with advice, which the generated ``__init__`` lacks."""
-            for name in options.keys() - cls.__dataclass_fields__.keys():
+            if unknown := options.keys() - cls.__dataclass_fields__.keys():
+                name = min(unknown)
                 hint = api_suggestions.unknown_option_hint(
                     name, cls.__dataclass_fields__, api_suggestions.RETRY_OPTION_SUGGESTIONS
                 )

@@ -67,11 +67,8 @@ _STATE_NAMES: Final = frozenset(state.value for state in JobState)
 
 def _warn_if_mistaken_state_name(name: str) -> None:
     normalized = name.lower().replace("-", "_").replace(" ", "_")
-    if (
-        intended := normalized
-        if normalized in _STATE_NAMES
-        else _STATE_BY_MISTAKEN_NAME.get(normalized)
-    ):
+    intended = normalized if normalized in _STATE_NAMES else _STATE_BY_MISTAKEN_NAME.get(normalized)
+    if intended:
         warnings.warn(f'no job has the state "{name}": did you mean "{intended}"?', stacklevel=3)
 
 
@@ -106,11 +103,9 @@ class Cause(StrEnum):
     @classmethod
     def _missing_(cls, value: object) -> Cause | None:
         """Read the names that an earlier release has written into rows and events."""
-        return (
-            cls(_RENAMED_CAUSES[value])
-            if isinstance(value, str) and value in _RENAMED_CAUSES
-            else None
-        )
+        if isinstance(value, str) and value in _RENAMED_CAUSES:
+            return cls(_RENAMED_CAUSES[value])
+        return None
 
     def __eq__(self, other: object) -> bool:
         if type(other) is str and str.__eq__(self, _RENAMED_CAUSES.get(other, "")):

@@ -49,11 +49,9 @@ def plan_reservations(
     ]
     for waiter in sorted(adjusted_waiters, key=lambda waiter: waiter.since):
         keys_to_reserve, start_at = _keys_to_reserve(waiter, capacities, now=now)
-        ttl = (
-            max(next_claim_within, _RESERVATION_TTL)
-            if waiter.since <= now - _EXTEND_RESERVATION_AFTER
-            else _RESERVATION_TTL
-        )
+        ttl = _RESERVATION_TTL
+        if waiter.since <= now - _EXTEND_RESERVATION_AFTER:
+            ttl = max(next_claim_within, ttl)
         for key in job_limit_keys(waiter.subqueue.key):
             current = changes.get(key, capacities[key].reservation)
             # The key is not reserved for this waiter, which takes it if it outranks any rival.

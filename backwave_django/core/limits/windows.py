@@ -193,11 +193,9 @@ def _parse_opening_hours(part: str, window_text: str) -> _OpeningHours:
     if begins in {ends, _MINUTES_PER_DAY}:
         hint = f"{part!r} has no length: use 00:00-24:00 for a whole day"
         raise InvalidOption("window", window_text, hint)
-    days = (
-        frozenset(range(7))
-        if match["days"] is None
-        else _parse_weekdays(match["days"], window_text)
-    )
+    days = frozenset(range(7))
+    if match["days"] is not None:
+        days = _parse_weekdays(match["days"], window_text)
     return _OpeningHours(days, begins, ends if ends > begins else ends + _MINUTES_PER_DAY)
 
 

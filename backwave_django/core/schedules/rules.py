@@ -129,11 +129,11 @@ class ScheduleRule(Struct, frozen=True, kw_only=True):
         """
         if (self.cron is None) == (self.every_seconds is None):
             raise InvalidOption("cron", self.cron, "pass a cron expression or an interval")
-        timetable = (
-            self._build_interval(anchor)
-            if self.cron is None
-            else _cached_cron(str(self.cron), self.timezone)
-        )
+        timetable: Timetable
+        if self.cron is None:
+            timetable = self._build_interval(anchor)
+        else:
+            timetable = _cached_cron(str(self.cron), self.timezone)
         if self.start_at is None and self.end_at is None:
             return timetable
         if self.start_at and self.end_at and self.end_at < self.start_at:

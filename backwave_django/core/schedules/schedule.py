@@ -235,12 +235,9 @@ def _decide_for_valid_schedule(
             schedule, timetable, cursor=now if restarts_now else schedule.cursor
         )
         # The run was due by both rules, as when an update of time zones has moved it.
-        skips_due_run = restarts_now and schedule.next_at is not None and schedule.next_at <= now
-        return (
-            replace(replanned, skipped=1, skipped_at=schedule.next_at)
-            if skips_due_run
-            else replanned
-        )
+        if restarts_now and schedule.next_at is not None and schedule.next_at <= now:
+            return replace(replanned, skipped=1, skipped_at=schedule.next_at)
+        return replanned
     # No run is due. Record a problem if the clock was set back, and otherwise clear any old one.
     if schedule.next_at is None or now < schedule.next_at:
         return _decision_to_record_problem(
@@ -250,12 +247,9 @@ def _decide_for_valid_schedule(
     if known is not None and known.get(schedule.spec.wire_name, 0) < to_job_type_version(
         schedule.spec.payload_version
     ):
-        is_overdue = now - schedule.next_at > UNKNOWN_JOB_TYPE_GRACE
-        return (
-            _decision_to_record_problem(schedule, _describe_unknown_job_type(schedule))
-            if is_overdue
-            else None
-        )
+        if now - schedule.next_at > UNKNOWN_JOB_TYPE_GRACE:
+            return _decision_to_record_problem(schedule, _describe_unknown_job_type(schedule))
+        return None
     return _decide_due_run(schedule, timetable, first_due_at=schedule.next_at, now=now)
 
 

@@ -58,11 +58,9 @@ class Setting(Struct, frozen=True, kw_only=True):
 
     def resolve_default(self, section: SettingsSection) -> object:
         """Return the default, which may follow from other settings of ``section``."""
-        return (
-            self.default.value(section)
-            if isinstance(self.default, DerivedDefault)
-            else self.default
-        )
+        if isinstance(self.default, DerivedDefault):
+            return self.default.value(section)
+        return self.default
 
     @property
     def is_derived(self) -> bool:

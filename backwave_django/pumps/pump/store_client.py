@@ -267,7 +267,7 @@ class StoreClient:
             result = replace(result, rows=(*result.rows, *busy))
         return e.ReportReturned(answer=result)
 
-    def _execute_command(self, command: c.StoreCommand) -> e.Event:  # noqa: PLR0911 - one dispatch
+    def _execute_command(self, command: c.StoreCommand) -> e.Event:
         sent_at = self._clock.monotonic()
         now = self._clock.now()
         store = self.store

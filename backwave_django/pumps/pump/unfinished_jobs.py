@@ -58,7 +58,7 @@ def _list_unrecorded_job_ids(pump: PumpState) -> list[UUID]:
     return job_ids
 
 
-def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> str:  # noqa: PLR0911 - one case each
+def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> str:
     """Return the log text for what happens to a job that still runs when its pump exits."""
     job = assignment.job
     if assignment.is_withdrawn:

@@ -33,6 +33,10 @@ class _ReservationRow(NamedTuple):
     until: datetime
     first_due: datetime | None
 
+    def to_reservation(self) -> Reservation:
+        subqueue = Subqueue(self.queue, self.priority, self.share, self.limit_key)
+        return Reservation(BlockedSubqueue(subqueue, self.since), self.until)
+
 
 class _ReservationUseRow(NamedTuple):
     key: str
@@ -57,7 +61,7 @@ _SELECT_LAST_USED_TIMES: Final = Statement(
 _UPSERT_RESERVATION: Final = Statement(
     """
 INSERT INTO {reservation} ({name:key}, priority, since, limit_key, queue, share, until)
-VALUES (%(reserved)s, %(priority)s, %(since)s, %(key)s, %(queue)s, %(share)s, %(until)s)
+VALUES (%(key)s, %(priority)s, %(since)s, %(limit_key)s, %(queue)s, %(share)s, %(until)s)
 {or_update:key} priority = {new:priority}, since = {new:since}, limit_key = {new:limit_key},
   queue = {new:queue}, share = {new:share}, until = {new:until}
 """
@@ -75,17 +79,10 @@ def read_reservations(
     session: Session, keys: Collection[str], *, now: datetime
 ) -> dict[str, Reservation]:
     """Return, by limit key, the next starts that are reserved for jobs which are still due."""
-    rows = (
-        session.executor.fetch(SELECT_ACTIVE_RESERVATIONS, {"keys": list(keys), "now": now})
-        if keys
-        else []
-    )
-    return {
-        # The slice is the row's queue, priority, share and limit key.
-        row.key: Reservation(BlockedSubqueue(Subqueue(*row[1:5]), row.since), row.until)
-        for row in rows
-        if row.first_due
-    }
+    if not keys:
+        return {}
+    rows = session.executor.fetch(SELECT_ACTIVE_RESERVATIONS, {"keys": list(keys), "now": now})
+    return {row.key: row.to_reservation() for row in rows if row.first_due}
 
 
 def save_reservations(
@@ -94,8 +91,15 @@ def save_reservations(
     """Store the reservations of locked keys. ``None`` ends one."""
     ended = [{"key": key, "now": now} for key, reservation in changes.items() if not reservation]
     upserted = [
-        {"reserved": key, "since": new.waiter.since, "until": new.until}
-        | new.waiter.subqueue._asdict()
+        {
+            "key": key,
+            "queue": new.waiter.subqueue.queue,
+            "priority": new.waiter.subqueue.priority,
+            "share": new.waiter.subqueue.share,
+            "limit_key": new.waiter.subqueue.key,
+            "since": new.waiter.since,
+            "until": new.until,
+        }
         for key, new in changes.items()
         if new
     ]

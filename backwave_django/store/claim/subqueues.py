@@ -74,11 +74,9 @@ def _build_skip_scan(*columns: str) -> Statement[JobPositionRow]:
 
     # SQLite searches an index by several columns only if the other side has no type, hence the +.
     # It then reads all entries that equal those columns, so the date in 9999 skips the rest.
-    after_on_sqlite = (
-        f"({row('j.')}, j.due_at) > ({row('+f.')}, '9999-12-31')"
-        if len(columns) > 1
-        else f"{row('j.')} > {row('f.')}"
-    )
+    after_on_sqlite = f"{row('j.')} > {row('f.')}"
+    if len(columns) > 1:
+        after_on_sqlite = f"({row('j.')}, j.due_at) > ({row('+f.')}, '9999-12-31')"
     return Statement(
         f"""
 WITH RECURSIVE subqueue AS (
@@ -155,15 +153,12 @@ def claimable_parameters(
     }
 
 
-def _first_jobs_sql(
-    columns: str, *, keyed: bool, share: str = "%(share)s", key: str = "%(key)s"
-) -> str:
+def _first_jobs_sql(columns: str, *, keyed: bool) -> str:
     """Return the SELECT of the first claimable jobs of one plain or keyed subqueue."""
-    jobs = (
-        f"{_KEYED_JOBS} AND j.share = {share} AND j.limit_key = {key}"
-        if keyed
-        else f"{PLAIN_JOBS} AND j.queue = %(queue)s"
-    )
+    if keyed:
+        jobs = f"{_KEYED_JOBS} AND j.share = %(share)s AND j.limit_key = %(key)s"
+    else:
+        jobs = f"{PLAIN_JOBS} AND j.queue = %(queue)s"
     return (
         f"SELECT {columns} FROM {jobs} AND j.priority = %(priority)s AND j.due_at <= %(now)s"  # noqa: S608 - constants
         f" AND {_IS_CLAIMABLE} ORDER BY j.due_at, j.id LIMIT %(limit)s"
@@ -191,15 +186,6 @@ def _read_jobs_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> li
     return plain + _SELECT_FIRST_KEYED_JOBS(executor, parameters)
 
 
-_UNION_PLAIN_JOBS: Final = f"""
-UNION ALL
-SELECT * FROM ({_first_jobs_sql(_COLUMNS, keyed=False)}) plain WHERE %(has_plain)s
-"""  # noqa: S608 - constants
-_SUBQUEUE_JOB_IDS: Final = _first_jobs_sql(
-    "j.id", keyed=True, share="json_extract(s.value, '$[0]')", key="json_extract(s.value, '$[1]')"
-)
-
-
 def keyed_subqueue_sql(columns: str, *, queue: str, priority: str) -> str:
     """Return PostgreSQL's SELECT of the claimable jobs of the subqueue ``s``, from its floor on.
 
@@ -218,8 +204,10 @@ def keyed_subqueue_sql(columns: str, *, queue: str, priority: str) -> str:
       ORDER BY j.share, j.due_at, j.id"""  # noqa: S608 - constants
 
 
-# The first claimable jobs of several subqueues ``s`` of one level. On PostgreSQL, the first half of
-# the union serves the keyed subqueues, and the second half the plain one.
+# The first claimable jobs of several subqueues ``s`` of one level. Each database has its own way to
+# limit the rows per subqueue: PostgreSQL joins laterally, SQLite looks up the IDs in a subquery,
+# and MySQL runs two statements. In both unions, the first half serves the keyed subqueues, and the
+# second half the plain one.
 SELECT_CLAIMABLE_JOBS: Final = Statement(
     f"""
 SELECT j.* FROM unnest(%(shares)s::text[], %(keys)s::text[], %(floors)s::timestamptz[],
@@ -235,8 +223,17 @@ CROSS JOIN LATERAL (
     JobPositionRow,
     without_lateral=f"""
 SELECT f.share, f.limit_key, f.priority, f.due_at, f.id
-FROM {{texts:subqueues}} CROSS JOIN {{job}} f ON f.id IN ({_SUBQUEUE_JOB_IDS})
-{_UNION_PLAIN_JOBS}""",  # noqa: S608 - constants
+FROM {{texts:subqueues}} CROSS JOIN {{job}} f ON f.id IN (
+  SELECT j.id FROM {_KEYED_JOBS}
+    AND j.share = json_extract(s.value, '$[0]') AND j.limit_key = json_extract(s.value, '$[1]')
+    AND j.priority = %(priority)s AND j.due_at <= %(now)s AND {_IS_CLAIMABLE}
+  ORDER BY j.due_at, j.id LIMIT %(limit)s)
+UNION ALL
+SELECT * FROM (
+  SELECT {_COLUMNS} FROM {PLAIN_JOBS} AND j.queue = %(queue)s
+    AND j.priority = %(priority)s AND j.due_at <= %(now)s AND {_IS_CLAIMABLE}
+  ORDER BY j.due_at, j.id LIMIT %(limit)s) plain WHERE %(has_plain)s
+""",  # noqa: S608 - constants
     stepwise=_read_jobs_in_steps,
 )
 

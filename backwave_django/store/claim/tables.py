@@ -201,12 +201,9 @@ class SqlClaimTables(ClaimTables):
             else:
                 self._transaction.enter_context(session.executor.transaction())
             self._has_begun = True
-        remaining = [key for key in keys if key not in acquired]
-        return (
-            acquired | session.database.try_lock_limit_keys(session.executor, remaining)
-            if remaining
-            else acquired
-        )
+        if remaining := [key for key in keys if key not in acquired]:
+            return acquired | session.database.try_lock_limit_keys(session.executor, remaining)
+        return acquired
 
     def _begin_with_blocking_lock(self, key: str) -> bool:
         """Begin a transaction that holds ``key``, if the database can wait a moment for it."""

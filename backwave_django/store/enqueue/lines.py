@@ -227,12 +227,12 @@ def _insert_and_link_jobs(
     followed = set(predecessors.values())
     if stored := [last.id for last in holders if last.id in followed]:
         executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": stored})
-    jobs = [
-        replace(job, parents=((predecessors[job.id], EdgeMode.ON_ANY),))
-        if job.id in predecessors
-        else job
-        for job in plan.jobs.values()
-    ]
+    jobs = []
+    for job in plan.jobs.values():
+        if predecessor := predecessors.get(job.id):
+            jobs.append(replace(job, parents=((predecessor, EdgeMode.ON_ANY),)))
+        else:
+            jobs.append(job)
     inserted = insert_with_keys_and_parents(
         session, jobs, replaced=(), followed=followed, clock=plan.clock
     )

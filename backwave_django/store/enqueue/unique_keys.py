@@ -291,14 +291,16 @@ def _lock_stopping_holders(
     running = {holder.id: key for key, holder in live.items() if holder.state is JobState.LEASED}
     if not running:
         return {}
-    leases = dict(fetch(_SELECT_CANCEL_REQUESTS, {"jobs": sorted(running)}))
-    # A holder without a lease has stopped since it was read, perhaps because it was cancelled.
-    # Such a holder counts as stopping, so that the check below makes the enqueue try again, unless
-    # this is the last try.
-    stopping = sorted(job for job in running if leases.get(job, not last_try))
-    if stopping and len(fetch(_LOCK_RUNNING_HOLDERS, {"jobs": stopping})) < len(stopping):
-        raise UniqueKeyHoldersChanged(running[job] for job in stopping)
-    return {running[job]: job for job in stopping if job in leases}
+    leases = fetch(_SELECT_CANCEL_REQUESTS, {"jobs": sorted(running)})
+    stopping = {lease.job_id for lease in leases if lease.cancel_requested}
+    to_lock = set(stopping)
+    if not last_try:
+        # A holder without a lease has stopped since it was read, perhaps because it was cancelled.
+        # It cannot be locked as a running job, so the check below makes the enqueue try again.
+        to_lock |= running.keys() - {lease.job_id for lease in leases}
+    if to_lock and len(fetch(_LOCK_RUNNING_HOLDERS, {"jobs": sorted(to_lock)})) < len(to_lock):
+        raise UniqueKeyHoldersChanged(running[job] for job in to_lock)
+    return {running[job]: job for job in sorted(stopping)}
 
 
 def _take_keys_of_stopping_jobs(
@@ -342,9 +344,8 @@ def _read_ended_jobs_blocking_keys(
     if reject_keys or allow_after_failure_keys:
         # The strict keys come first, so that each part of the two lists has the same ones.
         parameters = {"keys": [*reject_keys, *allow_after_failure_keys], "strict": reject_keys}
-        for key, job_id, state, wire_name in session.executor.fetch(
-            _SELECT_ENDED_HOLDERS, parameters
-        ):
+        rows = session.executor.fetch(_SELECT_ENDED_HOLDERS, parameters)
+        for key, job_id, state, wire_name in rows:
             holder = Holder(job_id, state, wire_name)
             policies = [IfDuplicate.REJECT]
             if state is JobState.SUCCEEDED:
@@ -354,13 +355,13 @@ def _read_ended_jobs_blocking_keys(
     reject_after_failure_keys = sorted_unique_keys(
         job for job in jobs if job.if_duplicate is IfDuplicate.REJECT_AFTER_FAILURE
     )
-    for key, job_id, state, wire_name in (
-        session.executor.fetch(SELECT_LAST_ENDED_PER_KEY, {"keys": reject_after_failure_keys})
-        if reject_after_failure_keys
-        else ()
-    ):
-        if state in FAILED_STATES:
-            blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = Holder(job_id, state, wire_name)
+    if reject_after_failure_keys:
+        rows = session.executor.fetch(
+            SELECT_LAST_ENDED_PER_KEY, {"keys": reject_after_failure_keys}
+        )
+        for key, job_id, state, wire_name in rows:
+            if state in FAILED_STATES:
+                blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = Holder(job_id, state, wire_name)
     return blockers
 
 

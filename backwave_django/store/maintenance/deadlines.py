@@ -129,11 +129,11 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
     deleted_parents = _find_deleted_parents(session, limit=limit) if pending.linked else []
     is_queued = pending.last_queued is not None
     last_row_id = pending.last_queued or 0
-    unsettled_rows = (
-        _find_settle_rows_of_ended_parents(session, last_row_id=last_row_id, limit=limit)
-        if is_queued and not deleted_parents
-        else []
-    )
+    unsettled_rows = []
+    if is_queued and not deleted_parents:
+        unsettled_rows = _find_settle_rows_of_ended_parents(
+            session, last_row_id=last_row_id, limit=limit
+        )
     if not (unsettled_rows or pending.late or deleted_parents):
         return SweepResult(
             count=0, full=False, clock=pending.clock, has_shutdown_locks=pending.has_shutdown_locks
@@ -144,11 +144,11 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
             unsettled_rows = _find_settle_rows_of_ended_parents(
                 session, last_row_id=last_row_id, limit=limit
             )
-        edges = (
-            _update_children_of_queued_parents(session, unsettled_rows, limit=limit, now=now)
-            if unsettled_rows
-            else 0
-        )
+        edges = 0
+        if unsettled_rows:
+            edges = _update_children_of_queued_parents(
+                session, unsettled_rows, limit=limit, now=now
+            )
         # Settling may have freed jobs that are late already.
         jobs = _expire_jobs_past_deadline(session, limit=limit, now=now)
         # Each expired job has released the next job in its line, which may be late too. Without

@@ -63,8 +63,6 @@ def _build_delete_result(job_id: UUID, job: LockedJob | None, *, unneeded: bool)
     if unneeded:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=None)
     result = action_result_for_state(job_id, job, TERMINAL_JOB_STATES, "deleted")
-    return (
-        replace(result, result=ActionResult.REFUSED, detail=_STILL_NEEDED_MESSAGE)
-        if result.result.changed
-        else result
-    )
+    if result.result.changed:
+        return replace(result, result=ActionResult.REFUSED, detail=_STILL_NEEDED_MESSAGE)
+    return result

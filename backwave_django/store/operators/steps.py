@@ -215,7 +215,9 @@ def _delete_unused_gather_snapshots(session: Session, job_id: UUID) -> None:
     If a part was deleted, the snapshot is all that is left of it, and stays.
     """
     unused = find_unused_gather_snapshots(read_checkpoints(session, job_id=job_id))
-    for gather in read_checkpoints(session, job_id=job_id, names=list(unused)) if unused else ():
+    if not unused:
+        return
+    for gather in read_checkpoints(session, job_id=job_id, names=list(unused)):
         part_ids = sorted(set(map(UUID, json.loads(gather.value))))
         if len(session.executor.fetch(_SELECT_EXISTING_JOBS, {"jobs": part_ids})) == len(part_ids):
             session.executor.execute(

@@ -308,11 +308,9 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
     repeats, detail = action.find_jobs_to_skip(chosen)
     # Treat the jobs to skip as if newer jobs had replaced them, and choose again without them.
     members |= dict.fromkeys(repeats, StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED))
-    if not (
-        chosen := select_jobs_to_retry(members, all_edges, outside, scope=scope)
-        if repeats
-        else chosen
-    ):
+    if repeats:
+        chosen = select_jobs_to_retry(members, all_edges, outside, scope=scope)
+    if not chosen:
         detail = detail or nothing_to_retry_message(members.values())
         return action.build_result(ActionResult.REFUSED, detail)
     action.raise_if_unique_key_shared((job_id, jobs[job_id].unique_key) for job_id in chosen)
@@ -329,10 +327,10 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
     requeuer.write()
     lift_marks(session, [action.workflow_id])
     # Only now that the jobs hold their keys can no other job succeed with one.
-    for job_id in action.find_jobs_to_skip(
-        [j for j in chosen if jobs[j].cause is not Cause.SUCCEEDED]
-    )[0]:
-        raise action.conflict_error(job_id, "that has just succeeded")
+    unsuccessful = [job_id for job_id in chosen if jobs[job_id].cause is not Cause.SUCCEEDED]
+    late_repeats, _detail = action.find_jobs_to_skip(unsuccessful)
+    if late_repeats:
+        raise action.conflict_error(min(late_repeats), "that has just succeeded")
     delete_all_checkpoints(
         session, select_jobs_losing_checkpoints(chosen, members, all_edges, scope=scope)
     )

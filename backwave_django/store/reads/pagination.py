@@ -282,11 +282,9 @@ def _after_key_condition(
         any_condition = reduce(
             or_, segment.iter_conditions_after(values, backwards=backwards != negated)
         )
-        return (
-            any_condition | Q(**dict(zip(segment.columns, values, strict=True)))
-            if negated
-            else any_condition
-        )
+        if negated:
+            return any_condition | Q(**dict(zip(segment.columns, values, strict=True)))
+        return any_condition
     is_descending = segment.descending != backwards
     after_lookup, up_to_lookup = (
         (LessThan, GreaterThanOrEqual) if is_descending else (GreaterThan, LessThanOrEqual)

@@ -111,12 +111,11 @@ def decide_unroutable_outcomes(
     pumps = list_running_pumps(session, now=now)
     rows = session.executor.fetch(_SELECT_UNROUTABLE_JOBS, {"jobs": list(job_ids)})
     jobs = {row.id: row for row in rows}
-    return [
-        _decide_unroutable_outcome(session, outcome, jobs[outcome.job_id], pumps, now=now)
-        if outcome.unroutable and outcome.job_id in jobs
-        else outcome
-        for outcome in outcomes
-    ]
+    decided = list(outcomes)
+    for index, outcome in enumerate(outcomes):
+        if outcome.unroutable and (job := jobs.get(outcome.job_id)):
+            decided[index] = _decide_unroutable_outcome(session, outcome, job, pumps, now=now)
+    return decided
 
 
 def _decide_unroutable_outcome(

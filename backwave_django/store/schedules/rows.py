@@ -168,8 +168,8 @@ def lock_or_insert_schedule(session: Session, row: ScheduleRow) -> ScheduleRow:
     """
     while True:  # Another transaction may delete the schedule between the two statements.
         session.executor.execute(_ENSURE_SCHEDULE_ROW, _schedule_to_parameters(row))
-        for stored in read_schedules(session, _LOCK_SCHEDULE, name=row.name):
-            return stored
+        if stored := read_schedules(session, _LOCK_SCHEDULE, name=row.name):
+            return stored[0]
 
 
 def lock_schedules(

@@ -63,12 +63,11 @@ def chunked_statement(text: str, rows: type[Any] = tuple, **forms: Any) -> State
                 **parameters,
                 **{name: lists[name][start : start + MAX_BATCH] for name in lists},
             }
-            # A write yields one empty row for each changed row, so that the caller can count them.
-            results += (
-                executor.fetch(statement, chunk)
-                if is_select
-                else [()] * executor.execute(statement, chunk)
-            )
+            if is_select:
+                results += executor.fetch(statement, chunk)
+            else:
+                # One empty row for each changed row lets the caller count them.
+                results += [()] * executor.execute(statement, chunk)
         return results
 
     chunked = copy(statement)
@@ -111,11 +110,9 @@ def delete_where(table: str, condition: str, *, extra_condition: str = "") -> St
     ``extra_condition`` is the part of the condition that others may change meanwhile, with the
     table called ``t``.
     """
-    lock = (
-        [lock_by_ids_sql(table, extra_condition=f"AND {extra_condition}")]
-        if extra_condition
-        else []
-    )
+    lock = []
+    if extra_condition:
+        lock.append(lock_by_ids_sql(table, extra_condition=f"AND {extra_condition}"))
     select = f"SELECT id FROM {{{table}}} WHERE {condition}"  # noqa: S608 - constants
     steps = chain_statements(select, *lock, delete_found_ids_sql(table))
     return Statement(f"DELETE FROM {{{table}}} WHERE {condition}", stepwise=steps)  # noqa: S608 - constants

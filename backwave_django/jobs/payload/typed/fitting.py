@@ -53,7 +53,7 @@ class Fitter:
         #: Whether a part of another type has bypassed validators that its input normally gets.
         self.has_skipped_validators = False
 
-    def fit(self, value: Any, annotation: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
+    def fit(self, value: Any, annotation: Any) -> Any:
         """Return the value with as few changes as possible. Raises ``ValueRefused``."""
         if (target := unwrap_alias(annotation)) is not annotation:
             return self.fit(value, target)

@@ -75,7 +75,7 @@ class _Loader:
         self._converter = converter
         self._finder = classes.ClassFinder(wire_name)
 
-    def load(self, value: Any, expected: tuple[type, ...]) -> Any:  # noqa: PLR0911 - one for each kind of value
+    def load(self, value: Any, expected: tuple[type, ...]) -> Any:
         cls = type(value)
         if cls is list or cls is tuple:
             return cls([at_key(n, self.load, item, expected) for n, item in enumerate(value)])

@@ -368,11 +368,9 @@ def _raise_if_transaction_ends(connection: Any) -> Iterator[None]:
             raise PartlyCommitted(_EARLY_COMMIT_MESSAGE) from error
         raise
     if _release_savepoint_or_find_it_lost(connection, savepoint, default=has_committed):
-        raise (
-            transaction.TransactionManagementError(_EARLY_ROLLBACK_MESSAGE)
-            if has_failed and not has_committed
-            else PartlyCommitted(_EARLY_COMMIT_MESSAGE)
-        )
+        if has_failed and not has_committed:
+            raise transaction.TransactionManagementError(_EARLY_ROLLBACK_MESSAGE)
+        raise PartlyCommitted(_EARLY_COMMIT_MESSAGE)
     connection.validate_no_broken_transaction()  # Otherwise Django would roll back silently.
 
 

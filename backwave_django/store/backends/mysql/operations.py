@@ -13,7 +13,7 @@ A transaction that has locked the job holding a key may pass the key on, without
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from datetime import datetime, timedelta
 from functools import cache
 from hashlib import blake2b
@@ -94,11 +94,9 @@ def lock_unique_keys(executor: Executor, keys: Collection[str]) -> None:
     needs_named_lock = executor.is_shared_with_caller and len(ids) == 1
     for start in range(0, len(ids), ENQUEUE_CHUNK):
         chunk = ids[start : start + ENQUEUE_CHUNK]
-        with (
-            hold_named_lock(connections[executor.using], chunk[0])
-            if needs_named_lock
-            else nullcontext()
-        ):
+        with ExitStack() as locks:
+            if needs_named_lock:
+                locks.enter_context(hold_named_lock(connections[executor.using], chunk[0]))
             executor.execute_many(_INSERT_LOCK_ROW, [{"id": row_id} for row_id in chunk])
         executor.execute(_DELETE_LOCK_ROWS, {"ids": chunk})
 

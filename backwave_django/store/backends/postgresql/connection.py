@@ -363,17 +363,15 @@ def format_array_literal(items: list[Any]) -> str:
         # Without an escape in it, only the brackets differ from JSON.
         if "\\" not in (text := json.encode(items).decode()):
             return "{" + text[1:-1] + "}"
-    # Each item becomes NULL, a bare UUID, or a quoted string with its backslashes and quotes
-    # escaped.
-    literals = [
-        "NULL"
-        if item is None
-        else item.hex
-        if type(item) is UUID
-        else '"' + str(item).replace("\\", "\\\\").replace('"', '\\"') + '"'
-        for item in items
-    ]
-    return "{" + ",".join(literals) + "}"
+    return "{" + ",".join(map(_format_array_item, items)) + "}"
+
+
+def _format_array_item(item: object) -> str:
+    if item is None:
+        return "NULL"
+    if type(item) is UUID:
+        return item.hex
+    return '"' + str(item).replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 def _cursor(connection: psycopg.Connection[Any]) -> psycopg.Cursor[Any]:

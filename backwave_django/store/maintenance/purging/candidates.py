@@ -196,9 +196,7 @@ def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]
     This reads each workflow once. As a condition on jobs, it would do so for each of its jobs.
     """
     workflow_ids = sorted({workflow for workflow in workflows if workflow is not None})
-    rows = (
-        session.executor.fetch(_SELECT_UNFINISHED_WORKFLOWS, {"flows": workflow_ids})
-        if workflow_ids
-        else ()
-    )
+    if not workflow_ids:
+        return set()
+    rows = session.executor.fetch(_SELECT_UNFINISHED_WORKFLOWS, {"flows": workflow_ids})
     return {row.id for row in rows}

@@ -157,7 +157,7 @@ class RoundTrip:
         }
         return event_types[type(command)](answer=answer)
 
-    def _build_call(self, command: c.StoreCommand) -> Callable[[], Any]:  # noqa: PLR0911 - one dispatch
+    def _build_call(self, command: c.StoreCommand) -> Callable[[], Any]:
         store, now, pump_id = self._world.store, self._now, self._info.id
         match command:
             case c.Claim() | c.RequestPermits() | c.StartTrials():
