@@ -184,19 +184,20 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         other_job_count = max(
             row.total.number - sum(message.number for message in shown_messages), 0
         )
-        return FailureListRow(
-            messages=[
+        message_rows = []
+        for message in shown_messages:
+            # If all jobs have this message, the failure's own actions do the same.
+            is_subset = row.total.number > message.number
+            message_rows.append(
                 ErrorMessageRow(
                     number=format_number(message.number),
                     text=_truncate_message(message.text) or _("No message"),
                     jobs_url=f"{url}&message={message.code}",
-                    # If all jobs have this message, the failure's own actions do the same.
-                    job_actions=_permitted_bulk_actions(request, message)
-                    if row.total.number > message.number
-                    else (),
+                    job_actions=_permitted_bulk_actions(request, message) if is_subset else (),
                 )
-                for message in shown_messages
-            ],
+            )
+        return FailureListRow(
+            messages=message_rows,
             others=monitor.CappedCount(other_job_count, row.total.more),
             row=row,
             first_seen=cells.relative_time_html(row.first_at, now=clock),

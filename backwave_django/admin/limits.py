@@ -223,11 +223,9 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
 
         Returns ``None`` for the key of a queue, because queues have their own action.
         """
-        return (
-            monitor.read_limit_views([key], clock=clock)[key]
-            if parse_queue_key(key) is None
-            else None
-        )
+        if parse_queue_key(key) is not None:
+            return None
+        return monitor.read_limit_views([key], clock=clock)[key]
 
     def describe_target(self, target: monitor.LimitView, *, clock: datetime) -> ConfirmationDetails:
         """Return the sources of the current limit, and how many jobs are running under it."""
@@ -246,15 +244,17 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         starts = [
             start_at for start_at in (view.next_start, view.hold and view.hold.until) if start_at
         ]
+        if queue is None:
+            buttons = self.get_action_buttons(request, view, Limit(pk=view.key))
+        else:
+            buttons = self._queue_buttons(request, queue)
         return {
             "view": view,
             "is_pattern": is_pattern(view.key),
             "name": view.key if queue is None else _("Queue %(queue)s") % {"queue": queue},
             "notes": [*monitor.describe_limits(view), *unknown_key_warnings(view)],
             "next_start": cells.relative_time_html(max(starts)) if starts else None,
-            "buttons": self.get_action_buttons(request, view, Limit(pk=view.key))
-            if queue is None
-            else self._queue_buttons(request, queue),
+            "buttons": buttons,
         }
 
     def _queue_buttons(self, request: HttpRequest, queue: str) -> list[Button]:

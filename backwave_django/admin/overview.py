@@ -238,8 +238,8 @@ class _DashboardBuilder:
         links = tuple(self._alert_links(alert))
         # The remedy is left out if it only repeats the first link: for "failing" if that link is
         # the requeue button, and for "paused" if there is any link.
-        has_button = alert.code in {"failing", "paused"} and any(
-            link.action or alert.code == "paused" for link in links[:1]
+        has_button = bool(links) and (
+            alert.code == "paused" or (alert.code == "failing" and bool(links[0].action))
         )
         return AlertRow(
             headline=headline + stop.rstrip(),
@@ -257,10 +257,12 @@ class _DashboardBuilder:
 
         These are the queues that have no alert, but whose jobs have been due for a long time.
         """
+        if not self._visible_sections["queue"]:
+            return
         overview = self._overview
         text = _("Jobs in queue %(queue)s have been due for %(span)s.")
         alerted_subjects = {alert.about for alert in overview.alerts}
-        for view in overview.queues if self._visible_sections["queue"] else ():
+        for view in overview.queues:
             waited = overview.clock - (view.counts.oldest_due or overview.clock)
             # The wait needs no note if the queue's window is closed, if no pump serves the queue,
             # or if the queue has an alert.
@@ -355,13 +357,12 @@ class _DashboardBuilder:
             _("oldest: %(span)s") % {"span": waiting} if waiting else "",
             self._job_list_url(state="scheduled", timing="due"),
         )
+        sees_failures = self._visible_sections["failures"]
         yield StatTile(
             _("Being retried"),
             overview.retrying,
             _("after a failed attempt"),
-            self._admin_url("failuregroup", "changelist")
-            if self._visible_sections["failures"]
-            else "",
+            self._admin_url("failuregroup", "changelist") if sees_failures else "",
         )
         yield StatTile(
             _("Succeeded"),

@@ -87,16 +87,17 @@ def _build_rows(
     progress = _read_progress(visible, with_messages=sees_data)
     for member in members:
         job = member.job
-        payload, _message = previews.get(job.pk, (None, None))
+        arguments = ""
+        if job.pk in previews:
+            payload, _message = previews[job.pk]
+            arguments = render_arguments_preview(payload, job.wire_name)
         error, message = errors.get(job.pk, ("", ""))
         has_problem = job.cause is not None and job.state != JobState.SUCCEEDED
         yield WorkflowJobRow(
             member=member,
             name=member.step or readable_job_name(job.wire_name),
             badge=cells.job_badge(job, now=clock, waiting=waits.get(job.pk, "")),
-            arguments=render_arguments_preview(payload, job.wire_name)
-            if job.pk in previews
-            else "",
+            arguments=arguments,
             error=error,
             message=message,
             cause=monitor.cause_label(job.cause) if has_problem else "",

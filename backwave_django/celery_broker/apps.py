@@ -98,8 +98,6 @@ def guess_priority_order(app: Any) -> str:
     Returns ``"high_first"`` if the queues look like RabbitMQ's, and otherwise ``"low_first"``.
     """
     arguments = (queue.queue_arguments or {} for queue in app.amqp.queues.values())
-    return (
-        "high_first"
-        if any("x-max-priority" in queue_arguments for queue_arguments in arguments)
-        else "low_first"
-    )
+    if any("x-max-priority" in queue_arguments for queue_arguments in arguments):
+        return "high_first"
+    return "low_first"

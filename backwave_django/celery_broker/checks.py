@@ -214,11 +214,9 @@ def _check_risky_settings(app: Any, jobs: list[CeleryTaskJobType]) -> Iterator[C
 
 
 def _ignored_settings(app: Any, *, is_prefork: bool) -> Iterator[str]:
-    supported = (
-        f"{_SUPPORTED_SETTINGS_PATTERN}|{_PREFORK_SETTINGS_PATTERN}"
-        if is_prefork
-        else _SUPPORTED_SETTINGS_PATTERN
-    )
+    supported = _SUPPORTED_SETTINGS_PATTERN
+    if is_prefork:
+        supported += f"|{_PREFORK_SETTINGS_PATTERN}"
     for name, default in DEFAULTS.items():
         is_ignored = re.fullmatch(_IGNORED_SETTINGS_PATTERN, name) and not re.fullmatch(
             supported, name
@@ -273,11 +271,10 @@ def _check_shutdown_timeouts(jobs: list[CeleryTaskJobType]) -> Iterator[CheckMes
         }
         longest = max(sorted(limits), key=limits.__getitem__, default=None)
         if longest is not None and limits[longest] > group.shutdown_timeout:
-            duration = (
-                "has no time limit"
-                if limits[longest] == timedelta.max
-                else f"may run for {format_exact_duration(limits[longest])}"
-            )
+            if limits[longest] == timedelta.max:
+                duration = "has no time limit"
+            else:
+                duration = f"may run for {format_exact_duration(limits[longest])}"
             yield Info(
                 f'The Celery task {longest} {duration}, but a shutdown of group "{name}" waits '
                 f"only {format_exact_duration(group.shutdown_timeout)}.",
@@ -350,11 +347,13 @@ def _check_queue_named_default(app: Any) -> Iterator[CheckMessage]:
 def _check_external_beat_scheduler(app: Any) -> Iterator[CheckMessage]:
     has_custom_scheduler = bool(app.conf.beat_schedule) and not beat.get_beat_entries(app)
     if has_custom_scheduler or apps.is_installed("django_celery_beat"):
+        if beat.has_own_scheduler(app):
+            hint = "Keep celery beat running."
+        else:
+            setting = django_setting_name(app, "beat_scheduler")
+            hint = f"Keep celery beat running, and name its scheduler in {setting}."
         yield Info(
             "Pumps do not run the schedules of your own scheduler or of django-celery-beat.",
-            hint="Keep celery beat running."
-            if beat.has_own_scheduler(app)
-            else "Keep celery beat running, and name its scheduler in "
-            f"{django_setting_name(app, 'beat_scheduler')}.",
+            hint=hint,
             id="backwave.I040",
         )

@@ -57,11 +57,9 @@ def run_control_command(command: dict[str, Any]) -> list[dict[str, Any]]:
     method = command["method"]
     if method in _CONTROL_HANDLERS:
         reply = {"ok": _CONTROL_HANDLERS[method](**command["arguments"])}
-        return (
-            [{name: reply} for name in _pumps_by_worker_name(command)]
-            if "reply_to" in command
-            else []
-        )
+        if "reply_to" not in command:
+            return []
+        return [{name: reply} for name in _pumps_by_worker_name(command)]
     if method not in _INSPECT_HANDLERS:
         raise UsageError(
             f"backwave:// does not support the remote control command {method!r}: use the admin, "
@@ -140,9 +138,10 @@ def _pumps_by_worker_name(command: dict[str, Any]) -> dict[str, list[PumpView]]:
             workers.setdefault(f"celery@{view.pump.hostname}", []).append(view)
     # A pool that replaces its processes may have none for a moment. A pump that has just stopped
     # then answers for its host.
-    for view in views if pool and (pool.max_jobs or pool.max_memory) else ():
-        if view.pump.stopped_at and now - view.pump.stopped_at < _PROCESS_REPLACEMENT_GRACE:
-            workers.setdefault(f"celery@{view.pump.hostname}", [view])
+    if pool and (pool.max_jobs or pool.max_memory):
+        for view in views:
+            if view.pump.stopped_at and now - view.pump.stopped_at < _PROCESS_REPLACEMENT_GRACE:
+                workers.setdefault(f"celery@{view.pump.hostname}", [view])
     return {name: views for name, views in workers.items() if is_addressed_to(name, command)}
 
 

@@ -66,12 +66,11 @@ def report_outcome_to_celery(event: OutcomeEvent) -> None:
         return  # Without its ID, there is no result to store.
     job_type = registry.find(event.wire_name)
     is_known = isinstance(job_type, CeleryTaskJobType)
-    # A ``Request`` needs a task. If this process lacks the real one, a built-in task stands in.
-    task = (
-        job_type.task
-        if isinstance(job_type, CeleryTaskJobType)
-        else primary_celery_app().tasks["celery.map"]
-    )
+    if isinstance(job_type, CeleryTaskJobType):
+        task = job_type.task
+    else:
+        # A ``Request`` needs a task. This process lacks the real one, so a built-in task stands in.
+        task = primary_celery_app().tasks["celery.map"]
     retries = count_retries(message, attempts=max(event.attempt - 1, 0))
     try:
         request = message.to_celery_request(task, event.job_id, retries=retries)

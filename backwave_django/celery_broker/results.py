@@ -108,11 +108,9 @@ def _get_task_meta_or_detect_deadlock(
     """
     meta = original(task_id, *args, **kwargs)
     published = _get_uncommitted_tasks()
-    polled_at = (
-        None
-        if published is None or is_test_harness_active()
-        else published.state_polled_at.get(task_id)
-    )
+    if published is None or is_test_harness_active():
+        return meta
+    polled_at = published.state_polled_at.get(task_id)
     if polled_at is not None and meta["status"] == states.PENDING:
         polled_at.append(time.perf_counter())
         if len(polled_at) > _MAX_PENDING_POLLS and polled_at[-1] - polled_at[0] > _POLLING_SECONDS:

@@ -175,14 +175,15 @@ class CeleryTaskSource:
     def run_worker_init(self) -> None:
         """Send the signals and load the steps that a Celery worker does before its pool starts."""
         self.load()
-        for app in backwave_celery_apps()[:1]:
-            worker.run_worker_init(app)
+        if celery_apps := backwave_celery_apps():
+            worker.run_worker_init(celery_apps[0])
 
     def require_pool_choice(self) -> None:
         """Raise ``ConfigurationError`` if tasks would run on threads that nobody has chosen."""
-        for app in filter(worker.must_choose_pool, backwave_celery_apps()):
-            hint = worker.describe_pool_choice(app)
-            raise ConfigurationError("Your Celery tasks have no pool.", hint)
+        for app in backwave_celery_apps():
+            if worker.must_choose_pool(app):
+                hint = worker.describe_pool_choice(app)
+                raise ConfigurationError("Your Celery tasks have no pool.", hint)
 
     def get_prefork_settings(self) -> PreforkPoolSettings | None:
         """Return the settings of Celery's prefork pool, or ``None`` if tasks run on threads."""

@@ -112,8 +112,8 @@ def _find_literal_limit_keys(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
 def _find_literal_tags_and_queue(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
     names = job_type.parameters.names
     for tag, value in job_type.tags.items():
-        for name in find_parameters_meant_by_tag(tag, value, names)[:1]:
-            hint = f"For its value, enqueue with options(tags={{{tag!r}: {name}}})."
+        if meant := find_parameters_meant_by_tag(tag, value, names):
+            hint = f"For its value, enqueue with options(tags={{{tag!r}: {meant[0]}}})."
             yield f"has the same tag for all jobs, which names a parameter: {value!r}.", hint
     with suppress(ConfigurationError):  # Another check reports it.
         if job_type.queue in names and job_type.queue not in get_config().queues:
@@ -191,7 +191,9 @@ def check_async_thread_usage(config: conf.Config) -> CheckMessages:
 
 def _check_sync_only_middleware(config: conf.Config) -> CheckMessages:
     async_job_names = [job_type.wire_name for job_type in registry.all() if job_type.is_async]
-    for path in config.middleware if async_job_names else ():
+    if not async_job_names:
+        return
+    for path in config.middleware:
         try:
             is_async_capable = getattr(import_string(path), "async_capable", False)
         except ImportError:

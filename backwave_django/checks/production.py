@@ -115,7 +115,9 @@ def _find_unreused(config: conf.Config) -> CheckMessages:
     from backwave_django.pumps.sessions.pool import find_configured_obstacle  # noqa: PLC0415
 
     groups = ", ".join(name for name, each in config.groups.items() if each.connections == "fresh")
-    for wrapper in connections.all() if groups else ():
+    if not groups:
+        return
+    for wrapper in connections.all():
         obstacle = find_configured_obstacle(wrapper, mode="fresh")
         if wrapper.alias == config.direct_database:
             if wrapper.alias != config.database:

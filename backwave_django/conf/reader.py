@@ -195,11 +195,10 @@ class SettingsParser:
         """Add an invalid value to ``problems``, with the hint of ``error``."""
         # The hint "must be X" becomes "Set X." Any other hint just becomes a sentence.
         expected = error.hint.removeprefix("must be ")
-        advice = (
-            f"Set {expected}."
-            if expected != error.hint
-            else f"{expected[0].upper()}{expected[1:]}."
-        )
+        if expected == error.hint:
+            advice = f"{expected[0].upper()}{expected[1:]}."
+        else:
+            advice = f"Set {expected}."
         self._add_problem(location, error.value, advice)
 
     def _add_problem(self, location: SettingPath, value: object, advice: str) -> None:

@@ -48,11 +48,9 @@ def iter_settings_with_defaults(
     If the enclosing section ``parent_section`` has the same setting, the default is that
     section's value.
     """
-    inherited_keys = (
-        {setting.key for setting in get_declared_settings(parent_section)}
-        if parent_section
-        else set()
-    )
+    inherited_keys = set()
+    if parent_section:
+        inherited_keys = {setting.key for setting in get_declared_settings(parent_section)}
     for setting in sorted(get_declared_settings(section), key=attrgetter("key")):
         yield (
             setting,

@@ -150,9 +150,9 @@ def resolve_queue_option(
     problem = f"No group, job type or waiting job has the queue {name!r}."
     if "type" in options and registry.declared(name) is not None:
         raise CommandError(f"{problem} For the job type of that name, pass --type {name}.")
-    for suggestion in get_close_matches(name, known_queues, n=1, cutoff=0.8):
+    if suggestions := get_close_matches(name, known_queues, n=1, cutoff=0.8):
         new_queue_hint = "" if undo else " If not, pass --new-queue."
-        raise CommandError(f"{problem} Did you mean {suggestion!r}?{new_queue_hint}")
+        raise CommandError(f"{problem} Did you mean {suggestions[0]!r}?{new_queue_hint}")
     command.stderr.write(problem)
     return name
 
@@ -177,12 +177,10 @@ def resolve_job_type_name(text: str) -> str:
         return exact_match
     if name and registry.load_on_demand(name) is not None:
         return name
-    suggestions = get_close_matches(name, known_names, n=1, cutoff=0.5)
-    advice = (
-        f"Did you mean {suggestions[0]!r}?"
-        if suggestions
-        else "The Job types page lists the names."
-    )
+    if suggestions := get_close_matches(name, known_names, n=1, cutoff=0.5):
+        advice = f"Did you mean {suggestions[0]!r}?"
+    else:
+        advice = "The Job types page lists the names."
     raise CommandError(f"No code, pump or stored job has the job type {name!r}. {advice}")
 
 

@@ -168,7 +168,9 @@ def _iter_part_lines(action: str, parts: PartsSummary) -> Iterator[str]:
         yield _format_result_message(action, result, format_job_count(number, "part"))
     if parts.left:
         yield f"Left out: {format_job_count(len(parts.left), 'part')}. See --with-parts."
-    for workflow in parts.find_workflows_left() if action == "delete" else ():
+    if action != "delete":
+        return
+    for workflow in parts.find_workflows_left():
         yield f"To delete the parts now: backwave_delete --workflow {workflow} --include-waiting"
 
 

@@ -151,7 +151,9 @@ def _has_scheduled_jobs(conditions: monitor.JobConditions) -> bool:
 
 
 def _print_blocking_reasons(command: BaseCommand, ids: list[UUID]) -> None:
-    for reason in monitor.blocking_reasons(ids, pauses=True) if ids else ():
+    if not ids:
+        return
+    for reason in monitor.blocking_reasons(ids, pauses=True):
         command.stdout.write(f"* {reason}")
 
 
@@ -218,11 +220,10 @@ def _build_requeue_warnings(
     """Return the lines about the jobs that a requeue would skip or warn about."""
     ids = list(selection.ids())
     parts = operations.find_parts(ids, action="requeue") if action_options["with_parts"] else []
+    repeats = set() if action_options["repeat_succeeded"] else operations.find_repeats(ids)
     jobs_by_template = {
         results.REQUEUE_MESSAGE_BY_DETAIL[MAY_BE_DONE]: find_started_at_most_once(ids + parts),
-        results.KEY_SUCCEEDED_MESSAGE: set()
-        if action_options["repeat_succeeded"]
-        else operations.find_repeats(ids),
+        results.KEY_SUCCEEDED_MESSAGE: repeats,
         results.REQUEUE_MESSAGE_BY_DETAIL[OUTDATED]: operations.find_outdated(ids),
         results.REQUEUE_MESSAGE_BY_DETAIL[OVERLAPS]: operations.find_overlaps(ids),
     }

@@ -183,8 +183,9 @@ def _rerun_and_warn(
     """Rerun a batch of jobs. Code sees no confirmation, so its warnings are logged."""
     from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415
 
-    for warning in plan_rerun(batch).warnings if options["actor"].source == "code" else ():
-        logger.warning("rerun: %s", warning)
+    if options["actor"].source == "code":
+        for warning in plan_rerun(batch).warnings:
+            logger.warning("rerun: %s", warning)
     return apply_action(batch, new_id=new_id, **options)
 
 

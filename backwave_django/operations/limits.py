@@ -112,7 +112,8 @@ def _validate_limit_key(key: str, *, is_removal: bool) -> str:
 
 
 def _validate_limit_change(change: Mapping[str, object]) -> None:
-    for name in change.keys() - LimitChange.__annotations__.keys():
+    if unknown := change.keys() - LimitChange.__annotations__.keys():
+        name = min(unknown)
         raise InvalidOptionType(
             name, change[name], "is not an option; pass number=, rate= or strict="
         )

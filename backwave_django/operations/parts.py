@@ -80,12 +80,13 @@ def warn_of_old_parts(answers: Sequence[ActionAnswer]) -> tuple[ActionAnswer, ..
     )
     discarded = set(parts) - set(_select_current_parts(parts))
     jobs = {part.root for part in discarded if part.state not in TERMINAL_JOB_STATES}
-    return tuple(
-        replace(answer, detail=join_details(answer.detail, OLD_PARTS))
-        if answer.job_id in jobs
-        else answer
-        for answer in answers
-    )
+    warned = []
+    for answer in answers:
+        if answer.job_id in jobs:
+            warned.append(replace(answer, detail=join_details(answer.detail, OLD_PARTS)))
+        else:
+            warned.append(answer)
+    return tuple(warned)
 
 
 class ActionWithParts(Struct):

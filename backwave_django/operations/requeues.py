@@ -166,9 +166,11 @@ def keep_or_drop_events(
     job_ids: Sequence[UUID], *, drop: bool, actor: Actor, now: datetime
 ) -> dict[UUID, tuple[str, ...]]:
     """Drop the events for the waits that lie ahead of requeued jobs, or else return their names."""
+    if not monitor.has_any_events(job_ids):
+        return {}
     store = default_store()
     kept = {}
-    for job_id in job_ids if monitor.has_any_events(job_ids) else ():
+    for job_id in job_ids:
         names = store.find_events_ahead(job_id)
         if names and drop:
             store.drop_events(job_id, names, actor=actor, now=now)

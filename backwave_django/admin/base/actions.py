@@ -362,11 +362,10 @@ class RowActionsAdmin(ReadOnlyAdmin):
         form = action.form(None if seen is None else request.POST, target=target, request=request)
         # A form with a mistake still has the values that its user first saw. But its own earlier
         # action, with other values, is no news to them.
-        seen = (
-            newest_audit_id
-            if seen is None
-            else max(seen, submissions.newest_audit_id_of_form(request))
-        )
+        if seen is None:
+            seen = newest_audit_id
+        else:
+            seen = max(seen, submissions.newest_audit_id_of_form(request))
         form.fields["reason"].required = action.reason_required
         is_bulk_action = target is not None and description.row is None
         if form.is_valid():

@@ -234,11 +234,9 @@ def attempts_sparkline(history: AttemptHistory) -> Chart | None:
             max(_SPARKLINE_HEIGHT * runs.number / maximum, MIN_BAR_HEIGHT) if runs.number else 0
         )
         failure_ratio = runs.failed / runs.number if runs.number else 0
-        failed = (
-            min(max(total_height * failure_ratio, _MIN_FAILED_HEIGHT), total_height)
-            if failure_ratio
-            else 0
-        )
+        failed = 0.0
+        if failure_ratio:
+            failed = min(max(total_height * failure_ratio, _MIN_FAILED_HEIGHT), total_height)
         title = (
             f"{format_period_time(history, runs.at)}: {_format_run_count(runs.number, runs.failed)}"
         )
@@ -349,8 +347,6 @@ def upcoming_runs_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -
 
 def _join_names(names: Sequence[str]) -> str:
     joined = ", ".join(names[:MAX_NAMES_IN_TITLE])
-    return (
-        f"{joined} +{len(names) - MAX_NAMES_IN_TITLE}"
-        if len(names) > MAX_NAMES_IN_TITLE
-        else joined
-    )
+    if len(names) > MAX_NAMES_IN_TITLE:
+        return f"{joined} +{len(names) - MAX_NAMES_IN_TITLE}"
+    return joined

@@ -93,6 +93,8 @@ def _build_skip_condition(
 def _count_applicable(name: str, target: JobSelection) -> int:
     """Return how many of the selected jobs an action applies to."""
     count = target.count_in_states(operations.STATES[name])
+    if name == "requeue":
+        return count - target.cancelled_step_count
     if name != "run_now" or target.selection is not None or not count:
         return count
     # The jobs that were picked one by one are loaded, so this needs no ``run_now_skips``.
@@ -100,12 +102,6 @@ def _count_applicable(name: str, target: JobSelection) -> int:
     later = [job for job in target.jobs if job.state == JobState.SCHEDULED and job.due_at > now]
     monitor.prefetch_open_waits(later)
     return sum(not monitor.get_open_waits(job) for job in later)
-
-
-def _can_change_any(name: str, target: JobSelection) -> bool:
-    """Return whether to offer an action for these jobs."""
-    skipped = target.cancelled_step_count if name == "requeue" else 0
-    return _count_applicable(name, target) > skipped
 
 
 def _equivalent_management_command(name: str, target: JobSelection, *extra_args: str) -> str:
@@ -201,7 +197,7 @@ def _make_job_action(
     return Action(
         name=name,
         run=run,
-        applies_to=partial(_can_change_any, name),
+        applies_to=lambda target: _count_applicable(name, target) > 0,
         warnings=all_warnings,
         form=partial(_build_form, name),
         **action_fields,

@@ -241,11 +241,9 @@ class JobAdmin(RowActionsAdmin):
         """Return a selection of the one job with this ID, or ``None``."""
         job_id = parse_id_or_none(key)
         jobs = [] if job_id is None else list(self.get_queryset(request).filter(pk=job_id))
-        return (
-            JobSelection.from_jobs(jobs, sees_queues=has_perm(request, "view_queue"))
-            if jobs
-            else None
-        )
+        if not jobs:
+            return None
+        return JobSelection.from_jobs(jobs, sees_queues=has_perm(request, "view_queue"))
 
     def describe_target(self, target: JobSelection, *, clock: datetime) -> ConfirmationDetails:
         """Return the number of selected jobs and the first few, for the confirmation page."""

@@ -279,11 +279,9 @@ class JobChangeList(KeysetChangeList):
 
     def _tab_counts(self) -> Mapping[str, monitor.CappedCount]:
         """Return the number of matching jobs by state and timing, where it can be counted."""
-        counts = (
-            {}
-            if self.is_filtered
-            else {state.value: count for state, count in self._counts_by_state.items()}
-        )
+        counts = {}
+        if not self.is_filtered:
+            counts = {state.value: count for state, count in self._counts_by_state.items()}
         with suppress(StatementTimeout), statement_timeout():
             if not self.is_filtered:
                 counts |= count_scheduled_jobs_by_timing(now=self.wanted.now)
@@ -399,10 +397,9 @@ def parse_job_conditions(request: HttpRequest, *, now: datetime) -> monitor.JobC
     name_condition = None
     if not can_view_sensitive_data(request):
         # Either of these conditions is refused, because it would reveal sensitive data.
-        for name in conditions.keys() & {SEARCH, MESSAGE}:
-            raise InvalidOption(
-                name, "...", _("your account lacks the “Can view sensitive job data” permission")
-            )
+        if refused := conditions.keys() & {SEARCH, MESSAGE}:
+            reason = _("your account lacks the “Can view sensitive job data” permission")
+            raise InvalidOption(min(refused), "...", reason)
     elif term:
         if conditions.setdefault(SEARCH, term) != term:
             raise InvalidOption(SEARCH, "...", _("use each condition once"))

@@ -139,6 +139,13 @@ class JobPageBuilder:
         attempts = [
             self._build_attempt_row(item, clock) for item in detail.attempts_excluding_waits
         ]
+        progress_message = progress_data = ""
+        if progress and self._may_see_sensitive:
+            progress_message = self._secrets.mask(progress.message)
+        if self._may_see_sensitive:
+            progress_data = redaction.render_masked_values(
+                get_stored_data(progress), mask_string=self._secrets.mask
+            )
         last_error = next((attempt for attempt in attempts if attempt.error_class), None)
         return {
             "title": f"{readable_job_name(job.wire_name)} {job.pk}",
@@ -159,14 +166,8 @@ class JobPageBuilder:
             "facts": tuple(self._job_summary_fields(job, clock)),
             "lease_facts": tuple(self._lease_summary_fields(clock)),
             "progress": progress,
-            "progress_message": self._secrets.mask(progress.message)
-            if progress and self._may_see_sensitive
-            else "",
-            "progress_data": redaction.render_masked_values(
-                get_stored_data(progress), mask_string=self._secrets.mask
-            )
-            if self._may_see_sensitive
-            else "",
+            "progress_message": progress_message,
+            "progress_data": progress_data,
             **self._live_context(clock),
             # The page of a running or due job refreshes every second.
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
@@ -292,14 +293,14 @@ class JobPageBuilder:
 
     def _checkpoint_summary_fields(self, clock: datetime) -> Iterator[LabelledValue]:
         position = self._detail.saved.position
-        if position is not None:
-            yield (
-                _("Saved position"),
-                redaction.render_masked_values(position.value, mask_string=self._secrets.mask)
-                if self._may_see_sensitive
-                else redaction.render_types_without_values(position.value),
-            )
-            yield _("Position saved"), cells.relative_time_html(position.saved_at, now=clock)
+        if position is None:
+            return
+        if self._may_see_sensitive:
+            text = redaction.render_masked_values(position.value, mask_string=self._secrets.mask)
+        else:
+            text = redaction.render_types_without_values(position.value)
+        yield _("Saved position"), text
+        yield _("Position saved"), cells.relative_time_html(position.saved_at, now=clock)
 
     def _build_step_rows(self, clock: datetime) -> Iterator[StepRow]:
         steps = self._detail.saved.steps
@@ -327,6 +328,11 @@ class JobPageBuilder:
         ran = attempt.ran_for
         is_newest = attempt is self._detail.attempts[0]
         is_next_ahead = is_newest and job.state == "scheduled" and job.due_at > clock
+        message = traceback = log = ""
+        if self._may_see_sensitive:
+            message = self._secrets.mask(outcome.message or "")
+            traceback = self._secrets.mask_traceback(outcome.traceback or "")
+            log = self._secrets.mask(outcome.log or "")
         return AttemptRow(
             number=outcome.attempt,
             what=monitor.outcome_label(outcome),
@@ -335,11 +341,9 @@ class JobPageBuilder:
             pump=attempt.pump or outcome.pump_id or cells.EMPTY_CELL,
             error_class=outcome.error_class or "",
             next_due=cells.relative_time_html(job.due_at, now=clock) if is_next_ahead else "",
-            message=self._secrets.mask(outcome.message or "") if self._may_see_sensitive else "",
-            traceback=self._secrets.mask_traceback(outcome.traceback or "")
-            if self._may_see_sensitive
-            else "",
-            log=self._secrets.mask(outcome.log or "") if self._may_see_sensitive else "",
+            message=message,
+            traceback=traceback,
+            log=log,
         )
 
     def _build_dependency_row(
@@ -365,11 +369,10 @@ class JobPageBuilder:
         stored = getattr(job, name)
         if stored is None or not get_config().expose_sensitive:
             return None
-        text = (
-            render_payload_or_output(job, name, self._secrets)
-            if self._may_see_sensitive
-            else redaction.render_types_without_values(stored)
-        )
+        if self._may_see_sensitive:
+            text = render_payload_or_output(job, name, self._secrets)
+        else:
+            text = redaction.render_types_without_values(stored)
         is_truncated = self._may_see_sensitive and redaction.is_truncated_value(text)
         url = self._admin.url(f"download_{name}", job.pk) if is_truncated else ""
         return DisplayedPayloadOrOutput(

@@ -211,18 +211,21 @@ class JobSelection(Struct, frozen=True, dict=True):
 
         jobs = self.jobs[:MAX_LISTED]
         wait_labels = monitor.read_wait_labels(jobs, clock=clock)
-        previews_by_id = (
-            read_payload_and_error_previews([job.pk for job in jobs]) if self.sees_arguments else {}
-        )
+        arguments = {}
+        if self.sees_arguments:
+            previews = read_payload_and_error_previews([job.pk for job in jobs])
+            arguments = {
+                job.pk: render_arguments_preview(previews[job.pk][0], job.wire_name)
+                for job in jobs
+                if job.pk in previews
+            }
         return [
             format_html(
                 "<code>{}</code> {} ({}) {}",
                 job.pk,
                 readable_job_name(job.wire_name),
                 wait_labels.get(job.pk) or job.get_state_display(),
-                render_arguments_preview(previews_by_id[job.pk][0], job.wire_name)
-                if job.pk in previews_by_id
-                else "",
+                arguments.get(job.pk, ""),
             )
             for job in jobs
         ]

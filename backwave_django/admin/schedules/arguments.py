@@ -76,13 +76,14 @@ def _restore(submitted: object, shown: Any, stored: Any) -> object:
             for name, item in submitted.items()
         }
     if isinstance(submitted, list) and isinstance(shown, list):
-        origins = (_find_origin(index, submitted, shown) for index in range(len(submitted)))
-        return [
-            _restore(item, None, None)
-            if origin is None
-            else _restore(item, shown[origin], stored[origin])
-            for item, origin in zip(submitted, origins, strict=True)
-        ]
+        restored = []
+        for index, item in enumerate(submitted):
+            origin = _find_origin(index, submitted, shown)
+            if origin is None:
+                restored.append(_restore(item, None, None))
+            else:
+                restored.append(_restore(item, shown[origin], stored[origin]))
+        return restored
     if not has_mask:
         return submitted
     message = _(

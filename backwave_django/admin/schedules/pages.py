@@ -79,6 +79,10 @@ def schedule_page_context(
     """Return the template context of a schedule's page."""
     row = view.schedule
     list_row = build_schedule_row(view, clock=clock)
+    if sees_arguments:
+        arguments = redaction.render_masked_arguments(row.payload, row.wire_name)
+    else:
+        arguments = redaction.render_types_without_values(row.payload)
     return {
         "row": list_row,
         "view": view,
@@ -91,9 +95,7 @@ def schedule_page_context(
             )
             for run_at in monitor.next_runs(view, clock=clock)
         ],
-        "arguments": redaction.render_masked_arguments(row.payload, row.wire_name)
-        if sees_arguments
-        else redaction.render_types_without_values(row.payload),
+        "arguments": arguments,
         "sees_arguments": sees_arguments,
     }
 

@@ -126,11 +126,10 @@ class Command(DatabaseCommand):
         # When a limit is being removed, even a misspelled name is accepted as it was typed.
         undo = all(new_value is None for new_value in change.values())
         queue = resolve_queue_option(self, options, undo=undo) if options["key"] is None else None
-        key = (
-            monitor.normalize_entered_limit_key(options["key"], undo=undo)
-            if queue is None
-            else queue_key(queue)
-        )
+        if queue is None:
+            key = monitor.normalize_entered_limit_key(options["key"], undo=undo)
+        else:
+            key = queue_key(queue)
         now = monitor.database_clock()
         operations.set_limit(key, actor=actor_from_options(options), now=now, **change)
         view = monitor.read_limit_views([key], clock=now)[key]

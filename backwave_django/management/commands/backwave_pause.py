@@ -64,11 +64,10 @@ class Command(DatabaseCommand):
         until = now + options["length"] if options["length"] else until
         pause = self._pause_queues if options["type"] is None else self._pause_job_type
         subject = pause(options, until=until, now=now)
-        end = (
-            f"The pause ends {monitor.format_instant(until, now=now)}."
-            if until
-            else "Jobs start again when you resume it."
-        )
+        if until:
+            end = f"The pause ends {monitor.format_instant(until, now=now)}."
+        else:
+            end = "Jobs start again when you resume it."
         self.stdout.write(f"Paused {subject}. {end}")
 
     def _pause_job_type(

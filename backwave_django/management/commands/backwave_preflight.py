@@ -59,8 +59,9 @@ class Command(DatabaseCommand):
         # The database remembers its environment only since this migration. Any mismatch ends the
         # command.
         if "0040_environment" not in find_unapplied(connection()):
-            for alert in environment_mismatch_alerts():
-                raise CommandError(f"{alert.text} {alert.remedy}")
+            mismatches = list(environment_mismatch_alerts())
+            if mismatches:
+                raise CommandError(f"{mismatches[0].text} {mismatches[0].remedy}")
         for key in find_limits_inheriting_declared_rate():
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
@@ -76,11 +77,10 @@ class Command(DatabaseCommand):
             self.stdout.write(self.style.WARNING(text))
         unrunnable, checked_count = monitor.find_unrunnable_work()
         for (wire_name, problem, schedule), count in unrunnable.most_common():
-            subject = (
-                f"schedule {schedule} with"
-                if schedule
-                else f"{count:,} {'job' if count == 1 else 'jobs'} of"
-            )
+            if schedule:
+                subject = f"schedule {schedule} with"
+            else:
+                subject = f"{count:,} {'job' if count == 1 else 'jobs'} of"
             self.stdout.write(self.style.ERROR(f"!! strands {subject} {wire_name}: {problem}"))
         if unrunnable:
             self.stdout.write(
@@ -102,10 +102,9 @@ class Command(DatabaseCommand):
         changes = manifest.diff_manifests(committed, current)
         print_manifest_changes(self, changes)
         breaking = sum(change.is_breaking for change in changes)
-        advice = (
-            f"Changes that break waiting jobs: {breaking}."
-            if breaking
-            else "Run `backwave_manifest` to update it."
-        )
+        if breaking:
+            advice = f"Changes that break waiting jobs: {breaking}."
+        else:
+            advice = "Run `backwave_manifest` to update it."
         self.stdout.write(f"{path} differs from the code. {advice}")
         sys.exit(1)
