@@ -206,11 +206,8 @@ def _determine_liveness(pump: Pump, lease_duration: timedelta, *, clock: datetim
         return PumpLiveness.DRAINING
     if pump.health == PumpLiveness.DEGRADED:
         return PumpLiveness.DEGRADED
-    return (
-        PumpLiveness.LATE
-        if clock - pump.seen_at > lease_duration * LATE_HEARTBEAT_LEASE_FRACTION
-        else PumpLiveness.LIVE
-    )
+    is_late = clock - pump.seen_at > lease_duration * LATE_HEARTBEAT_LEASE_FRACTION
+    return PumpLiveness.LATE if is_late else PumpLiveness.LIVE
 
 
 _UNHEALTHY_STATES: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
@@ -350,8 +347,6 @@ def _has_vanished_unexpectedly(view: PumpView) -> bool:
 def _ended_at(view: PumpView) -> datetime:
     # A death is recorded by the pump that replaces it, so after that one has started.
     pump = view.pump
-    return (
-        pump.seen_at
-        if pump.stopped_at is None or pump.problem == PUMP_DIED_MESSAGE
-        else pump.stopped_at
-    )
+    if pump.stopped_at is None or pump.problem == PUMP_DIED_MESSAGE:
+        return pump.seen_at
+    return pump.stopped_at

@@ -215,11 +215,9 @@ def _encode_start(encoder: json.JSONEncoder, value: object, max_chars: int) -> s
 
 
 def _truncate_with_notice(rendered: str) -> str:
-    return (
-        f"{rendered[:MAX_CHARS]}\n{_('… more characters are not shown')}"
-        if is_truncated_value(rendered)
-        else rendered
-    )
+    if not is_truncated_value(rendered):
+        return rendered
+    return f"{rendered[:MAX_CHARS]}\n{_('… more characters are not shown')}"
 
 
 def _extract_call_arguments(value: object) -> object:

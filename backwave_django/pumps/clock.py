@@ -62,11 +62,9 @@ class SystemClock:
 
     def monotonic(self) -> float:
         """Return the monotonic time in seconds."""
-        return (
-            time.monotonic()
-            if _BOOTTIME_CLOCK_ID is None
-            else time.clock_gettime(_BOOTTIME_CLOCK_ID)
-        )
+        if _BOOTTIME_CLOCK_ID is None:
+            return time.monotonic()
+        return time.clock_gettime(_BOOTTIME_CLOCK_ID)
 
     def try_adjust_to_database_time(
         self, database_clock: datetime, *, sent_at: float, received_at: float

@@ -56,11 +56,9 @@ def find_control_exception(
     with_hold.sort(key=lambda exception: exception.wait_from(now), reverse=True)
     # In the order at the end of this function, these types would win over the exception with the
     # longest hold, and that hold would be lost.
-    overriding_types = (
-        GiveUp | RetryAfter | Suspended
-        if with_hold and isinstance(with_hold[0], Snooze)
-        else GiveUp
-    )
+    overriding_types: tuple[type[BaseException], ...] = (GiveUp,)
+    if with_hold and isinstance(with_hold[0], Snooze):
+        overriding_types += (RetryAfter, Suspended)
     is_overruled = any(isinstance(exception, overriding_types) for exception in exceptions)
     # One exception can stand for all holds only if it wins, and they all name the same limit.
     if any(is_overruled or exception.hold != with_hold[0].hold for exception in with_hold):

@@ -41,8 +41,9 @@ class NodePlan(Struct, frozen=True, kw_only=True):
     checks_alerts: bool = True
     finds_dead_pumps: bool = True
     is_debugging: bool = False
-    #: Whether the process was started for ``runpumps``, and ends with its last pump.
-    is_command: bool = False
+    #: Whether the process was started for ``runpumps``, and ends with its last pump. It then
+    #: ignores the signals that arrive after that, so that it exits with the pumps' code.
+    ends_process: bool = False
 
     @property
     def slots(self) -> int:
@@ -140,6 +141,7 @@ def build_driver_config(
         purges=purges,
         progress_interval=PROGRESS_INTERVAL,
         stop=stop,
+        exit_ends_process=stop.when_idle or stop.once,
         **_job_type_config_fields(group),
     )
 

@@ -26,9 +26,9 @@ class DriverConfig(GroupSettings):
     - ``purges``: false if everything is kept forever.
     - ``runs_in_real_time``: false in the test harness, where nothing can be left for a later poll.
     - ``is_debugging``: true under ``runpumps --pdb``, where no attempt times out.
-    - ``stops_after_timeout``: true if jobs run on the main thread, so a timeout ends the process.
     - ``awaits_first_process``: true if the pump claims nothing before ``FirstStartEnded``.
-    - ``exit_ends_process``: false if other pumps may keep the process alive after this one's exit.
+    - ``exit_ends_process``: true if the pump stops by itself, and its exit also ends the functions
+      that have timed out. It is false if other pumps may keep the process alive.
     - ``progress_interval``: how often the pump stores progress and asks for cancellations, once a
       job has run that long. With ``None``, it does so only when it renews leases.
     """
@@ -44,9 +44,8 @@ class DriverConfig(GroupSettings):
     purges: bool = True
     runs_in_real_time: bool = True
     is_debugging: bool = False
-    stops_after_timeout: bool = False
     awaits_first_process: bool = False
-    exit_ends_process: bool = True
+    exit_ends_process: bool = False
     progress_interval: timedelta | None = None
     stop: PumpStopConditions = field(default_factory=PumpStopConditions)
 

@@ -504,10 +504,8 @@ class Slots:
         # Otherwise its exit ends the function, unless other pumps keep the process alive.
         next_poll_at = now + self._config.poll_interval
         has_prompt_retry = timeout.due_at is not None and timeout.due_at <= next_poll_at
-        stop = self._config.stop
         is_awaited = (
-            not (stop.when_idle or stop.once or self._config.stops_after_timeout)
-            or not self._config.exit_ends_process
+            not self._config.exit_ends_process
             or has_prompt_retry
             or is_exclusive
             or attempt.has_own_process

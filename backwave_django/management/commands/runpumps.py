@@ -218,6 +218,7 @@ class Command(BaseCommand):
 
     def _run_plan(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         _log_to_stderr()
+        plan = replace(plan, ends_process=self._is_run_from_command_line())
         if options["child_of"] is not None:
             return self._run_as_child(plan, config, options)
         for option, is_given in (
@@ -249,7 +250,7 @@ class Command(BaseCommand):
                 stack.enter_context(probes.serving_probes(health_probes, options["http_bind"]))
             _start_supervisor_threads(runner, plan, config, stack)
             _start_max_time_timer(runner, options["max_time"], stack)
-            code = runner.run(ends_process=self._is_run_from_command_line())
+            code = runner.run()
             if plan.stop != PumpStopConditions() and not runner.is_draining:
                 log_planned_exit(plan, code=code, using=config.database)
             return code
@@ -327,7 +328,7 @@ class Command(BaseCommand):
             end_when_idle=node.end_when_idle,
             dies_with_parent=plan.prefork is not None,
         )
-        code = node.run(ends_process=self._is_run_from_command_line())
+        code = node.run()
         if options["reload"]:
             # A pump that was restarted after a halt has a new ID.
             parent.report_pumps([pump.info.id for pump in node.pumps])
@@ -341,10 +342,9 @@ class Command(BaseCommand):
         self._exit_with_code(EXIT_JOBS_ABANDONED)
 
     def _create_node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
-        plan = replace(plan, is_command=self._is_run_from_command_line())
         if plan.is_debugging:
             return Node(plan, config=config, **options)
-        processes = create_own_process_runner(plan.groups, started_by_runpumps=plan.is_command)
+        processes = create_own_process_runner(plan.groups, started_by_runpumps=plan.ends_process)
         return Node(plan, config=config, own_processes=processes, **options)
 
     def _is_run_from_command_line(self) -> bool:

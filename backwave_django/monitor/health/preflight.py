@@ -87,13 +87,11 @@ def find_unrunnable_work() -> tuple[Counter[UnrunnableWork], int]:
         manual_schedules = Schedule.objects.using(get_config().database).filter(
             owner=None, retired_at=None
         )
-        # There may be very many schedules from save_schedule(), so check one of each kind.
-        samples = (
-            iter_one_schedule_per_call_kind(using=manual_schedules.db)
-            if _is_saved_schedules_migration_applied()
-            else ()
-        )
-        for schedule in (*manual_schedules.only("name", *_CALL_COLUMNS), *samples):
+        schedules = list(manual_schedules.only("name", *_CALL_COLUMNS))
+        if _is_saved_schedules_migration_applied():
+            # There may be very many schedules from save_schedule(), so check one of each kind.
+            schedules.extend(iter_one_schedule_per_call_kind(using=manual_schedules.db))
+        for schedule in schedules:
             problem = _explain_why_unrunnable(schedule)
             if problem is not None:
                 problem_counts[UnrunnableWork(schedule.wire_name, problem, schedule.name)] += 1

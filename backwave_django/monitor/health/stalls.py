@@ -216,16 +216,18 @@ def _is_repeatedly_skipped(view: ScheduleView) -> bool:
     is_active = view.status in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
     if not is_active or last_skipped_at is None or row.skipped < CONSECUTIVE_RUNS_THRESHOLD:
         return False
-    run_at: datetime | None = _last_run_at(view)
-    if last_skipped_at - _last_run_at(view) <= max(
-        get_queue_max_wait(row.queue) or DEFAULT_STALL_THRESHOLD, DEFAULT_STALL_THRESHOLD
-    ):
+    run_at = _last_run_at(view)
+    max_wait = get_queue_max_wait(row.queue) or DEFAULT_STALL_THRESHOLD
+    if last_skipped_at - run_at <= max(max_wait, DEFAULT_STALL_THRESHOLD):
         return False
     # Check that enough scheduled times lie between the last run and the last skipped one.
     timetable = get_schedule_rule(row).timetable(anchor=row.created_at)
     for _run in range(CONSECUTIVE_RUNS_THRESHOLD):
-        run_at = run_at and timetable.next_after(run_at)
-    return run_at is not None and run_at <= last_skipped_at
+        next_run_at = timetable.next_after(run_at)
+        if next_run_at is None:
+            return False
+        run_at = next_run_at
+    return run_at <= last_skipped_at
 
 
 def _last_run_at(view: ScheduleView) -> datetime:
@@ -249,14 +251,16 @@ def _skipped_schedule_alerts(
     about = ("schedule", view.schedule.name)
     text = _describe_skipped_runs(view, clock)
     if row.last_skip_reason == SkipReason.OVERLAP:
-        # Name only the newest unfinished job, if there is one.
-        for run in [run for run in view.runs if run.terminal_at is None][:1]:
-            text += " " + _("An earlier job of %(type)s has not finished.") % {
-                "type": readable_job_name(row.wire_name)
-            }
-            remedy = _("If that job should not continue, cancel it: %(command)s")
-            remedy %= {"command": remedies.format_manage_command("backwave_cancel", run.id)}
-            yield new_alert("skipped", text, remedy, about, mild=True)
+        unfinished = [run for run in view.runs if run.terminal_at is None]
+        if not unfinished:
+            return
+        newest = unfinished[0]
+        text += " " + _("An earlier job of %(type)s has not finished.") % {
+            "type": readable_job_name(row.wire_name)
+        }
+        remedy = _("If that job should not continue, cancel it: %(command)s")
+        remedy %= {"command": remedies.format_manage_command("backwave_cancel", newest.id)}
+        yield new_alert("skipped", text, remedy, about, mild=True)
     elif not any(
         pump.is_claiming and pump.can_run_job_type(row.wire_name, row.payload_version)
         for pump in pumps

@@ -93,7 +93,8 @@ class JobConditions:
     named: Q | None = None
 
     def __post_init__(self) -> None:
-        for name in self.texts.keys() - FILTERS.keys():
+        if unknown := self.texts.keys() - FILTERS.keys():
+            name = min(unknown)
             raise InvalidOption(name, self.texts[name], f"use one of {', '.join(FILTERS)}")
         texts = {name: normalize_filter_value(name, text) for name, text in self.texts.items()}
         for name in texts.keys() & {SINCE, UNTIL}:

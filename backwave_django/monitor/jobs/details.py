@@ -163,12 +163,17 @@ def read_job(
     )
     lease_holder = pumps.get(lease.pump_id) if lease is not None else None
     context = JobStartConditions([job], clock=clock, pauses=pauses)
-    # explain_job_state() adds a note on the saved position, which needs a checkpoint.
-    reasons = (
-        explain_job_state(job, clock=clock, context=context)
-        if job.has_saved
-        else tuple(iter_job_state_reasons(job, clock, context))
-    )
+    if job.has_saved:
+        # This adds a note on the saved position, which needs a checkpoint.
+        reasons = explain_job_state(job, clock=clock, context=context)
+    else:
+        reasons = tuple(iter_job_state_reasons(job, clock, context))
+    parents: tuple[RelatedJob, ...] = ()
+    if job.has_parents:
+        parents = _read_related_jobs(job_id, own_column="child_id", relative_column="parent_id")
+    children: tuple[RelatedJob, ...] = ()
+    if job.has_children:
+        children = _read_related_jobs(job_id, own_column="parent_id", relative_column="child_id")
     is_in_line = any(reason.code == "line" for reason in reasons)
     return JobDetail(
         job=job,
@@ -178,12 +183,8 @@ def read_job(
         pump=build_pump_view(lease_holder, clock=clock) if isinstance(lease_holder, Pump) else None,
         attempts=tuple(AttemptDetail(outcome, pumps.get(outcome.pump_id)) for outcome in attempts),
         actions=tuple(actions.order_by("-id")[:MAX_ACTIONS]) if job.has_actions else (),
-        parents=_read_related_jobs(job_id, own_column="child_id", relative_column="parent_id")
-        if job.has_parents
-        else (),
-        children=_read_related_jobs(job_id, own_column="parent_id", relative_column="child_id")
-        if job.has_children
-        else (),
+        parents=parents,
+        children=children,
         saved=read_saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
         limits=blocking_limits(job, context),
         parts=read_parts_progress(job_id) if job.has_parents and job.has_saved else None,
@@ -295,11 +296,9 @@ def read_jobs_about_subject(
     def main_reason(job: Job) -> str:
         if job.terminal_at is None:
             return summarize_unfinished_job(job, clock, context)
-        return (
-            ""
-            if job.state == JobState.SUCCEEDED
-            else main_reason_text(iter_job_state_reasons(job, clock, context))
-        )
+        if job.state == JobState.SUCCEEDED:
+            return ""
+        return main_reason_text(iter_job_state_reasons(job, clock, context))
 
     return [
         # pop() gives the count to only the first listed job with each unique key.

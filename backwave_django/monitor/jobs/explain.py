@@ -184,11 +184,9 @@ def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
     """Return the reasons for the state of the job ``job_id``, or ``()`` if it does not exist."""
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
     job = jobs.filter(pk=job_id).first()
-    return (
-        ()
-        if job is None or other_tenants_job_ids(pk=job_id)
-        else explain_job_state(job, clock=clock)
-    )
+    if job is None or other_tenants_job_ids(pk=job_id):
+        return ()
+    return explain_job_state(job, clock=clock)
 
 
 def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:
@@ -213,11 +211,11 @@ def blocking_limits(job: Job, context: JobStartConditions) -> tuple[str, ...]:
 
 def _describe_end(job: Job) -> str:
     if edge := find_superseded_jobs([job]).get(job.pk):
-        text = (
-            _("Job %(job)s superseded this one while it was running.")
-            if edge.kind == "line"
-            else _("This job was stopped because it is a part of the superseded job %(job)s.")
-        ) % {"job": edge.child_id}
+        if edge.kind == "line":
+            text = _("Job %(job)s superseded this one while it was running.")
+        else:
+            text = _("This job was stopped because it is a part of the superseded job %(job)s.")
+        text %= {"job": edge.child_id}
     else:
         may_have_error = job.state != JobState.SUCCEEDED
         text = describe_how_job_ended(job, _read_last_outcome(job) if may_have_error else None)

@@ -149,12 +149,10 @@ def get_job_progress(job: Job, *, lease: Lease | None) -> JobProgress | None:
             lease.progress_data,
             wire_name=job.wire_name,
         )
+    if not job.progress:
+        return None
     try:
-        return (
-            build_progress(*json.loads(job.progress), wire_name=job.wire_name)
-            if job.progress
-            else None
-        )
+        return build_progress(*json.loads(job.progress), wire_name=job.wire_name)
     except (ValueError, TypeError):  # the row was edited outside Backwave
         return None
 

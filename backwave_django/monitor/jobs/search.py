@@ -355,11 +355,9 @@ def _lenient_punctuation_pattern(text: str) -> str:
 
     # Each kind of punctuation is one group of the regex below. Any other character is escaped.
     def to_pattern(match: re.Match[str]) -> str:
-        return (
-            [*_LENIENT_PUNCTUATION_PATTERNS.values()][match.lastindex - 1]
-            if match.lastindex
-            else re.escape(match[0])
-        )
+        if match.lastindex is None:
+            return re.escape(match[0])
+        return list(_LENIENT_PUNCTUATION_PATTERNS.values())[match.lastindex - 1]
 
     return re.sub(
         "".join(f"({pattern})|" for pattern in _LENIENT_PUNCTUATION_PATTERNS) + ".",

@@ -261,11 +261,11 @@ class MatchingJobs:
         annotations = _build_count_annotations(messages=messages)
         deadline = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         counted: CountedJobs = {}
-        rows = (
-            self._iter_counted_rows(count, annotations, until=deadline)
-            if among is None
-            else islice(self._iter_rows_among(among, _COUNTED_COLUMNS, annotations), count)
-        )
+        rows: Iterable[Sequence[Any]]
+        if among is None:
+            rows = self._iter_counted_rows(count, annotations, until=deadline)
+        else:
+            rows = islice(self._iter_rows_among(among, _COUNTED_COLUMNS, annotations), count)
         for job_id, payload, *values in rows:
             kind = JobCountKey(*values)
             if messages:
@@ -356,22 +356,22 @@ class MatchingJobs:
 
         Unlike ``ids``, this also finds the jobs that are changing state.
         """
-        is_indexed_by_state = self.wanted.texts.keys() & {"queue", SINCE, UNTIL}
+        # The indexes of the states begin with the queue or a time, so they narrow only these
+        # filters. A search must read each job anyway, and some filters have an index of their own.
+        has_filter_on_state_index = bool(self.wanted.texts.keys() & {"queue", SINCE, UNTIL})
+        has_own_index = self.wanted.segment_for_indexed_filter() is not None
         jobs: Iterable[Any]
-        if (
-            not is_indexed_by_state
-            or self._search_filter
-            or self.wanted.segment_for_indexed_filter()
-        ):
-            everything = PageRequest(limit=None, newest_first=False, after=None)
-            jobs = self._iter_jobs_by_id(everything, _LOADED_COLUMNS)
-        else:
+        if has_filter_on_state_index and not has_own_index and not self._search_filter:
             # Each part can use the index of its state, and one statement sees a job in one state.
             first, *others = (
                 rows.filter(segment.condition).order_by().values_list(*_LOADED_COLUMNS, named=True)
                 for rows, segment in self._querysets_with_segments
             )
             jobs = first.union(*others, all=True)
+        else:
+            # A job keeps its ID when its state changes, so a walk by ID cannot miss it.
+            everything = PageRequest(limit=None, newest_first=False, after=None)
+            jobs = self._iter_jobs_by_id(everything, _LOADED_COLUMNS)
         positions = sorted((_position_for_actions(job), job.id) for job in jobs)
         return [job_id for _position, job_id in positions]
 

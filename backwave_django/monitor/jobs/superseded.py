@@ -76,9 +76,7 @@ def find_obsolete_job_ids(causes: Mapping[UUID, str | None]) -> set[UUID]:
 def read_cause_labels(jobs: Sequence[Job]) -> dict[UUID, str]:
     """Return the label of each job's cause."""
     superseded = find_superseded_jobs(jobs)
-    return {
-        job.pk: _("superseded while it was running")
-        if job.pk in superseded
-        else cause_label(job.cause)
-        for job in jobs
-    }
+    labels = {job.pk: cause_label(job.cause) for job in jobs}
+    for job_id in superseded:
+        labels[job_id] = _("superseded while it was running")
+    return labels

@@ -165,13 +165,13 @@ class JobExecution(Struct, kw_only=True, eq=False):
             case Snooze() | Suspended():
                 return self._build_snooze_event(error, tags=tags, now=now)
             case SavedByNewerVersion() | SavedValueDoesNotFit():
-                is_newer = isinstance(error, SavedByNewerVersion)
+                reason = UnroutableReason.ARGUMENTS
+                if isinstance(error, SavedByNewerVersion):
+                    reason = UnroutableReason.NEWER_VERSION
                 return e.AttemptUnroutable(
                     lease_id=job.lease_id,
                     started_at=self.started_at,
-                    reason=UnroutableReason.NEWER_VERSION
-                    if is_newer
-                    else UnroutableReason.ARGUMENTS,
+                    reason=reason,
                     failure=failure_from_exception(error, job),
                 )
             case _ if isinstance(error, Released) or self._is_interpreter_exiting(error):

@@ -196,10 +196,10 @@ def _rekey_next_queued_jobs(
         keys: dict[UUID, str] = {
             row.id: key for row in batch if (key := constant_keys.get(row.wire_name))
         }
-        ids_to_compute = [row.id for row in batch if row.id not in keys]
-        for call in read_stored_calls(store, ids_to_compute) if ids_to_compute else ():
-            if clock.monotonic() < deadline and (key := _compute_new_key(call, job.limit_key)):
-                keys[call.id] = key
+        if ids_to_compute := [row.id for row in batch if row.id not in keys]:
+            for call in read_stored_calls(store, ids_to_compute):
+                if clock.monotonic() < deadline and (key := _compute_new_key(call, job.limit_key)):
+                    keys[call.id] = key
         keys = {
             row.id: _keep_former_keys(keys[row.id], row.wire_name, job, pumps)
             for row in batch

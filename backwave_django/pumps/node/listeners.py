@@ -137,11 +137,10 @@ class PostgresListener:
             self._is_delivery_checked = self._is_delivery_checked or not self._send_probe()
             encoding = connection.info.encoding
             while not self._closed.is_set():
-                if not selector.select(
-                    PRIMARY_CHECK_AFTER_SECONDS
-                    if self._is_delivery_checked
-                    else PROBE_TIMEOUT_SECONDS
-                ):
+                max_silence_seconds = PROBE_TIMEOUT_SECONDS
+                if self._is_delivery_checked:
+                    max_silence_seconds = PRIMARY_CHECK_AFTER_SECONDS
+                if not selector.select(max_silence_seconds):
                     self._check_silent_connection(connection)
                 if self._is_backing_off():
                     self._closed.wait(BACKOFF_READ_DELAY_SECONDS)

@@ -12,6 +12,7 @@ from datetime import datetime
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final
+from uuid import UUID
 
 from django.conf import settings
 from django.db import connections
@@ -21,6 +22,7 @@ from backwave_django import private_apis
 from backwave_django.alerting import checking_alerts_in_background
 from backwave_django.alerting.delivery import get_alert_recipient
 from backwave_django.conf import Config, GroupSettings, get_config
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.errors import ConfigurationError, StoreError
 from backwave_django.jobs.declare.registry import ShutdownNotifier, registry
@@ -132,11 +134,8 @@ class Node:
         self.drain = self._shutdown.begin
         self.drain_for_reload = self._shutdown.begin_reload
 
-    def run(self, *, ends_process: bool = False) -> int:
-        """Run until all pumps have ended permanently; return the exit code.
-
-        With ``ends_process``, later signals are ignored, because the caller exits with this code.
-        """
+    def run(self) -> int:
+        """Run until all pumps have ended permanently; return the exit code."""
         private_apis.log_missing_apis()
         install_job_log_capture()
         close_connections_on_thread_exit()
@@ -146,7 +145,7 @@ class Node:
         on_repeat = None if self._plan.prefork is None else self.drain  # The supervisor decides.
         with default_sigterm_in_forks(), worker_context as announce_shutdown, ExitStack() as stack:
             signals = StopSignals(
-                on_first=self.drain, on_repeat=on_repeat, ends_process=ends_process
+                on_first=self.drain, on_repeat=on_repeat, ends_process=self._plan.ends_process
             )
             stack.enter_context(signals)
             self._environment.capture(SentryTracker())
@@ -155,13 +154,7 @@ class Node:
             for pump in self.pumps:
                 self._start_pump(pump)
             remaining = set(self.pumps)
-            supervise = partial(
-                self._supervise_pumps,
-                remaining,
-                signals,
-                announce_shutdown,
-                ends_process=ends_process,
-            )
+            supervise = partial(self._supervise_pumps, remaining, signals, announce_shutdown)
             if self._main_thread is None:
                 supervise()
             else:
@@ -186,12 +179,7 @@ class Node:
         pump.start()
 
     def _supervise_pumps(
-        self,
-        remaining: set[Pump],
-        signals: StopSignals,
-        announce_shutdown: ShutdownNotifier,
-        *,
-        ends_process: bool,
+        self, remaining: set[Pump], signals: StopSignals, announce_shutdown: ShutdownNotifier
     ) -> None:
         """Supervise the pumps in ``remaining`` until they have ended, or a shutdown times out."""
         while (remaining or self._scheduled_restarts) and self._shutdown.should_wait(remaining):
@@ -208,7 +196,7 @@ class Node:
             if self._own_processes is not None:
                 tend_job_processes(self._own_processes, self.pumps)
             self._report_status()
-        if ends_process:
+        if self._plan.ends_process:
             abandon_running_jobs(self.pumps, using=self._config.database)
 
     def _wait_for_pump_exit(self, remaining: set[Pump]) -> None:
@@ -372,6 +360,24 @@ class Node:
         )
         return EXIT_JOBS_ABANDONED if has_stuck_pumps or has_unfinished_work else EXIT_DRAINED
 
+    def _build_driver_config(self, group: GroupSettings, *, pump_id: UUID) -> DriverConfig:
+        config = build_driver_config(
+            group,
+            pump_id=pump_id,
+            stop=self._plan.stop,
+            purges=self._config.retention.deletes_anything,
+        )
+        if self._plan.is_debugging:
+            config = replace(config, is_debugging=True)
+        if self._main_thread is not None:  # A timeout on the main thread makes the pump exit.
+            config = replace(config, exit_ends_process=True)
+        # Under ``call_command``, a test of a hung job stays quick however many pumps there are.
+        if self._plan.ends_process and sum(each.pumps for each in self._plan.groups) > 1:
+            config = replace(config, exit_ends_process=False)
+        if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
+            config = replace(config, on_loop=frozenset())  # async jobs run on threads then
+        return config
+
     def _build_pump(self, group: GroupSettings, number: int, *, is_first: bool) -> Pump:
         clock = SystemClock()
         inbox = Inbox()
@@ -387,21 +393,7 @@ class Node:
         attempt_connections = AttemptConnections(
             self._sessions[group.connections], slots=group.pool_size * group.pumps
         )
-        config = build_driver_config(
-            group,
-            pump_id=info.id,
-            stop=self._plan.stop,
-            purges=self._config.retention.deletes_anything,
-        )
-        if self._plan.is_debugging:
-            config = replace(config, is_debugging=True)
-        if main_thread is not None:
-            config = replace(config, stops_after_timeout=True)
-        # Under ``call_command``, a test of a hung job stays quick however many pumps there are.
-        if self._plan.is_command and sum(each.pumps for each in self._plan.groups) > 1:
-            config = replace(config, exit_ends_process=False)
-        if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):
-            config = replace(config, on_loop=frozenset())  # async jobs run on threads then
+        config = self._build_driver_config(group, pump_id=info.id)
         threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
         run_in_process = None
         if processes is not None:
@@ -419,6 +411,9 @@ class Node:
         observers = [attempt_counter, TracingObserver(group=group.name)]
         if self._plan.max_memory is not None:
             observers.append(_AttemptEndCallback(self._retire_if_over_memory_limit))
+        new_dispatcher: Callable[..., Dispatcher] = Dispatcher
+        if main_thread is not None:
+            new_dispatcher = partial(MainThreadDispatcher, main_thread)
         return Pump(
             name=name,
             config=config,
@@ -449,9 +444,7 @@ class Node:
             loops=self._loops,
             ended=self._ended_pumps.put,
             on_first_connect=_sync_schedules_at_start if is_first else None,
-            new_dispatcher=Dispatcher
-            if main_thread is None
-            else partial(MainThreadDispatcher, main_thread),
+            new_dispatcher=new_dispatcher,
         )
 
     def _open_pump_store(self, group: GroupSettings) -> PumpStore:

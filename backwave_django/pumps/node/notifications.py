@@ -106,11 +106,9 @@ def _create_listener(
 ) -> SqliteFileWatcher | PostgresListener | None:
     database = backend_for_alias(config.database)
     if database.notify is None:
-        return (
-            SqliteFileWatcher.for_database(using=config.database)
-            if database.has_one_writer
-            else None
-        )
+        if database.has_one_writer:
+            return SqliteFileWatcher.for_database(using=config.database)
+        return None
     if config.is_behind_pooler and not config.direct_database:
         return None  # a transaction pooler would run LISTEN in a shared session
     return PostgresListener(

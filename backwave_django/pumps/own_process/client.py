@@ -137,6 +137,10 @@ class OwnProcessRunner:
         return [*self._pools_of_halted_pumps, *(each.pool for each in self.by_pump.values())]
 
 
+class _NotBegunError(Exception):
+    """No process has begun the job: none has started, or the job was asked to stop first."""
+
+
 class PumpProcesses:
     """Finds a process for each attempt of one pump that needs one. Safe from any thread."""
 
@@ -171,40 +175,43 @@ class PumpProcesses:
         return max((memory_bytes(process.pid) for process in processes), default=0)
 
     def run(self, assignment: Assignment) -> e.AttemptEnded | None:
-        """Run an attempt in a process of its own.
+        """Run an attempt in a process of its own, and return how it ended.
 
-        Returns how it ended. ``None`` means that it must run in this process instead, unless it has
-        been asked to stop.
+        Returns ``None`` to hand the attempt back to the calling thread, before it has begun.
         """
         job = assignment.job
         purpose = self._find_purpose(assignment)
         try:
-            if assignment.is_pooled:
-                event = self._run_in_pool(assignment)
-            else:
-                event = self._run_in_new_process(assignment, purpose)
+            event = self._run_in_any_process(assignment, purpose)
+        except MemoryIsShort:
+            message = "job %s (%s) runs in the worker's process: there is no memory for another"
+            logger.warning(message, job.job_id, job.wire_name)
+            return None
+        except _NotBegunError:
+            # The thread releases a job that must stop, and runs one that can do without a process.
+            if _must_stop(assignment.signals) or purpose is Purpose.PRECAUTION:
+                return None
+            self.failing_purposes.add(purpose)
+            return e.AttemptUnroutable(
+                lease_id=job.lease_id,
+                started_at=self._clock.now(),
+                reason=UnroutableReason.UNKNOWN_TYPE,
+                failure=_NO_PROCESS_FAILURE,
+            )
+        self.failing_purposes.discard(purpose)
+        return event
+
+    def _run_in_any_process(self, assignment: Assignment, purpose: Purpose) -> e.AttemptEnded:
+        if assignment.is_pooled:
+            return self._run_in_pool(assignment)
+        try:
+            return self._run_in_new_process(assignment, purpose)
         except MemoryIsShort:
             if not self._group.uses_processes:
-                message = "job %s (%s) runs in the worker's process: there is no memory for another"
-                logger.warning(message, job.job_id, job.wire_name)
-                return None
-            # A group of processes never uses a thread, so the job makes do with a used process.
-            assignment.is_pooled = True
-            event = self._run_in_pool(assignment)
-        if event is not None:
-            self.failing_purposes.discard(purpose)
-            return event
-        if _must_stop(assignment.signals):
-            return None  # The job has not begun, and the caller releases it.
-        if purpose is Purpose.PRECAUTION:
-            return None  # No process has started, but the job can do without one.
-        self.failing_purposes.add(purpose)
-        return e.AttemptUnroutable(
-            lease_id=job.lease_id,
-            started_at=self._clock.now(),
-            reason=UnroutableReason.UNKNOWN_TYPE,
-            failure=_NO_PROCESS_FAILURE,
-        )
+                raise
+        # A group of processes never uses a thread, so the job makes do with a used process.
+        assignment.is_pooled = True
+        return self._run_in_pool(assignment)
 
     def _find_purpose(self, assignment: Assignment) -> Purpose:
         assert assignment.config is not None, "a pump has claimed the job"
@@ -212,13 +219,11 @@ class PumpProcesses:
             return Purpose.OWN_PROCESS
         return Purpose.GROUP_OF_PROCESSES if self._group.uses_processes else Purpose.PRECAUTION
 
-    def _run_in_new_process(
-        self, assignment: Assignment, purpose: Purpose
-    ) -> e.AttemptEnded | None:
+    def _run_in_new_process(self, assignment: Assignment, purpose: Purpose) -> e.AttemptEnded:
         job = assignment.job
         signals = assignment.signals
         if not self._wait_for_next_try(signals):
-            return None
+            raise _NotBegunError
         job_type = registry.declared(job.wire_name)
         is_declared = job_type is not None and job_type.own_process
         process = self._launcher.launch(
@@ -232,14 +237,17 @@ class PumpProcesses:
         if process is None:
             if not _must_stop(signals):
                 self._backoff.record_failure()
-            return None
+            raise _NotBegunError
         self._backoff.record_success()
         self._new_processes.add(process)
         try:
-            return self._watch(assignment, process)
+            event = self._watch(assignment, process)
         finally:
             self._new_processes.remove(process)
             process.close()
+        if event is None:
+            raise _NotBegunError
+        return event
 
     def _wait_for_next_try(self, signals: AttemptSignals) -> bool:
         """Wait briefly if new processes have failed to start. Return whether to try again now."""
@@ -250,8 +258,8 @@ class PumpProcesses:
             threading.Event().wait(POLL_INTERVAL_SECONDS)
         return True
 
-    def _run_in_pool(self, assignment: Assignment) -> e.AttemptEnded | None:
-        """Offer a job to the pool's processes until one has begun it, or return ``None``."""
+    def _run_in_pool(self, assignment: Assignment) -> e.AttemptEnded:
+        """Offer a job to the pool's processes until one has begun it."""
         # All the idle processes may have died, so this allows for one more.
         for _ in range(self._group.pool_size + 1):
             if (process := self.pool.acquire(assignment.signals)) is None:
@@ -266,7 +274,7 @@ class PumpProcesses:
                     return event
             finally:
                 self.pool.release(process, is_reusable=is_reusable)
-        return None
+        raise _NotBegunError
 
     def _watch(self, assignment: Assignment, process: JobProcess) -> e.AttemptEnded | None:
         return AttemptWatcher(assignment, process, clock=self._clock, progress=self._progress).run()

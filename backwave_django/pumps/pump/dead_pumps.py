@@ -121,12 +121,10 @@ def _exited_deliberately(pumps: Collection[UUID], *, using: str, now: datetime) 
     jobs = list_jobs_leased_by(pumps, using=using)
     group_timeouts = {name: group.timeout for name, group in get_config().groups.items()}
     for wire_name, job_timeout_seconds, began_at, is_cancelled, group in jobs:
-        default_timeout = timeouts.get(wire_name, group_timeouts.get(group))
-        timeout = (
-            default_timeout
-            if job_timeout_seconds is None
-            else clamp_seconds_to_duration(job_timeout_seconds)
-        )
+        if job_timeout_seconds is None:
+            timeout = timeouts.get(wire_name, group_timeouts.get(group))
+        else:
+            timeout = clamp_seconds_to_duration(job_timeout_seconds)
         if not is_cancelled and (timeout is None or now - began_at < timeout):
             return False
     return bool(jobs)

@@ -48,7 +48,9 @@ class EvidenceCollector:
 
     def sample(self, assignments: Iterable[Assignment], *, now: datetime) -> None:
         """Sample the attempts that are due, and queue what is new for the next heartbeat."""
-        for assignment in assignments if get_config().history == "detail" else ():
+        if get_config().history != "detail":
+            return
+        for assignment in assignments:
             sample_if_due(assignment, now=now)
             new = assignment.sample
             old = assignment.queued_sample

@@ -137,11 +137,10 @@ class AttemptLogger(AttemptObserver):
 
     def on_attempt_ended(self, end: AttemptEnd) -> None:
         """Log the end of an attempt. Failures are skipped, because ``failed`` logs them."""
-        level = (
-            logging.ERROR
-            if end.is_final_timeout
-            else _LOG_LEVEL_BY_OUTCOME.get(end.kind, logging.INFO)
-        )
+        if end.is_final_timeout:
+            level = logging.ERROR
+        else:
+            level = _LOG_LEVEL_BY_OUTCOME.get(end.kind, logging.INFO)
         if not logger.isEnabledFor(level):
             return
         event = end.event

@@ -71,12 +71,13 @@ class ProgressBuffer:
         """Return the outcomes, each with the last progress of its attempt."""
         if not self._latest_progress:
             return outcomes
-        return [
-            outcome._replace(progress=progress.encode())
-            if (progress := self.last(outcome.lease_id))
-            else outcome
-            for outcome in outcomes
-        ]
+        attached = []
+        for outcome in outcomes:
+            if progress := self.last(outcome.lease_id):
+                attached.append(outcome._replace(progress=progress.encode()))
+            else:
+                attached.append(outcome)
+        return attached
 
     def keep_only(self, leases: Iterable[UUID]) -> None:
         """Drop the last progress of all attempts except those of ``leases``."""

@@ -120,11 +120,9 @@ def describe_exception(error: BaseException) -> str:
 
 def truncate_middle(text: str, *, maximum: int) -> str:
     """Return ``text`` shortened to ``maximum`` characters by cutting out its middle."""
-    return (
-        text
-        if len(text) <= maximum
-        else _join_head_and_tail(text, text, missing=len(text) - maximum, maximum=maximum)
-    )
+    if len(text) <= maximum:
+        return text
+    return _join_head_and_tail(text, text, missing=len(text) - maximum, maximum=maximum)
 
 
 def _join_head_and_tail(begin: str, end: str, *, missing: int, maximum: int) -> str:

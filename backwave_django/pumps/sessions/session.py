@@ -58,11 +58,10 @@ class ServerSession:
         self.is_initialized = False
         self.parameters = identify_parameters(parameters)
         max_age = wrapper.settings_dict["CONN_MAX_AGE"]
-        self._expires_at = (
-            float("inf")
-            if max_age is None
-            else time.perf_counter() + (max_age or _DEFAULT_MAX_AGE_SECONDS)
-        )
+        if max_age is None:
+            self._expires_at = float("inf")
+        else:
+            self._expires_at = time.perf_counter() + (max_age or _DEFAULT_MAX_AGE_SECONDS)
 
     def initialize(self, wrapper: BaseDatabaseWrapper) -> None:
         """Set this connection up as Django does, now that it belongs to ``wrapper``."""

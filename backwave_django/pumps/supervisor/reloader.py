@@ -112,13 +112,11 @@ class Reloader:
         self._has_child_quit = False
         self._exit_code = EXIT_DRAINED
 
-    def run(self, *, ends_process: bool = False) -> int:
-        """Keep a child process running until a stop signal. Return the last child's exit code.
-
-        With ``ends_process``, later signals are ignored, because the caller exits with this code.
-        """
+    def run(self) -> int:
+        """Keep a child process running until a stop signal. Return the last child's exit code."""
         put = self._events.put
-        with StopSignals(on_first=put, on_repeat=put, ends_process=ends_process) as signals:
+        # Only the command line may use --reload, so this process ends with the reloader.
+        with StopSignals(on_first=put, on_repeat=put, ends_process=True) as signals:
             self._start_child()
             while not (self._has_child_quit or (self.is_draining and self._child is None)):
                 try:

@@ -10,7 +10,7 @@ import math
 import signal
 import threading
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import timedelta
 from queue import Empty, SimpleQueue
 from typing import Final
@@ -80,11 +80,9 @@ class ProcessSlot(Struct, eq=False):
         Returns true if too many children have died.
         """
         self.failed_starts = 0 if had_started else self.failed_starts + 1
-        delay = (
-            self.restarts.record_failure_and_get_delay(at=at)
-            if self.failed_starts < MAX_DEATHS
-            else None
-        )
+        delay = None
+        if self.failed_starts < MAX_DEATHS:
+            delay = self.restarts.record_failure_and_get_delay(at=at)
         self.start_at = None if delay is None else at + delay
         return delay is None
 
@@ -135,22 +133,17 @@ class Supervisor:
         self._is_drain_requested = self._is_stopping_now = False
         self._exit_codes: list[int] = []
 
-    def run(self, *, ends_process: bool = False) -> int:
-        """Run until all children have ended permanently; return the exit code.
-
-        With ``ends_process``, later signals are ignored, because the caller exits with this code.
-        """
+    def run(self) -> int:
+        """Run until all children have ended permanently; return the exit code."""
         is_pool = self._plan.prefork is not None
-        worker_context = (
-            registry.worker_lifecycle(is_main=True, runs_tasks=False)
-            if is_pool
-            else nullcontext(lambda: None)
-        )
+        worker_context: AbstractContextManager[Callable[[], object]] = nullcontext(lambda: None)
+        if is_pool:
+            worker_context = registry.worker_lifecycle(is_main=True, runs_tasks=False)
         # A pool dies with this process, so a closed terminal must not end it abruptly.
         signals = StopSignals(
             on_first=self.drain,
             on_repeat=self._events.put,
-            ends_process=ends_process,
+            ends_process=self._plan.ends_process,
             on_hangup=is_pool,
         )
         with signals, worker_context as announce_shutdown:

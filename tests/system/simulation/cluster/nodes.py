@@ -223,6 +223,7 @@ class Node:
             on_loop=frozenset(self.world.plan.on_loop),
             job_versions=dict.fromkeys(group.knows, 1),
             progress_interval=timedelta(seconds=self.world.plan.heartbeat / 2),
+            exit_ends_process=self._runs_until_idle() or self.plan.stops == "once",
             stop=PumpStopConditions(
                 when_idle=self._runs_until_idle(),
                 once=self.plan.stops == "once",
