@@ -281,6 +281,8 @@ def quick(session: nox.Session, database: str, django: str, server: str | None) 
     """Run all quick tests on one database with one Django."""
     if server:
         use_server(session, server)
+    if (database, django) == ("mariadb", "6.1"):
+        session.env["TEST_SNAPSHOT_ISOLATION"] = "1"  # This is the default in MariaDB 11.8.
     install_with_programs(session, f"Django=={django}.*", database=database)
     run_tests(session, f"--database={database}", "--quick", "tests")
 

@@ -55,7 +55,7 @@ SELECT s.id FROM {job} s{index:PRIMARY} WHERE s.id {any:jobs}
     IdRow,
 )
 _MARK_KEY_SUCCEEDED: Final = Statement(
-    "UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}"
+    "UPDATE {job}{index:PRIMARY} SET key_has_succeeded = {true} WHERE id {any:jobs}"
 )
 
 

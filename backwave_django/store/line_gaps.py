@@ -41,15 +41,16 @@ DELETE_LINE_DEPENDENCIES: Final = delete_where(
 )
 _REPOINT_LINE_DEPENDENCY: Final = Statement(
     """
-UPDATE {dependency} SET parent_id = %(before)s
+UPDATE {dependency}{index:backwave_dependency_edge} SET parent_id = %(before)s
 WHERE parent_id = %(job)s AND kind = 'line' AND settled IS NOT TRUE
 """
 )
 _RESTORE_UNIQUE_KEYS: Final = Statement(
-    "UPDATE {job} SET unique_live = unique_key WHERE id {any:jobs}"
+    "UPDATE {job}{index:PRIMARY} SET unique_live = unique_key WHERE id {any:jobs}"
 )
 ADD_TO_PENDING_PARENTS: Final = chunked_statement(
-    "UPDATE {job} SET pending_parents = pending_parents + %(count)s WHERE id {any:jobs}"
+    "UPDATE {job}{index:PRIMARY} SET pending_parents = pending_parents + %(count)s"
+    " WHERE id {any:jobs}"
 )
 
 

@@ -29,13 +29,16 @@ SELECT j.id, j.workflow FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
     _MemberRow,
 )
 _MARK_CANCELLED: Final = Statement(
-    "UPDATE {workflow} SET cancelled_at = %(now)s WHERE id {any:flows} AND cancelled_at IS NULL"
+    "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = %(now)s"
+    " WHERE id {any:flows} AND cancelled_at IS NULL"
 )
-_LIFT_MARKS: Final = Statement("UPDATE {workflow} SET cancelled_at = NULL WHERE id {any:flows}")
+_LIFT_MARKS: Final = Statement(
+    "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = NULL WHERE id {any:flows}"
+)
 # A failure is worse than a cancellation, so it takes that one's place.
 _RECORD_DELETED_STATE: Final = Statement(
     """
-UPDATE {workflow} SET deleted_state = %(state)s
+UPDATE {workflow}{index:PRIMARY} SET deleted_state = %(state)s
 WHERE id {any:flows} AND COALESCE(deleted_state, 'cancelled') = 'cancelled'
 """
 )

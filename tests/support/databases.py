@@ -49,6 +49,8 @@ def database_server(database: str) -> Iterator[DatabaseServer]:
     elif database in PROGRAMS:
         # With a file for each table, each TRUNCATE after a test would make a new file.
         settings = WITHOUT_SYNC | {"innodb-file-per-table": "OFF"}
+        if os.environ.get("TEST_SNAPSHOT_ISOLATION"):
+            settings["innodb-snapshot-isolation"] = "ON"
         with PrivateMySQL(database, settings=settings) as mysql:
             yield DatabaseServer(mysql.create_database("shop"), mysql.log_path)
     else:

@@ -56,7 +56,8 @@ _SELECT_ALREADY_PARKED: Final = Statement(
     "SELECT p.id FROM {parked} p WHERE p.id {any:jobs}", IdRow
 )
 _EXTEND_PARKING: Final = Statement(
-    "UPDATE {parked} SET pause = %(name)s, parked_until = %(until)s WHERE id {any:jobs}"
+    "UPDATE {parked}{index:PRIMARY} SET pause = %(name)s, parked_until = %(until)s"
+    " WHERE id {any:jobs}"
 )
 _SAVE_DUE_TIMES: Final = Statement(
     """

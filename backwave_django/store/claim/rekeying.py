@@ -57,7 +57,7 @@ _SELECT_STORED_CALLS: Final = Statement(
 )
 _TRY_LOCK_JOBS: Final = Statement(lock_by_ids_sql("job", among="jobs"), IdRow)
 _UPDATE_LIMIT_KEY: Final = Statement(
-    "UPDATE {job} SET limit_key = %(key)s, shelf = NULL WHERE id {any:jobs}"
+    "UPDATE {job}{index:PRIMARY} SET limit_key = %(key)s, shelf = NULL WHERE id {any:jobs}"
 )
 
 

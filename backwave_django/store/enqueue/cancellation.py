@@ -52,7 +52,7 @@ _SELECT_CANCEL_REQUEST: Final = Statement(
     "SELECT l.id FROM {lease} l WHERE l.id = %(lease)s AND l.cancel_requested"
 )
 _SET_CANCEL_REQUESTED: Final = Statement(
-    "UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}"
+    "UPDATE {lease}{index:PRIMARY} SET cancel_requested = {true} WHERE id {any:leases}"
 )
 
 

@@ -52,7 +52,8 @@ VALUES (%(parent)s, %(child)s, %(mode)s, {false}, %(kind)s)
 # One statement for each edge could read all of the child's edges each time.
 _SET_SETTLED: Final = Statement(
     """
-UPDATE {dependency} SET settled = CASE WHEN %(is_settled)s THEN {true} ELSE {false} END
+UPDATE {dependency}{index:backwave_dependency_child}
+SET settled = CASE WHEN %(is_settled)s THEN {true} ELSE {false} END
 WHERE child_id = %(child)s AND parent_id {any:parents}
 """
 )
@@ -79,11 +80,12 @@ SELECT o.id, %(job)s, 'on_any', {true}, 'gather' FROM {ids:parents} ORDER BY o.p
 """
 )
 _REOPEN_DEPENDENCIES: Final = Statement(
-    "UPDATE {dependency} SET settled = {false}"
+    "UPDATE {dependency}{index:backwave_dependency_child} SET settled = {false}"
     " WHERE child_id = %(job)s AND parent_id {any:parents} AND settled IS TRUE"
 )
 _SETTLE_OLD_GATHER_DEPENDENCIES: Final = Statement(
-    "UPDATE {dependency} SET settled = {true} WHERE child_id = %(job)s AND kind = 'gather'"
+    "UPDATE {dependency}{index:backwave_dependency_child} SET settled = {true}"
+    " WHERE child_id = %(job)s AND kind = 'gather'"
     " AND settled IS NOT TRUE AND parent_id {any:parents}"
 )
 # Finds a gathered job that could be part of a cycle: it has a unique key, waits for parents, or has

@@ -117,7 +117,7 @@ ORDER BY j.id {lock:j}
     IdRow,
 )
 RELEASE_UNIQUE_KEYS: Final = chunked_statement(
-    "UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}"
+    "UPDATE {job}{index:PRIMARY} SET unique_live = NULL WHERE id {any:jobs}"
 )
 
 

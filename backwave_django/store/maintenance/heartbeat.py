@@ -77,14 +77,14 @@ def _build_update_skipping_locked(
 
 
 RENEW_LEASES: Final = _build_update_skipping_locked(
-    "UPDATE {lease} SET expires_at = %(expires)s WHERE",
+    "UPDATE {lease}{index:PRIMARY} SET expires_at = %(expires)s WHERE",
     "id {any:leases}",
     lock=_LOCK_RENEWABLE_LEASES_SQL,
     suffix="\nRETURNING id",
 )
 UPDATE_PUMP_STATUS: Final = _build_update_skipping_locked(
     """
-UPDATE {pump} SET seen_at = %(now)s, health = %(health)s, problem = %(problem)s,
+UPDATE {pump}{index:PRIMARY} SET seen_at = %(now)s, health = %(health)s, problem = %(problem)s,
   executing = %(executing)s, abandoned = %(abandoned)s, succeeded = %(succeeded)s,
   failed = %(failed)s, memory_bytes = %(memory)s, call_rate = %(call_rate)s,
   call_share = %(call_share)s, hint_rate = %(hint_rate)s{note_server}
@@ -96,7 +96,7 @@ WHERE""",
 # A pump that was only finishing its last jobs has said so in ``problem``. A shutdown clears that.
 _MARK_PUMP_STOPPING: Final = _build_update_skipping_locked(
     """
-UPDATE {pump} SET seen_at = %(now)s, health = 'draining',
+UPDATE {pump}{index:PRIMARY} SET seen_at = %(now)s, health = 'draining',
   problem = CASE WHEN problem = %(finishing)s THEN '' ELSE problem END,
   stopping_since = COALESCE(stopping_since, %(now)s), shutdown_lock_server = %(server)s
 WHERE""",
@@ -125,7 +125,7 @@ SELECT (SELECT p.drain_requested OR {is_foreign}
 )
 _UPDATE_LEASE_PROGRESS: Final = _build_update_skipping_locked(
     """
-UPDATE {lease} SET progress_done = %(done)s, progress_total = %(total)s,
+UPDATE {lease}{index:PRIMARY} SET progress_done = %(done)s, progress_total = %(total)s,
   progress_message = %(message)s, progress_data = %(data)s, active_at = %(now)s
 WHERE""",
     "id = %(lease)s",
@@ -134,19 +134,19 @@ WHERE""",
   {skip_locked_no_key:l}""",
 )
 _UPDATE_LEASE_LOG: Final = _build_update_skipping_locked(
-    "UPDATE {lease} SET log = %(log)s, active_at = %(now)s WHERE",
+    "UPDATE {lease}{index:PRIMARY} SET log = %(log)s, active_at = %(now)s WHERE",
     "id = %(lease)s",
     lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )
 # Unlike progress and log lines, a sampled stack leaves ``active_at`` alone, because it does not
 # show that the job is getting anywhere.
 _UPDATE_LEASE_STACKS: Final = _build_update_skipping_locked(
-    "UPDATE {lease} SET stack = %(stack)s, sampled_at = %(sampled_at)s WHERE",
+    "UPDATE {lease}{index:PRIMARY} SET stack = %(stack)s, sampled_at = %(sampled_at)s WHERE",
     "id {any:leases}",
     lock=_LOCK_RENEWABLE_LEASES_SQL,
 )
 _UPDATE_LEASE_TIMEOUT: Final = _build_update_skipping_locked(
-    "UPDATE {lease} SET pending_timeout = %(timeout)s WHERE",
+    "UPDATE {lease}{index:PRIMARY} SET pending_timeout = %(timeout)s WHERE",
     "id = %(lease)s",
     lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )

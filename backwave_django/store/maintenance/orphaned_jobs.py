@@ -73,7 +73,8 @@ FROM {{job}} j{{index:PRIMARY}} WHERE j.id {{any:jobs}} AND {IS_ORPHANED_SQL}
 )
 _RELEASE_ORPHANED_JOB: Final = Statement(
     """
-UPDATE {job} SET state = %(state)s, cause = %(cause)s, due_at = %(due)s, shelf = NULL,
+UPDATE {job}{index:PRIMARY}
+SET state = %(state)s, cause = %(cause)s, due_at = %(due)s, shelf = NULL,
   interrupted = %(interrupted)s, blamed = %(blamed)s, terminal_at = %(terminal_at)s,
   unique_live = CASE WHEN %(is_over)s THEN NULL ELSE unique_live END,
   fingerprint = COALESCE(%(fingerprint)s, fingerprint),

@@ -75,8 +75,8 @@ _SELECT_DECLARED_PARENT_EDGES: Final = Statement(
 _SELECT_KEY_HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", IdRow)
 _REQUEUE_JOB: Final = Statement(
     """
-UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, interrupted = NULL,
-  blamed = NULL,
+UPDATE {job}{index:PRIMARY}
+SET state = %(state)s, spent = 0, lost = 0, crashed = 0, interrupted = NULL, blamed = NULL,
   due_at = %(due)s, deadline = NULL, cause = NULL, terminal_at = NULL, unroutable_since = NULL,
   output = NULL, progress = NULL, pending_parents = %(pending)s, unique_live = unique_key,
   shelf = NULL
@@ -85,7 +85,8 @@ WHERE id = %(job)s
 )
 # A requeued job gathers again by itself, and may have other waits that end first.
 _SETTLE_GATHER_DEPENDENCIES: Final = Statement(
-    "UPDATE {dependency} SET settled = {true} WHERE child_id {any:jobs} AND kind = 'gather'"
+    "UPDATE {dependency}{index:backwave_dependency_child} SET settled = {true}"
+    " WHERE child_id {any:jobs} AND kind = 'gather'"
     " AND settled IS NOT TRUE"
 )
 

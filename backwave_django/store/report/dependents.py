@@ -128,14 +128,16 @@ _MARK_EDGES_SETTLED: Final = Statement(
     stepwise=chain_statements(
         "SELECT id FROM {dependency}{index:PRIMARY} WHERE id {any:edges} AND settled IS NOT TRUE"
         " {lock}",
-        "UPDATE {dependency} SET settled = {true} WHERE id {any:found}",
+        "UPDATE {dependency}{index:PRIMARY} SET settled = {true} WHERE id {any:found}",
     ),
 )
 _DECREMENT_PENDING_PARENTS: Final = Statement(
-    "UPDATE {job} SET pending_parents = pending_parents - %(settled)s WHERE id {any:jobs}"
+    "UPDATE {job}{index:PRIMARY} SET pending_parents = pending_parents - %(settled)s"
+    " WHERE id {any:jobs}"
 )
 _SCHEDULE_CHILDREN: Final = Statement(
-    "UPDATE {job} SET state = 'scheduled', due_at = %(due)s, shelf = NULL WHERE id {any:jobs}"
+    "UPDATE {job}{index:PRIMARY} SET state = 'scheduled', due_at = %(due)s, shelf = NULL"
+    " WHERE id {any:jobs}"
 )
 # A parent that is already in the settle queue needs no new row, if we can lock the old one until
 # our commit. A row that another transaction has locked may be about to be deleted.
@@ -173,7 +175,8 @@ WHERE (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIM
 )
 _CANCEL_JOBS: Final = chunked_statement(
     """
-UPDATE {job} SET state = 'cancelled', cause = %(cause)s, terminal_at = %(now)s, unique_live = NULL
+UPDATE {job}{index:PRIMARY}
+SET state = 'cancelled', cause = %(cause)s, terminal_at = %(now)s, unique_live = NULL
 WHERE id {any:jobs}
 """
 )

@@ -60,7 +60,7 @@ UPDATE {job} SET due_at = unroutable_since WHERE id IN (
         lock_by_ids_sql(
             "job", extra_condition="AND t.state = 'scheduled' AND t.unroutable_since IS NOT NULL"
         ),
-        "UPDATE {job} SET due_at = unroutable_since WHERE id {any:found}",
+        "UPDATE {job}{index:PRIMARY} SET due_at = unroutable_since WHERE id {any:found}",
     ),
 )
 

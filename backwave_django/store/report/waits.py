@@ -34,10 +34,10 @@ _SELECT_EVENTS: Final = Statement(
     _EventRow,
 )
 _MAKE_JOBS_DUE: Final = Statement(
-    "UPDATE {job} SET due_at = %(now)s WHERE id {any:jobs} AND due_at > %(now)s"
+    "UPDATE {job}{index:PRIMARY} SET due_at = %(now)s WHERE id {any:jobs} AND due_at > %(now)s"
 )
 _MARK_JOBS_AWAITING: Final = Statement(
-    "UPDATE {job} SET state = 'awaiting' WHERE id {any:jobs} AND pending_parents > 0"
+    "UPDATE {job}{index:PRIMARY} SET state = 'awaiting' WHERE id {any:jobs} AND pending_parents > 0"
 )
 
 

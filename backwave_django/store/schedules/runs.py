@@ -57,7 +57,7 @@ WHERE j.schedule {any:names} AND j.state IN ('scheduled', 'awaiting', 'leased')
 )
 _RENAME_SCHEDULE_IN_JOBS: Final = Statement(
     """
-UPDATE {job} SET schedule = %(new)s
+UPDATE {job}{index:backwave_job_one_tick} SET schedule = %(new)s
 WHERE schedule = %(old)s AND state IN ('scheduled', 'awaiting', 'leased')
 """
 )

@@ -30,7 +30,8 @@ WHERE EXISTS (SELECT 1 FROM {outcome} o WHERE o.job_id = {lease}.job_id AND o.ru
 )
 # A job that has a lease, but is scheduled or has an older run, is made to match its lease.
 _SYNC_JOB_SQL: Final = """
-UPDATE {job} SET state = 'leased', run = (SELECT l.run FROM {lease} l WHERE l.job_id = {job}.id)
+UPDATE {job}{index:PRIMARY}
+SET state = 'leased', run = (SELECT l.run FROM {lease} l WHERE l.job_id = {job}.id)
 WHERE state IN ('scheduled', 'leased') AND id """
 _STALE_JOBS_SQL: Final = """
   SELECT j.id FROM {lease} l JOIN {job} j ON j.id = l.job_id

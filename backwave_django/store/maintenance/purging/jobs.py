@@ -23,7 +23,9 @@ _TRY_LOCK_ENDED_JOBS: Final = Statement(
     " WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL ORDER BY j.id {skip_locked:j}",
     EndedJob,
 )
-_POSTPONE_PURGE: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
+_POSTPONE_PURGE: Final = Statement(
+    "UPDATE {job}{index:PRIMARY} SET kept_until = %(until)s WHERE id {any:jobs}"
+)
 
 
 def has_jobs_to_purge(session: Session, target: PurgeTarget, *, now: datetime) -> bool:

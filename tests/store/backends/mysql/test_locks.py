@@ -107,6 +107,26 @@ def test_pump_waits_for_no_row_that_an_open_transaction_has_inserted(store):
         assert store.purge(limit=10, now=T0 + 400 * DAY).count == 4
 
 
+@pytest.mark.parametrize(("parents", "children"), [(1, 20), (20, 1), (3, 3)])
+def test_fan_out_and_in_wait_for_no_open_transaction_under_snapshot_isolation(
+    store, parents, children
+):
+    if not sql("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'"):
+        pytest.skip("only MariaDB has this variable")
+    store.executor.execute(Statement("SET SESSION innodb_snapshot_isolation = ON"), {})
+    numbers = range(1, parents + 1)
+    store.enqueue([new_job(number) for number in numbers])
+    store.enqueue([new_job(100 + child, parents=edges_to(*numbers)) for child in range(children)])
+    with transaction.atomic():
+        default_store().enqueue([new_job(200), new_job(201, parents=edges_to(200))])
+        for count in (parents, children):
+            jobs = store.claim(claim_request(limit=20), now=T0).jobs
+            assert len(jobs) == count
+            store.heartbeat(heartbeat_request(*(job.lease_id for job in jobs)), now=T0)
+            store.report([succeeded(job) for job in jobs], now=T0)
+            store.settle(limit=100, now=T0)
+
+
 def test_two_claims_of_one_lane_each_get_a_batch(open_store):
     first, second = open_store(), open_store()
     first.enqueue([new_job(number) for number in range(1, 501)])
