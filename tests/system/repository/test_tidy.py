@@ -54,6 +54,57 @@ def test_package_holds_no_stub():
     assert stubs == []
 
 
+def test_package_writes_its_conditions_as_if_statements():
+    folded = [
+        f"{named(path)}:{line} {form}"
+        for path in sources("backwave_django")
+        for line, form in folded_conditions(path.read_text())
+    ]
+    assert folded == []
+
+
+@pytest.mark.parametrize(
+    ("code", "form"),
+    [
+        ("x = (a\n if b else c)", "a conditional expression that spans lines"),
+        ("for x in a if b else (): f(x)", "a condition in a loop's head"),
+        ("[x for x in ([] if b else a)]", "a condition in a loop's head"),
+        ("for x in a[:1]: f(x)", "a loop over one item"),
+        ("for x in a: raise E(x)", "a loop that never repeats"),
+        ("x = a if b else c", None),
+        ("for x in a:\n if x: continue\n return x", None),
+    ],
+)
+def test_each_form_of_a_folded_condition_is_found(code, form):
+    assert [found for _line, found in folded_conditions(code)] == ([form] if form else [])
+
+
+def folded_conditions(code: str) -> Iterator[tuple[int, str]]:
+    """The places where an expression or a loop stands for an ``if`` statement."""
+    for node in ast.walk(ast.parse(code)):
+        if isinstance(node, ast.IfExp) and node.lineno != node.end_lineno:
+            yield node.lineno, "a conditional expression that spans lines"
+        if not isinstance(node, ast.For | ast.AsyncFor | ast.comprehension):
+            continue
+        items = node.iter
+        if isinstance(items, ast.IfExp) and (is_empty(items.body) or is_empty(items.orelse)):
+            yield items.lineno, "a condition in a loop's head"
+        elif isinstance(items, ast.Subscript) and ast.unparse(items.slice) in {":1", "-1:"}:
+            yield items.lineno, "a loop over one item"
+        elif not isinstance(node, ast.comprehension) and never_repeats(node):
+            yield items.lineno, "a loop that never repeats"
+
+
+def is_empty(expression: ast.expr) -> bool:
+    return ast.unparse(expression) in {"()", "[]", "{}", "''", "set()", "frozenset()"}
+
+
+def never_repeats(loop: ast.For | ast.AsyncFor) -> bool:
+    if any(isinstance(node, ast.Continue) for node in ast.walk(loop)):
+        return False
+    return isinstance(loop.body[-1], ast.Raise | ast.Return | ast.Break)
+
+
 def test_package_leaves_nothing_to_do_without_an_issue():
     marks = [
         f"{named(path)}:{number}"
