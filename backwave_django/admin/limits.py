@@ -192,8 +192,10 @@ LIFT_HOLD_ACTION: Final[Action[monitor.LimitView]] = Action(
     name="lift",
     permission="set_limit",
     label=gettext_lazy("Lift hold"),
-    effect=gettext_lazy("Jobs with this key can start again. Each job keeps its own due time."),
-    applies_to=lambda target: target.hold is not None,
+    effect=gettext_lazy(
+        "Jobs with this key can start again, at full speed. Each job keeps its own due time."
+    ),
+    applies_to=lambda target: target.is_held_or_reopening,
     reason_required=True,
     run=_lift_limit_key_hold,
 )

@@ -156,7 +156,8 @@ class Store(Protocol):
         - A limit that the store cannot read stops only its own queue or key.
         - A job with several keys (``core.limits.keys``) takes a slot and a token of each key, or
           of none. Limits and patterns apply to each key by itself.
-        - A held key gives no jobs until its hold ends.
+        - A held key gives no jobs until its hold ends. While it reopens after a hold for an outage
+          (``core.limits.holds``), it gives a job only if none of its jobs is running.
         - A slot that is reserved for other jobs is not free. Jobs that might starve reserve slots
           as ``core.limits.reservations`` describes.
 
@@ -201,7 +202,8 @@ class Store(Protocol):
         - The outcome's output replaces the job's, however the attempt ended. A success without an
           output removes an earlier one.
         - The outcome's progress replaces the job's. Without one, the job keeps its progress.
-        - The outcome's holds begin. A key that is held for longer stays so.
+        - The outcome's holds begin. A key that is held for longer stays so. A hold for an outage
+          also extends the key's outage, by ``extend_outage``.
         - If the database refuses a value, a success becomes ``dead_lettered`` (cause
           ``output_refused``). Other outcomes keep their kind, with cleaned details. The rest of the
           batch is applied as reported.
@@ -372,7 +374,8 @@ class Store(Protocol):
 
         - A lease that is gone or locked is skipped. One that has started never waits again.
         - A job is refused if it was cancelled or paused, or its deadline has passed. So it is if
-          its window has closed, a key is on hold, or its leases exceed an operator's limit.
+          its window has closed, a key is on hold, or its leases exceed what an operator or an
+          outage allows.
         - None starts while another pump with the same host name and PID namespace has a trial in
           a conflicting stage, unless that has expired or lasted for ``MAX_TRIAL_DURATION``.
         - A lease that starts is renewed, and counts as acquired ``now``.
@@ -605,9 +608,9 @@ class Store(Protocol):
         """
 
     def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
-        """End the hold on a limit key, and return whether there was one.
+        """End the hold and the outage of a limit key, and return whether either was under way.
 
-        The action is audited only if the key was held.
+        The action is audited only then.
         """
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:

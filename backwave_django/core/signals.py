@@ -56,12 +56,24 @@ class DelaySignal(AttemptSignal):
     delay: timedelta | datetime
     max_delay: timedelta | None = None
     hold: str | None = None
+    outage: bool = False
     #: The seconds and dates of the ``Retry-After`` header that ``delay`` came from, if it did.
     _header_values: tuple[float | datetime, ...] = ()
 
     def _set_delay_and_hold(
-        self, delay: Delay, hold: str | HasLimitKey | None, max_delay: Duration | None
+        self,
+        delay: Delay,
+        hold: str | HasLimitKey | None,
+        max_delay: Duration | None,
+        *,
+        outage: bool,
     ) -> None:
+        if type(outage) is not bool:
+            raise InvalidOption("outage", outage, "must be True or False")
+        if outage and hold is None:
+            hint = "needs a limit to hold: give the job type a limit=, and pass it as hold="
+            raise InvalidOption("outage", outage, hint)
+        self.outage = outage
         self.hold = getattr(hold, "key", hold)  # type: ignore[arg-type]  # A string has no key.
         if max_delay is not None:
             self.max_delay = as_duration(max_delay, option="max_delay")
@@ -102,6 +114,10 @@ class RetryAfter(DelaySignal):
     ``hold`` is not a limit of the job, the job is retried without a hold, and the attempt records
     an ``InvalidOption``.
 
+    With ``hold``, pass ``outage=True`` if the vendor is down. For a minute after the hold, the
+    key's jobs then run one at a time. Such holds count as one outage unless five minutes pass
+    between them, and a key that is still held after ten minutes raises the ``outage`` alert.
+
     >>> @backwave.job("call")
     ... def call():
     ...     raise backwave.RetryAfter(60, "too many requests")
@@ -117,8 +133,9 @@ class RetryAfter(DelaySignal):
         *,
         hold: str | HasLimitKey | None = None,
         max_delay: Duration | None = None,
+        outage: bool = False,
     ) -> None:
-        self._set_delay_and_hold(delay, hold, max_delay)
+        self._set_delay_and_hold(delay, hold, max_delay, outage=outage)
         super().__init__(reason or f"retry after {self.delay}")
 
 
@@ -154,8 +171,9 @@ class Snooze(DelaySignal):
         *,
         hold: str | HasLimitKey | None = None,
         max_delay: Duration | None = None,
+        outage: bool = False,
     ) -> None:
-        self._set_delay_and_hold(delay, hold, max_delay)
+        self._set_delay_and_hold(delay, hold, max_delay, outage=outage)
         preposition = "until" if isinstance(self.delay, datetime) else "for"
         super().__init__(f"snoozed {preposition} {self.delay}")
 

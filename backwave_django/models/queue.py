@@ -172,12 +172,15 @@ class Bucket(models.Model):
 class Hold(models.Model):
     """A hold on a limit key, which keeps its jobs from starting before ``until``.
 
-    ``job_id`` is the job that requested the hold.
+    ``job_id`` is the job that requested the hold. The key's last outage began at
+    ``outage_began_at``, and the last hold for it ends at ``outage_until``.
     """
 
     key = models.CharField(max_length=200, primary_key=True)
     until = models.DateTimeField()
     job_id = models.UUIDField()
+    outage_began_at = models.DateTimeField(null=True)
+    outage_until = models.DateTimeField(null=True)
 
     class Meta:
         default_permissions = ()

@@ -24,7 +24,7 @@ from backwave_django.monitor.formats import format_instant
 from backwave_django.monitor.limits import (
     LimitView,
     describe_closed_window,
-    describe_limit_key_hold,
+    describe_hold_or_reopening,
     describe_limit_source,
     describe_reached_concurrency_limit,
     describe_reached_rate_limit,
@@ -161,9 +161,11 @@ class BlockerFinder:
             yield Blocker(BlockerKind.LIMIT, subject, None, describe, is_busy=number > 0)
         if view.next_start is not None:
             yield Blocker(BlockerKind.RATE, subject, view.next_start, partial(_describe_rate, view))
+        describe_hold = partial(describe_hold_or_reopening, view)
         if view.hold is not None:
-            describe = partial(describe_limit_key_hold, view.hold, clock=self._clock)
-            yield Blocker(BlockerKind.HOLD, subject, view.hold.until, describe)
+            yield Blocker(BlockerKind.HOLD, subject, view.hold.until, describe_hold)
+        elif view.outage is not None and view.running:
+            yield Blocker(BlockerKind.HOLD, subject, view.outage.slow_until, describe_hold)
 
     def _describe_full_limit(self, view: LimitView) -> str:
         assert view.effective.number_from is not None

@@ -19,6 +19,7 @@ from django.utils.translation import ngettext
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.buckets import allowed_starts, count_debt
+from backwave_django.core.limits.holds import SLOW_START, Outage
 from backwave_django.core.limits.keys import (
     JOINED_KEYS_RANGE,
     OPERATOR_SOURCE,
@@ -75,6 +76,13 @@ class LimitView(NamedTuple):
     allowed_starts: int | None
     #: How many tokens jobs have spent beyond the rate.
     debt: int
+    #: The key's outage, if one is under way.
+    outage: Outage | None = None
+
+    @property
+    def is_held_or_reopening(self) -> bool:
+        """Whether the key has a hold or an outage, which an operator can lift."""
+        return self.hold is not None or self.outage is not None
 
     @property
     def hold(self) -> Hold | None:
@@ -132,6 +140,7 @@ def read_limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, Limit
             may_be_reserved=key in reserved,
             allowed_starts=starts,
             debt=count_debt(rate, capacity.bucket, now=clock) if isinstance(rate, Rate) else 0,
+            outage=capacity.outage,
             clock=clock,
         )
     return views
@@ -143,6 +152,12 @@ def has_limit_key_condition(key: str) -> Q:
     # StrIndex tells capital letters from small ones on SQLite.
     contains_key = GreaterThan(StrIndex("limit_key", Value(f"|{escape_key(key)}|")), 0)
     return Q(limit_key=key) | (_HAS_MULTIPLE_LIMIT_KEYS & Q(contains_key))
+
+
+def is_in_outage_condition(clock: datetime) -> Q:
+    """Return the condition for the holds whose outage is under way."""
+    # A hold lasts at least as long as its outage's last hold, and only ``until`` has an index.
+    return Q(until__gt=clock - SLOW_START, outage_until__gt=clock - SLOW_START)
 
 
 def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitView]:
@@ -163,10 +178,10 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
     shown = []
     for view in views.values():
         is_of_interest = view.key in keys or view.debt
-        if is_of_interest and (view.is_limited or view.hold):
+        if view.is_held_or_reopening or (is_of_interest and view.is_limited):
             shown.append(view)
     # The sort is stable, so this moves the held keys to the front and keeps the order otherwise.
-    shown.sort(key=lambda view: view.hold is None)
+    shown.sort(key=lambda view: not view.is_held_or_reopening)
     return shown[:MAX_SHOWN]
 
 
@@ -193,7 +208,9 @@ def _list_keys_of_running_jobs(prefix: str) -> list[str]:
 
 def _list_held_keys(prefix: str, *, clock: datetime) -> list[str]:
     holds = Hold.objects.using(get_config().database)
-    active = holds.filter(until__gt=clock, key__startswith=prefix)
+    active = holds.filter(
+        Q(until__gt=clock) | is_in_outage_condition(clock), key__startswith=prefix
+    )
     return list(active.values_list("key", flat=True)[:MAX_SHOWN])
 
 
@@ -273,8 +290,8 @@ def describe_limits(view: LimitView) -> list[str]:
         notes.append(f"{text} {_describe_origin(view.key, rate_from, view.declared.rate)}")
     if view.debt:
         notes.append(_describe_debt(view.debt))
-    if view.hold:
-        notes.append(describe_limit_key_hold(view.hold, clock=view.clock))
+    if view.is_held_or_reopening:
+        notes.append(describe_hold_or_reopening(view))
     return notes
 
 
@@ -306,6 +323,21 @@ def describe_limit_key_hold(hold: Hold, *, clock: datetime) -> str:
     ends_at = format_instant(hold.until, now=clock)
     text = _("Limit key %(name)s is on hold. Job %(job)s requested that. The hold ends %(at)s.")
     return text % {"name": hold.key, "job": hold.job_id, "at": ends_at}
+
+
+def describe_hold_or_reopening(view: LimitView) -> str:
+    """Return a message about the hold of a key or its slow start, with any outage behind it."""
+    sentences = []
+    if view.hold:
+        sentences.append(describe_limit_key_hold(view.hold, clock=view.clock))
+    elif view.outage:
+        text = _("Limit key %(name)s runs one job at a time. Full speed returns %(at)s.")
+        ends_at = format_instant(view.outage.slow_until, now=view.clock)
+        sentences.append(text % {"name": view.key, "at": ends_at})
+    if view.outage:
+        began_at = format_instant(view.outage.began_at, now=view.clock)
+        sentences.append(_("An outage began %(at)s.") % {"at": began_at})
+    return " ".join(sentences)
 
 
 def _describe_origin(key: str, origin: LimitOrigin, declared_value: object) -> str:

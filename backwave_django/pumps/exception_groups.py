@@ -53,15 +53,15 @@ def find_control_exception(
         for exception in exceptions
         if isinstance(exception, DelaySignal) and exception.hold is not None
     ]
-    with_hold.sort(key=lambda exception: exception.wait_from(now), reverse=True)
+    with_hold.sort(key=lambda exception: (exception.wait_from(now), exception.outage), reverse=True)
     # In the order at the end of this function, these types would win over the exception with the
     # longest hold, and that hold would be lost.
     overriding_types: tuple[type[BaseException], ...] = (GiveUp,)
     if with_hold and isinstance(with_hold[0], Snooze):
         overriding_types += (RetryAfter, Suspended)
     is_overruled = any(isinstance(exception, overriding_types) for exception in exceptions)
-    # One exception can stand for all holds only if it wins, and they all name the same limit.
-    if any(is_overruled or exception.hold != with_hold[0].hold for exception in with_hold):
+    # One exception can stand for all holds only if it wins, and covers each of them.
+    if any(is_overruled or not _covers_hold(with_hold[0], other) for other in with_hold):
         return None  # The group fails the attempt as a whole, so that each hold begins.
     exceptions = [*with_hold, *exceptions]
     # A job that gives up must not run again. A release keeps the job, unlike a cancellation.
@@ -70,3 +70,8 @@ def find_control_exception(
             if isinstance(exception, exception_type):
                 return exception
     return None
+
+
+def _covers_hold(longest: DelaySignal, other: DelaySignal) -> bool:
+    """Return whether the hold of ``longest`` does all that the hold of ``other`` would."""
+    return longest.hold == other.hold and (longest.outage or not other.outage)

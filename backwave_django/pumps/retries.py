@@ -12,6 +12,7 @@ from backwave_django.core.durations import as_delay_or_zero
 from backwave_django.core.errors import InvalidOption, JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import RetryDecision, plan_retry
+from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.core.signals import DelaySignal, GiveUp, Suspended, asks_for_backoff
 from backwave_django.jobs.declare.registry import AnyJobType, registry
@@ -49,8 +50,8 @@ def decide_retry(
 
 def collect_requested_limit_pauses(
     error: BaseException, *, job: LeasedJob, now: datetime
-) -> tuple[tuple[tuple[str, timedelta], ...], InvalidOption | None]:
-    """Return the limit keys that the signals in ``error`` put on hold, with delays.
+) -> tuple[tuple[HoldRequest, ...], InvalidOption | None]:
+    """Return the holds that the signals in ``error`` request.
 
     The second value is an error if ``hold`` names a limit that the job does not have.
     """
@@ -62,7 +63,7 @@ def collect_requested_limit_pauses(
         if isinstance(signal.hold, str) and signal.hold in keys:
             key = keys[signal.hold]
             if key and not asks_for_backoff(signal, now=now):
-                holds.append((key, signal.wait_from(now)))
+                holds.append(HoldRequest(key, signal.wait_from(now), signal.outage))
                 # A key that is not the limit's own has been computed by its ``by`` function.
                 if key not in {limit.key for limit in _get_declared_limits(job)}:
                     warn_if_key_ignores_carried_values(key, wire_name=job.wire_name, tags=job.tags)

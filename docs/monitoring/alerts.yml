@@ -43,6 +43,12 @@ groups:
         annotations:
           summary: "The jobs of a type keep failing, and none has succeeded for about ten minutes."
           remedy: "Run manage.py backwave_status to see which type."
+      - alert: BackwaveVendorOutage
+        expr: backwave_alerts{code="outage"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs have been reporting the outage of a service for over ten minutes."
+          remedy: "Run manage.py backwave_status to see which limit key is on hold."
       - alert: BackwaveAlertsUndelivered
         expr: backwave_alerts{code="undelivered"} > 0
         for: 5m

@@ -245,6 +245,24 @@ def test_hold_is_shown_but_not_mailed(shop, admin_client):
     assert (shop.wait(3), shop.codes()) == ([], ["held"])
 
 
+def test_outage_is_mailed_once_for_all_keys_of_a_pattern_and_passes_the_health_check(shop):
+    limit = backwave.Limit("incidents.shop:*", 2, by="number")
+
+    @backwave.job("incidents.sync", limit=limit)
+    def sync(number):
+        if shop.is_broken:
+            raise backwave.Snooze(240, hold=limit, outage=True)
+
+    sync.enqueue_many([(1,), (2,)] * 3)
+    assert shop.work(9) == []
+    sync.enqueue(3)
+    assert shop.work(3) == [NEW]
+    assert "incidents.shop:1" in str(shop.smtp.accepted[0])
+    assert (shop.work(55), shop.codes(severe=True)) == ([NEW], [])
+    shop.is_broken = False
+    assert shop.work(25) == [NEW, RESOLVED]
+
+
 def test_alert_is_delivered_even_if_its_problem_has_ended(shop, admin_client):
     shop.smtp.replies = ["451 try again later"] * 100
     job = f.JobFactory(queue="typo")

@@ -7,6 +7,7 @@ import pytest
 
 from backwave_django import models
 from backwave_django.core.bounds import ALL_QUEUES
+from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.core.limits.keys import join_keys, queue_and_limit_keys, queue_key
 from backwave_django.core.limits.rates import Rate
 from backwave_django.monitor.blockers import BlockerFinder, BlockerKind
@@ -68,7 +69,8 @@ class Shop:
 
     def hold_key(self):
         if self.running:
-            holds = ((self.random.choice(KEYS), self.soon() - self.now),)
+            is_outage = len(self.running) % 2 == 1
+            holds = (HoldRequest(self.random.choice(KEYS), self.soon() - self.now, is_outage),)
             outcome = snoozed(self.running.pop(), due_at=T0 + DAY, at=self.now, holds=holds)
             self.store.report([outcome], now=self.now)
 

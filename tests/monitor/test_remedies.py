@@ -46,7 +46,7 @@ FOLLOWED: set[str] = set()
 #: These say how things are and ask for nothing, or for something outside of Backwave.
 NOT_FOLLOWED = {
     *("alert clock", "alert standby", "alert snapshot", "alert undelivered", "alert held"),
-    "alert killed",
+    *("alert killed", "alert outage"),
     *(f"reason {code}" for code in ("ended", "lost", "crashed", "duplicate", "parent", "share")),
     *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
     *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),

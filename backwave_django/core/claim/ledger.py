@@ -98,7 +98,8 @@ class CapacityLedger:
         starts_by_key: Counter[str] = Counter()
         for keys in starts:
             for key in keys:
-                if key not in self.capacities or self.capacities[key].limit != UNLIMITED:
+                capacity = self.capacities.get(key)
+                if capacity is None or capacity.limit != UNLIMITED or capacity.outage:
                     starts_by_key[key] += 1
         shared_key = next(
             (key for key, count in starts_by_key.items() if count == len(starts)), None

@@ -22,6 +22,7 @@ from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.leases import HeartbeatResult
 from backwave_django.core.lifecycle.outcomes import Failure, NextCall, UnroutableReason
 from backwave_django.core.lifecycle.trials import TrialResult
+from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.core.limits.permits import PermitResult
 from backwave_django.core.schedules.schedule import EnqueueRunsResult, SchedulePage
 
@@ -99,7 +100,7 @@ class AttemptFailed(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
     failure: Failure
     retry_after: timedelta | None = None
     gave_up: bool = False
-    holds: tuple[tuple[str, timedelta], ...] = ()
+    holds: tuple[HoldRequest, ...] = ()
     next_call: NextCall | None = None
 
 
@@ -121,7 +122,7 @@ class AttemptSnoozed(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
 
     delay: timedelta
     waits: str = ""
-    holds: tuple[tuple[str, timedelta], ...] = ()
+    holds: tuple[HoldRequest, ...] = ()
 
 
 class AttemptUnroutable(Struct, frozen=True, kw_only=True):

@@ -17,6 +17,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.limits.holds import HoldRequest
 
 
 class OutcomeKind(StrEnum):
@@ -171,7 +172,7 @@ class Outcome(NamedTuple):
     #: The last progress of the attempt, encoded. With ``None``, the job keeps its progress.
     progress: str | None = None
     #: Limit keys under which no job may start, each for so long after ``finished_at``.
-    holds: tuple[tuple[str, timedelta], ...] = ()
+    holds: tuple[HoldRequest, ...] = ()
     #: Whether this is the success of a schedule's run, which the store may have to announce.
     completes_scheduled_run: bool = False
     #: Whether this release adds to the job's count of interruptions.

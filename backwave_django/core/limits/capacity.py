@@ -12,6 +12,7 @@ from msgspec import Struct, field
 from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT, STARVING_AFTER
 from backwave_django.core.limits import buckets
 from backwave_django.core.limits.buckets import RateBucket
+from backwave_django.core.limits.holds import Outage
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.rates import Rate, parse_stored_rate
 from backwave_django.core.limits.subqueues import Subqueue
@@ -64,10 +65,20 @@ class Capacity(Struct):
     queues: set[str] = field(default_factory=set)
     bucket: RateBucket | None = None
     held_until: datetime | None = None
+    #: The key's outage, if one is under way.
+    outage: Outage | None = None
     reservation: Reservation | None = None
     #: How many more jobs may start, including one in a reserved slot.
     free: int = 0
     is_unsaved: bool = False
+
+    @property
+    def max_running(self) -> int | None:
+        """How many jobs may run at the same time. An outage lowers that to 1."""
+        number = self.limit.number
+        if self.outage is None or number == 0:
+            return number
+        return 1
 
     def needs_clock(self) -> bool:
         """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""
@@ -98,7 +109,8 @@ class Capacity(Struct):
 
     def evaluate(self, *, clock: datetime) -> None:
         """Work out ``free`` from the running jobs, the rate and any hold."""
-        number, rate = self.limit
+        number = self.max_running
+        rate = self.limit.rate
         if isinstance(rate, Rate):
             self.bucket, self.is_unsaved = self._adapt_bucket(rate, now=clock)
         slots = MAX_CONCURRENCY_LIMIT if number is None else max(0, number - self.running)

@@ -142,7 +142,8 @@ class Command(DatabaseCommand):
     def _lift_limit_key_hold(self, key: str, options: dict[str, Any]) -> None:
         now = monitor.database_clock()
         if not operations.lift_hold(key, actor=actor_from_options(options), now=now):
-            held_keys = [view.key for view in monitor.list_known_limits(clock=now) if view.hold]
+            views = monitor.list_known_limits(clock=now)
+            held_keys = [view.key for view in views if view.is_held_or_reopening]
             raise CommandError(
                 f"Key {key} is not on hold. Held keys: {', '.join(held_keys) or 'none'}."
             )

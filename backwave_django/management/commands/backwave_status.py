@@ -20,7 +20,7 @@ from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import UnescapedString
 from backwave_django.monitor.database import read_with_timeout
 from backwave_django.monitor.health.alert_rules import shorten_alerts
-from backwave_django.monitor.limits import describe_limit_key_hold
+from backwave_django.monitor.limits import describe_hold_or_reopening
 
 #: The exit code when jobs are not being run.
 EXIT_UNHEALTHY = 2
@@ -95,9 +95,10 @@ class Command(DatabaseCommand):
                 f"  {restriction}" for restriction in _describe_queue_restrictions(queue)
             )
             self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{restrictions}")
-        holds = [limit.hold for limit in monitor.list_known_limits(clock=clock) if limit.hold]
-        for hold in holds[:10]:
-            self.stdout.write(describe_limit_key_hold(hold, clock=clock))
+        limits = monitor.list_known_limits(clock=clock)
+        held = [view for view in limits if view.is_held_or_reopening]
+        for limit in held[:10]:
+            self.stdout.write(describe_hold_or_reopening(limit))
         for group, health in monitor.group_health(pumps).items():
             self.stdout.write(f"group {group}: {health}")
         for view in pumps:

@@ -51,6 +51,7 @@ ALERT_RULES: Final = {
     "no_success": AlertRule(_ERROR, ("job",), is_reported=True),
     "failing": AlertRule(_ERROR, ("job",), is_reported=True),
     "quarantined": AlertRule(_ERROR, ("job",), is_reported=True),
+    "outage": AlertRule(_WARNING, ("limit",), is_reported=True),
     "undelivered": AlertRule(_WARNING, ()),
     "retrying": AlertRule(_WARNING, ("job",)),
     "dying": AlertRule(_CRITICAL, ("pump", "job")),

@@ -23,7 +23,7 @@ from backwave_django.core.strings import quote_for_shell, readable_job_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Lease
-from backwave_django.models.queue import Hold, JobTypePause
+from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor import remedies
 from backwave_django.monitor.blockers import describe_pause
 from backwave_django.monitor.failures import FailureGroupSummary, read_failure_groups
@@ -40,6 +40,7 @@ from backwave_django.monitor.health.failure_streaks import (
     no_success_alerts,
     read_failure_streaks,
 )
+from backwave_django.monitor.health.holds import hold_alerts
 from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.health.stalls import (
     append_exiting_pump_note,
@@ -49,7 +50,7 @@ from backwave_django.monitor.health.stalls import (
 )
 from backwave_django.monitor.health.workers import get_allowed_wait_for_worker, may_group_be_absent
 from backwave_django.monitor.jobs.explain import describe_jobs_held_by_type_pause
-from backwave_django.monitor.limits import describe_limit_key_hold, find_invalid_rates_and_windows
+from backwave_django.monitor.limits import find_invalid_rates_and_windows
 from backwave_django.monitor.pumps import (
     GroupHealth,
     PumpLiveness,
@@ -150,7 +151,7 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         *_pump_health_alerts(inputs.pumps, clock),
         *_expired_lease_alerts(clock),
         *_schedule_alerts(inputs.schedules, inputs.pumps, clock),
-        *_hold_alerts(inputs.queues, clock),
+        *hold_alerts(inputs.queues, clock),
         *_failed_delivery_alerts(clock),
         *_stopped_group_alerts(inputs, clock),
     ]
@@ -312,19 +313,6 @@ def _is_absence_worth_a_note(group: GroupSettings, inputs: AlertInputs) -> bool:
         and not all(view.pumps for view in queues)
         and not any(view.has_due_jobs_but_no_pump for view in queues)
     )
-
-
-def _hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]:
-    """Yield an alert that names the longest hold on a limit key, if any jobs are due."""
-    if not any(view.counts.due for view in queues):
-        return
-    holds = Hold.objects.using(get_config().database).filter(until__gt=clock)
-    if longest := list(holds.order_by("-until")[:2]):
-        text = describe_limit_key_hold(longest[0], clock=clock)
-        if len(longest) > 1:
-            text += " " + _("It is not the only key on hold.")
-        remedy = _("The jobs with that key start automatically when the hold ends.")
-        yield new_alert("held", text, remedy, ("limit", longest[0].key))
 
 
 def _failed_delivery_alerts(clock: datetime) -> Iterator[Alert]:

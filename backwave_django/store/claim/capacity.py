@@ -13,6 +13,7 @@ from uuid import UUID
 from backwave_django.core.limits import buckets
 from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity
+from backwave_django.core.limits.holds import Outage
 from backwave_django.core.limits.keys import (
     JOINED_KEYS_RANGE,
     DeclaredLimits,
@@ -49,7 +50,7 @@ class _LimitUsageRow(NamedTuple):
 
     ``number`` is the concurrency limit of a ``limit``, or the count of running jobs for ``lease``
     and ``joined``. ``at`` is when a ``hold`` or a ``reservation`` ends, or when a ``bucket`` is
-    full.
+    full. A ``hold`` has the end of its outage's last hold in ``taken_at``.
     """
 
     kind: str
@@ -61,33 +62,35 @@ class _LimitUsageRow(NamedTuple):
     taken_at: datetime | None
     starts: str | None
     job_id: UUID | None
+    outage_began_at: datetime | None
 
 
 # One statement reads holds and leases, because a report writes a hold when it frees a slot.
 # Patterns are few, and read with the keys.
 _LIMIT_USAGE_SQL: Final = """
 SELECT 'hold' AS kind, h.key, 0 AS number, h.until AS at, NULL AS queue, NULL AS rate,
-  h.until AS taken_at, NULL AS starts, h.job_id FROM {hold} h WHERE h.key {any:keys}
+  h.outage_until AS taken_at, NULL AS starts, h.job_id, h.outage_began_at
+FROM {hold} h WHERE h.key {any:keys}
 UNION ALL
-SELECT 'bucket', b.key, 0, b.full_at, b.queue, b.rate, b.taken_at, b.starts, NULL
+SELECT 'bucket', b.key, 0, b.full_at, b.queue, b.rate, b.taken_at, b.starts, NULL, NULL
 FROM {buckets}
 UNION ALL
-SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL, NULL FROM {limit} c
+SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL, NULL, NULL FROM {limit} c
 WHERE c.key {any:all_keys} AND c.source = 'operator'
 UNION ALL
-SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL, NULL FROM {limit} c
+SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL, NULL, NULL FROM {limit} c
 WHERE c.source = 'pattern'
 UNION ALL
-SELECT 'reservation', r.key, 0, r.until, NULL, NULL, NULL, NULL, NULL FROM {reservation} r
+SELECT 'reservation', r.key, 0, r.until, NULL, NULL, NULL, NULL, NULL, NULL FROM {reservation} r
 WHERE r.key {any:keys}
 UNION ALL
-SELECT 'lease', {key_of:l.queue}, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {leases} l
-WHERE l.queue {any:queues} GROUP BY l.queue
+SELECT 'lease', {key_of:l.queue}, count(*), NULL, l.queue, NULL, NULL, NULL, NULL, NULL
+FROM {leases} l WHERE l.queue {any:queues} GROUP BY l.queue
 UNION ALL
-SELECT 'lease', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {leases} l
+SELECT 'lease', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL, NULL FROM {leases} l
 WHERE l.limit_key {any:keys} AND l.limit_key IS NOT NULL GROUP BY l.limit_key, l.queue
 UNION ALL
-SELECT 'joined', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL FROM {leases} l
+SELECT 'joined', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL, NULL FROM {leases} l
 WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NULL
 GROUP BY l.limit_key, l.queue
 """
@@ -200,5 +203,10 @@ def _add_usage_to_capacities(
     elif row.kind == "bucket" and row.at:
         starts = buckets.decode_starts(row.starts)
         capacities[row.key].bucket = RateBucket(row.at, row.rate, row.taken_at, row.queue, starts)
-    elif row.kind == "hold" and row.at and row.at > now:
-        capacities[row.key].held_until = row.at
+    elif row.kind == "hold" and row.at:
+        if row.at > now:
+            capacities[row.key].held_until = row.at
+        if row.outage_began_at and row.taken_at:
+            outage = Outage(row.outage_began_at, row.taken_at)
+            if outage.is_under_way(now=now):
+                capacities[row.key].outage = outage

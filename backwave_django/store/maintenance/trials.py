@@ -132,14 +132,14 @@ def _select_startable(
 
 
 def _find_blocked_keys(session: Session, keys: set[str], *, now: datetime) -> set[str]:
-    """Return the keys that are on hold, or that have more leases than an operator now allows."""
+    """Return the keys that are on hold, or have more leases than an operator or outage allows."""
     usage = LimitUsage(session, keys)
     capacities = usage.build_capacities(usage.resolve_limits(LimitTable()), now=now)
     return {
         key
         for key, capacity in capacities.items()
         if capacity.held_until
-        or (capacity.limit.number is not None and capacity.running > capacity.limit.number)
+        or (capacity.max_running is not None and capacity.running > capacity.max_running)
     }
 
 

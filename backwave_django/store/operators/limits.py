@@ -1,7 +1,7 @@
 """Operator actions on limits by key, and on windows of queues."""
 
 from datetime import datetime
-from typing import Final, NamedTuple, Unpack
+from typing import Final, Unpack
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.limits.keys import (
@@ -18,6 +18,7 @@ from backwave_django.core.limits.windows import Window
 from backwave_django.store.claim.limit_changes import record_limit_change
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.queues import ENSURE_QUEUE_ROW
+from backwave_django.store.report.holds import LOCK_HOLD
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -49,13 +50,6 @@ _UPDATE_QUEUE_WINDOW: Final = Statement(
 )
 
 
-class _HoldRow(NamedTuple):
-    until: datetime
-
-
-_LOCK_HOLD: Final = Statement(
-    "SELECT h.until FROM {hold} h WHERE h.key = %(key)s {lock:h}", _HoldRow
-)
 _DELETE_HOLD: Final = Statement("DELETE FROM {hold} WHERE {name:key} = %(key)s")
 
 
@@ -85,8 +79,11 @@ def set_limit(
 def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> bool:
     """End the hold on a limit key, and return whether there was one; see ``Store.lift_hold``."""
     with audited_transaction(session, actor, now) as audit:
-        holds = session.executor.fetch(_LOCK_HOLD, {"key": key})
-        if not holds or holds[0].until <= now:
+        holds = session.executor.fetch(LOCK_HOLD, {"key": key})
+        if not holds:
+            return False
+        outage = holds[0].outage
+        if holds[0].until <= now and not (outage and outage.is_under_way(now=now)):
             return False
         session.executor.execute(_DELETE_HOLD, {"key": key})
         record_limit_change(session, key)

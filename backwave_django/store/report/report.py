@@ -34,6 +34,7 @@ from backwave_django.core.strings import make_storable, to_ascii
 from backwave_django.logs import SafeLogger
 from backwave_django.store.report.dependents import delete_settle_queue_rows, settle_dependents
 from backwave_django.store.report.failure_groups import record_failure_groups
+from backwave_django.store.report.holds import save_holds
 from backwave_django.store.report.next_calls import save_next_calls
 from backwave_django.store.report.observers import (
     enqueue_observers_for_outcomes,
@@ -56,14 +57,6 @@ logger = SafeLogger("backwave.store")
 _SELECT_OUTCOME_OF_RUN: Final = Statement(
     "SELECT o.id FROM {outcome} o"
     " WHERE o.job_id = %(job)s AND o.run = %(run)s AND o.kind = %(kind)s"
-)
-_UPSERT_HOLD: Final = Statement(
-    """
-INSERT INTO {hold} ({name:key}, job_id, until) VALUES (%(key)s, %(job)s, %(until)s)
-{or_update:key}
-  job_id = CASE WHEN {new:until} > {hold}.until THEN {new:job_id} ELSE {hold}.job_id END,
-  until = CASE WHEN {new:until} > {hold}.until THEN {new:until} ELSE {hold}.until END
-"""
 )
 
 
@@ -173,7 +166,7 @@ def _record_outcomes_and_follow_ups(
             for outcome, result in zip(outcomes, results, strict=True)
             if result.reported.verdict is ReportStatus.APPLIED
         ]
-        _save_limit_key_holds(session, applied)
+        save_holds(session, applied)
         # This comes first, because an observer's event is masked by the job's present payload.
         enqueue_observers_for_outcomes(session, outcomes, results)
         save_next_calls(session, applied, now=now)
@@ -255,14 +248,3 @@ def has_run_succeeded(session: Session, *, job_id: UUID, run: int) -> bool:
     """Return whether a run of a job has succeeded."""
     parameters = {"job": job_id, "run": run, "kind": OutcomeKind.SUCCEEDED.value}
     return bool(session.executor.fetch(_SELECT_OUTCOME_OF_RUN, parameters))
-
-
-def _save_limit_key_holds(session: Session, applied: Sequence[Outcome]) -> None:
-    """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
-    holds = sorted(
-        (key, outcome.finished_at + delay, outcome.job_id)
-        for outcome in applied
-        for key, delay in outcome.holds
-    )
-    for key, until, job_id in holds:
-        session.executor.execute(_UPSERT_HOLD, {"key": key, "until": until, "job": job_id})

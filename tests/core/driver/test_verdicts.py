@@ -8,6 +8,7 @@ from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.limits.holds import HoldRequest
 from tests.support.core.drivers import (
     FAILURE,
     SECOND,
@@ -107,7 +108,7 @@ def test_a_snooze_lasts_a_second_at_least(asked, given):
 
 
 def test_a_snooze_passes_on_its_holds():
-    holds = (("vendor", 90 * SECOND),)
+    holds = (HoldRequest("vendor", 90 * SECOND),)
     event = e.AttemptSnoozed(
         lease_id=lease(1), started_at=T0, finished_at=T0, delay=SECOND, holds=holds
     )

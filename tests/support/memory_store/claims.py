@@ -199,6 +199,7 @@ class MemoryClaimTables:
             queues=set(running),
             bucket=tables.buckets.get(key),
             held_until=tables.holds[key] if tables.holds.get(key, now) > now else None,
+            outage=tables.current_outage(key, now=now),
             reservation=self._active_reservation(key),
         )
 

@@ -278,8 +278,10 @@ class OperatorActions:
 
     def lift_hold(self, key: str) -> bool:
         """End the hold of a key, if it has one."""
-        if self._tables.holds.get(key, self._now) <= self._now:
+        is_held = self._tables.holds.get(key, self._now) > self._now
+        if not (is_held or self._tables.current_outage(key, now=self._now)):
             return False
+        self._tables.outages.pop(key, None)
         before = {"held_until": self._tables.holds.pop(key).isoformat()}
         self._tables.limit_changes.append(key)
         self._audit("lift_hold", ("limit_key", key), before, {"held_until": None})

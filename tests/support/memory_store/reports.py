@@ -17,6 +17,7 @@ from backwave_django.core.lifecycle.outcomes import (
     UnroutableReason,
 )
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+from backwave_django.core.limits.holds import extend_outage
 from tests.support.memory_store.lease_endings import (
     NextJobState,
     OutcomeFields,
@@ -94,9 +95,12 @@ def _record_outcome(
 
 
 def _save_holds(tables: Tables, outcome: Outcome) -> None:
-    for key, delay in outcome.holds:
+    for key, delay, is_outage in outcome.holds:
         until = outcome.finished_at + delay
         tables.holds[key] = max(until, tables.holds.get(key, until))
+        if is_outage:
+            last = tables.outages.get(key)
+            tables.outages[key] = extend_outage(last, at=outcome.finished_at, until=until)
 
 
 def _replace_call(job: JobRow, call: NextCall) -> None:

@@ -159,6 +159,7 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
     tables.holds = {
         key: at for key, at in tables.holds.items() if at >= now - HOLD_AND_RESERVATION_RETENTION
     }
+    tables.outages = {key: each for key, each in tables.outages.items() if key in tables.holds}
     unfinished_workflows = {
         job.new.workflow for state in UNFINISHED_STATES for job in tables.by_state[state].values()
     }

@@ -12,6 +12,7 @@ from backwave_django.core.claim.memory import ClaimCache
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.limits.holds import Outage
 from backwave_django.core.limits.keys import DeclaredLimits, LimitTable, resolve_limit
 from tests.support.core.transitions import is_legal_transition
 from tests.support.memory_store.rows import OutcomeRow, QueueRow
@@ -81,6 +82,7 @@ class Tables:
     last_shelf: int = 0
     buckets: dict[str, RateBucket] = field(default_factory=dict)
     holds: dict[str, datetime] = field(default_factory=dict)
+    outages: dict[str, Outage] = field(default_factory=dict)
     reservations: dict[str, Reservation] = field(default_factory=dict)
     #: When the jobs with each queue and stored limit key last used a reservation.
     reservation_use_times: dict[tuple[str, str], datetime] = field(default_factory=dict)
@@ -213,6 +215,11 @@ class Tables:
     def paused_types(self, *, now: datetime) -> set[str]:
         """Return the names of the job types that are paused at ``now``."""
         return {name for name, until in self.type_pauses.items() if until is None or until > now}
+
+    def current_outage(self, key: str, *, now: datetime) -> Outage | None:
+        """Return the outage of ``key``, if one is under way."""
+        outage = self.outages.get(key)
+        return outage if outage and outage.is_under_way(now=now) else None
 
     def effective_limit(self, key: str, declared: DeclaredLimits = NO_DECLARED_LIMITS) -> LimitSpec:
         """Return a key's limit. An operator's limit overrides the one that a pump declares."""

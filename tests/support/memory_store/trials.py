@@ -48,6 +48,8 @@ def _is_blocked(tables, key, *, now):
     leases = sum(
         key in queue_and_limit_keys(each.queue, each.limit_key) for each in tables.leases.values()
     )
+    if tables.current_outage(key, now=now) and leases > 1:
+        return True
     return tables.holds.get(key, now) > now or (number is not None and leases > number)
 
 

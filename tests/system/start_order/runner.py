@@ -10,6 +10,7 @@ from backwave_django.core.contract import ClaimResult, Store
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits import rates
+from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.core.limits.keys import LimitSpec, join_keys
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store import open_pump_store
@@ -116,7 +117,7 @@ class SimulatedPump:
         for leased in [each for each, ends_at in self._running.items() if ends_at <= now]:
             del self._running[leased]
             job = self._jobs[leased.job_id]
-            holds = ((job.keys[-1], job.holds_for),) if job.holds_for else ()
+            holds = (HoldRequest(job.keys[-1], job.holds_for),) if job.holds_for else ()
             outcomes.append(builders.succeeded(leased, at=T0 + now, holds=holds))
             self._log.append(Ended(now, job))
         return outcomes

@@ -7,6 +7,7 @@ import pytest
 
 from backwave_django.core.contract import ClaimResult, Store
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
+from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.core.limits.keys import (
     LimitSpec,
     job_limit_keys,
@@ -54,7 +55,9 @@ def ask(store: Store, queue: str = "default", *, now: datetime = LATER) -> Claim
 
 
 def hold(store: Store, running: LeasedJob, key: str, seconds: int) -> None:
-    outcome = failed(running, holds=((key, seconds * SECOND),))._replace(finished_at=LATER)
+    outcome = failed(running, holds=(HoldRequest(key, seconds * SECOND),))._replace(
+        finished_at=LATER
+    )
     store.report([outcome], now=LATER)
 
 
@@ -222,7 +225,7 @@ def test_hold_is_fenced_never_shortened_and_lifted_by_an_operator(store: Store) 
 
 def test_turn_claims_no_job_of_the_key_that_it_holds(store: Store) -> None:
     store.enqueue([job(1, "a"), job(2, "a")])
-    outcome = failed(*ask(store).jobs, holds=(("a", HOUR),))
+    outcome = failed(*ask(store).jobs, holds=(HoldRequest("a", HOUR),))
     _, answer = store.report_and_claim([outcome], claim_request(declared=CODE), now=LATER)
     assert answer.jobs == ()
 

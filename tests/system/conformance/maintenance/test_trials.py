@@ -1,6 +1,7 @@
 import pytest
 
 from backwave_django.core.lifecycle.trials import TrialRequest, TrialStage
+from backwave_django.core.limits.holds import HoldRequest
 from tests.support.builders import (
     ACTOR,
     HOUR,
@@ -99,10 +100,19 @@ def test_job_ends_sooner_if_no_other_was_running(store, observe, is_other_waitin
 def test_suspect_is_refused_while_its_key_is_on_hold(store):
     store.enqueue([new_job(1, limit_key="vendor"), new_job(2, limit_key="vendor")])
     first, second = store.claim(claim_request(), now=T0).jobs
-    store.report([snoozed(first, due_at=T0 + HOUR, holds=(("vendor", SECOND),))], now=T0)
+    store.report([snoozed(first, due_at=T0 + HOUR, holds=(HoldRequest("vendor", SECOND),))], now=T0)
     leases = (second.lease_id,)
     assert start(store, starting=leases).refused == leases
     assert start(store, starting=leases, now=T0 + SECOND).started == leases
+
+
+def test_suspect_is_refused_beside_another_job_while_its_key_reopens(store):
+    store.enqueue([new_job(number, limit_key="vendor") for number in (1, 2, 3)])
+    first, second, _third = store.claim(claim_request(), now=T0).jobs
+    holds = (HoldRequest("vendor", SECOND, is_outage=True),)
+    store.report([snoozed(first, due_at=T0 + HOUR, holds=holds)], now=T0)
+    leases = (second.lease_id,)
+    assert start(store, starting=leases, now=T0 + SECOND).refused == leases
 
 
 @pytest.mark.parametrize("key", ["tenant:7", "tenant:*", "queue:default"])

@@ -1,5 +1,3 @@
-from datetime import timedelta
-
 import pytest
 from django.core.management import CommandError
 
@@ -63,29 +61,11 @@ def test_code_limits_the_queue_and_requeues(project, failed_mail):
 
 
 def test_paused_type_waits_until_it_is_resumed(project, harness):
-    project.module("orders.carrier", book=lambda _order_id: None, Unavailable=ConnectionError)
-    handle = project.run(GUIDE.block("def book_shipment")).book_shipment.enqueue(1)
-    name = {"orders.book_shipment": handle.refresh().record.wire_name}
-    manage(GUIDE.command("backwave_pause --type"), replace=name)
+    backwave.job("orders.book_shipment")(lambda: None).enqueue()
+    manage(GUIDE.command("backwave_pause --type"))
     assert harness.run_until_idle() == 0
-    manage(GUIDE.command("backwave_resume --type"), replace=name)
+    manage(GUIDE.command("backwave_resume --type"))
     assert harness.run_until_idle() == 1
-
-
-def test_outage_pauses_the_queue_and_uses_no_attempt(project, harness):
-    calls = []
-
-    def book(order_id):
-        calls.append(order_id)
-        if len(calls) == 1:
-            raise ConnectionError
-
-    project.module("orders.carrier", book=book, Unavailable=ConnectionError)
-    handle = project.run(GUIDE.block("def book_shipment")).book_shipment.enqueue(1)
-    harness.advance(timedelta(minutes=4))
-    assert (calls, handle.refresh().record.spent) == ([1], 0)
-    harness.advance(timedelta(minutes=2))
-    assert handle.refresh().state == "succeeded"
 
 
 def test_jobs_of_a_customer_are_counted_and_then_deleted(failed_mail):

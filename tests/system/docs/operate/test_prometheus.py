@@ -119,6 +119,7 @@ RULE_CASES = {
     "hold": ({ALERTS % ("held", "false"): "1x20"}, None),
     "all time out": ({ATTEMPTS % "timed_out": "0+5x20"}, "AttemptsFail"),
     "no success": ({ALERTS % ("no_success", "false"): "1x20"}, "NoSuccess"),
+    "outage": ({ALERTS % ("outage", "false"): "1x20"}, "VendorOutage"),
     "undelivered": ({ALERTS % ("undelivered", "false"): "1x20"}, "AlertsUndelivered"),
     "stopped": ({ALERTS % ("stopped", "true"): "1x20"}, "Unhealthy"),
     "backlog": ({ALERTS % ("backlog", "false"): "1x20"}, "JobsWait"),

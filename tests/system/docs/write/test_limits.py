@@ -80,6 +80,16 @@ def test_429_stops_all_calls_to_the_vendor_for_at_most_an_hour(billing, harness,
     assert refund.refresh().state == "succeeded"
 
 
+def test_vendor_that_is_down_gets_one_call_a_minute(project, billing, harness):
+    billing.vendor.Down = billing.vendor.capture.side_effect = ConnectionError
+    handles = project.run(GUIDE.block("def capture")).capture.enqueue_many([(1,)] * 12)
+    harness.run_until_idle()
+    assert harness.advance(minutes=5) == 5
+    billing.vendor.capture.side_effect = None
+    harness.advance(minutes=1)
+    assert {each.refresh().state for each in handles} == {"succeeded"}
+
+
 def test_limits_of_queues(project, settings, plain):
     groups = {"GROUPS": {"default": {"QUEUES": ["mail", "crawl"], "POOL_SIZE": 50}}}
     settings.BACKWAVE = project.run(GUIDE.block('"LIMITS"'), BACKWAVE=groups).BACKWAVE

@@ -8,6 +8,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
+from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.core.limits.keys import job_limit_keys
 from tests.system.simulation.plans import Behaviour, JobPlan
 
@@ -148,7 +149,7 @@ class Execution:
                     retry_after=timedelta(seconds=1) if kind == "retry after" else None,
                     gave_up=gave_up,
                     holds=tuple(
-                        (key, timedelta(seconds=1))
+                        HoldRequest(key, timedelta(seconds=1))
                         for key in job_limit_keys(self.job.limit_key)[-1:]
                         if kind == "retry after"
                     ),

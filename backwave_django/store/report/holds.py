@@ -1,0 +1,57 @@
+"""The rows of holds, with their outages; see ``core.limits.holds``."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.limits.holds import Outage, extend_outage
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+
+
+class HoldRow(NamedTuple):
+    """The times of a key's last hold."""
+
+    until: datetime
+    outage_began_at: datetime | None
+    outage_until: datetime | None
+
+    @property
+    def outage(self) -> Outage | None:
+        """The key's last outage, even if it is over."""
+        if self.outage_began_at is None or self.outage_until is None:
+            return None
+        return Outage(self.outage_began_at, self.outage_until)
+
+
+LOCK_HOLD: Final = Statement(
+    "SELECT h.until, h.outage_began_at, h.outage_until FROM {hold} h"
+    " WHERE h.key = %(key)s {lock:h}",
+    HoldRow,
+)
+_UPSERT_HOLD: Final = Statement(
+    """
+INSERT INTO {hold} ({name:key}, job_id, until) VALUES (%(key)s, %(job)s, %(until)s)
+{or_update:key}
+  job_id = CASE WHEN {new:until} > {hold}.until THEN {new:job_id} ELSE {hold}.job_id END,
+  until = CASE WHEN {new:until} > {hold}.until THEN {new:until} ELSE {hold}.until END
+"""
+)
+_UPDATE_OUTAGE: Final = Statement(
+    "UPDATE {hold} SET outage_began_at = %(began_at)s, outage_until = %(held_until)s"
+    " WHERE {name:key} = %(key)s"
+)
+
+
+def save_holds(session: Session, applied: Sequence[Outcome]) -> None:
+    """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
+    executor = session.executor
+    requests = [(hold, outcome) for outcome in applied for hold in outcome.holds]
+    for hold, outcome in sorted(requests, key=lambda request: request[0].key):
+        until = outcome.finished_at + hold.delay
+        executor.execute(_UPSERT_HOLD, {"key": hold.key, "until": until, "job": outcome.job_id})
+        if hold.is_outage:
+            (row,) = executor.fetch(LOCK_HOLD, {"key": hold.key})
+            outage = extend_outage(row.outage, at=outcome.finished_at, until=until)
+            executor.execute(_UPDATE_OUTAGE, {"key": hold.key, **outage._asdict()})
