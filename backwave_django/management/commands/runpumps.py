@@ -155,12 +155,10 @@ class Command(BaseCommand):
         """
         if self._is_run_from_command_line():
             set_default_network_timeouts()
-        # The checks raise their errors, so only their warnings are dropped.
-        check = (
-            BaseCommand(stderr=StringIO()).check
-            if self._has_parent_shown_warnings
-            else super().check
-        )
+        check = super().check
+        if self._has_parent_shown_warnings:
+            # The checks raise their errors, so only their warnings are dropped.
+            check = BaseCommand(stderr=StringIO()).check
         with suppress(ConfigurationError):  # a check reports it, with its id
             config = get_config()
             connect_to_jobs_database(config)
