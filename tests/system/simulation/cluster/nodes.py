@@ -343,7 +343,9 @@ class Node:
             self.world.observer.on_event_received(self, single_event)
         for next_event in (*self._check_overdue_attempts(), event):
             if not self.driver.has_stopped:
-                self._pending.extendleft(reversed(self.driver.step(next_event, now=self.now())))
+                commands = self.driver.step(next_event, now=self.now())
+                self.world.observer.node_checker.on_commands_issued(self, commands)
+                self._pending.extendleft(reversed(commands))
 
     def _find_possible_commits(self, event: e.HeartbeatReturned) -> tuple[UUID, ...]:
         return tuple(
@@ -380,8 +382,8 @@ class Node:
                     self._request_stop(execution, None)
             case c.SignalCancel() | c.AbandonAttempt() | c.ReplaceSlot():
                 self._signal_attempt(command)
-            case c.WarnOfOverlap(lease_id=lease_id):
-                self.observations.let_go.add(lease_id)
+            case c.WarnOfOverlap():
+                pass  # A real pump only logs it.
             case c.Exit() | c.Halt():
                 self._exit(command)
             case _:

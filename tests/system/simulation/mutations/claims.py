@@ -34,6 +34,12 @@ CLAIMS = (
         "pass",
     ),
     Mutation(
+        "a withheld job is polled for at once",
+        "driver.pacing:PollScheduler.record_claim_result",
+        "result.next_opening if withheld else next_due",
+        "next_due",
+    ),
+    Mutation(
         "once ends with its first claim",
         "driver.claims:ClaimBuilder.record_result",
         "and answer.exhausted\n",

@@ -1,10 +1,11 @@
 """What a claim may leave behind, whatever its pump remembers.
 
-These checks read the tables directly, and share no code with the search for jobs.
+These checks find the startable jobs in the tables, and share no code with the search for jobs.
 """
 
 from typing import TYPE_CHECKING
 
+from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import queue_and_limit_keys
 from backwave_django.core.limits.subqueues import Subqueue
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.contract import ClaimRequest, ClaimResult
+    from backwave_django.core.limits.capacity import Capacity
     from tests.system.simulation.cluster.nodes import Node
     from tests.system.simulation.cluster.world import World
 
@@ -23,7 +25,8 @@ def check_claim(
 ) -> None:
     """Check that an exhausted claim leaves no job that could start.
 
-    A claim that says that jobs are withheld asks for another poll, which must start them.
+    A claim that says that jobs are withheld asks for another poll, which must start them. In a
+    large backlog, only a claim with full housekeeping promises that.
     """
     observations = node.observations
     observations.has_claimed |= bool(result.jobs)
@@ -33,8 +36,23 @@ def check_claim(
     left = find_startable_jobs(world, request, now=now)
     is_withheld = result.next_due is not None and result.next_due <= now
     overdue = left & observations.left_by_last_poll if is_withheld else left
+    if is_withheld and request.housekeeping is not Housekeeping.FULL:
+        overdue -= find_jobs_in_large_backlogs(world, request)
     observations.left_by_last_poll = left
     world.observer.require("exhausted-leaves-nothing", not overdue, f"{node}: jobs {overdue}")
+
+
+def find_jobs_in_large_backlogs(world: "World", request: "ClaimRequest") -> set[int]:
+    """Return the numbers of the jobs whose queue and priority the pump reads only in parts."""
+    tables = world.store.tables
+    large = {
+        (queue, priority)
+        for (pump_id, queue), cache in tables.claim_cache.queues.items()
+        for priority, level in cache.levels.items()
+        if pump_id == request.pump_id and level.discovery.is_large
+    }
+    scheduled = tables.unlocked_jobs(JobState.SCHEDULED)
+    return {job.id.int for job in scheduled if (job.new.queue, job.new.priority) in large}
 
 
 def find_startable_jobs(world: "World", request: "ClaimRequest", *, now: "datetime") -> set[int]:
@@ -52,6 +70,23 @@ def find_startable_jobs(world: "World", request: "ClaimRequest", *, now: "dateti
         capacities = view.load_capacities(keys).values()
         for capacity in capacities:
             capacity.evaluate(clock=now)
-        if all(capacity.free_slots_for(subqueue) for capacity in capacities):
+        if all(count_slots_owed_to(subqueue, capacity) for capacity in capacities):
             found.add(job.id.int)
     return found
+
+
+def count_slots_owed_to(subqueue: Subqueue, capacity: "Capacity") -> int:
+    """Return how many slots a pump must fill with jobs of ``subqueue``.
+
+    A job may take a slot that is reserved for another share with the same key. But a pump that
+    cannot run that share's job may also leave the slot to the pumps that can.
+    """
+    free = capacity.free_slots_for(subqueue)
+    reservation = capacity.reservation
+    if (
+        reservation
+        and reservation.is_for(subqueue)
+        and reservation.waiter.subqueue.share != subqueue.share
+    ):
+        return max(free - 1, 0)
+    return free

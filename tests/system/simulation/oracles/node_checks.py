@@ -2,7 +2,7 @@
 
 from collections import Counter
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -46,6 +46,8 @@ class NodeObservations:
     let_go: set[UUID] = field(default_factory=set)
     polled_at: float = -1e9
     early_polls: int = 0
+    #: When a limit lets another job start, as the last claim said. That prompts one poll.
+    next_opening: datetime | None = None
     has_claimed: bool = False
     #: Whether a claim was exhausted, and none has found jobs since.
     is_exhausted: bool = False
@@ -88,6 +90,12 @@ class NodeChecker:
             case _:
                 return
 
+    def on_commands_issued(self, node: "Node", commands: tuple[c.Command, ...]) -> None:
+        """Record what the driver has decided. Later commands may be carried out before these."""
+        node.observations.let_go.update(
+            command.lease_id for command in commands if isinstance(command, c.WarnOfOverlap)
+        )
+
     def on_execution_ended(self, node: "Node", execution: "Execution") -> None:
         """Record that a job function has ended, so its outcome must soon be reported."""
         if execution.cancel_reason is None:
@@ -121,9 +129,12 @@ class NodeChecker:
         self._require(
             "work-conserving", claims_all_queues, f"{node} claims from {request.queues} only"
         )
-        observations.early_polls = (
-            observations.early_polls + 1 if time - observations.polled_at < group.poll / 2 else 0
-        )
+        opening, observations.next_opening = observations.next_opening, None
+        is_prompted = opening is not None and opening <= node.now()
+        if time - observations.polled_at >= group.poll / 2:
+            observations.early_polls = 0
+        elif not is_prompted:
+            observations.early_polls += 1
         observations.polled_at = time
         if node.driver is not None and node.driver._pacing.contention_backoff:
             self._world.record_situation("resting pump polled")
@@ -153,6 +164,7 @@ class NodeChecker:
                 done = (row.lease_id for row in answer.rows if row.verdict is not ReportStatus.BUSY)
                 node.observations.reported_leases.update(done)
             case e.Claimed(answer=answer) if answer.exhausted and not answer.jobs:
+                node.observations.next_opening = answer.next_opening
                 return
             case e.HeartbeatReturned(answer=answer):
                 for renewal in answer.renewals:

@@ -280,7 +280,7 @@ def _claimed_while_paused(scene):
             scene.entries.remove(entry)
             break
     scene.add_entry("operator.asked", at=20.0, label="op-9", action="resume", targets=["plain"])
-    scene.add_entry("watch.lease", queue="plain", acquired=15.0)
+    scene.add_entry("watch.lease", queue="plain", acquired=15.0, seen=19.9)
 
 
 def _answered_after_a_minute(scene):

@@ -17,17 +17,23 @@ from tests.system.torture.journal import Journal
 
 # Some jobs are deleted in SQL. Their leases have no job until the next sweep.
 _SELECT_LEASES_AND_LEASED_JOBS = """
-SELECT l.id, l.job_id, l.run, l.queue, l.limit_key, {instant}, j.id, j.run, j.queue
+SELECT l.id, l.job_id, l.run, l.queue, l.limit_key, {instant}, j.id, j.run, j.queue, {clock}
 FROM {lease} l LEFT JOIN {job} j ON j.id = l.job_id AND j.state = 'leased'
 WHERE EXISTS (SELECT 1 FROM {job} g WHERE g.id = l.job_id)
 UNION ALL
-SELECT NULL, NULL, NULL, NULL, NULL, NULL, j.id, j.run, j.queue FROM {job} j
+SELECT NULL, NULL, NULL, NULL, NULL, NULL, j.id, j.run, j.queue, NULL FROM {job} j
 WHERE j.state = 'leased' AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
 """
 _ACQUIRED_EPOCH_SQL = {
     "postgresql": "extract(epoch FROM l.acquired_at)::float8",
     "mysql": "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', l.acquired_at) / 1e6",
     "sqlite": "(julianday(l.acquired_at) - 2440587.5) * 86400.0",
+}
+# The time at which the server reads the row, which is after it has taken its snapshot.
+_CLOCK_EPOCH_SQL = {
+    "postgresql": "extract(epoch FROM clock_timestamp())::float8",
+    "mysql": "UNIX_TIMESTAMP(SYSDATE(6)) * 1e0",
+    "sqlite": "(julianday('now') - 2440587.5) * 86400.0",
 }
 
 
@@ -42,30 +48,28 @@ class LeaseWatcher:
     def run(self, stop: StopCondition) -> None:
         """Poll until told to stop."""
         for _ in paced_rounds(stop, self._rng, max_pause=0.1):
-            rows = call_unless_outage(_read_lease_snapshot)
+            rows = call_unless_outage(read_lease_snapshot)
             for problem in find_snapshot_violations(rows or []):
                 self._journal.write("watch.broke", id=problem[0], detail=problem[1])
             for row in rows or []:
                 if row[0] is not None and row[0] not in self._seen_lease_ids:
                     self._seen_lease_ids.add(row[0])
-                    self._journal.write("watch.lease", queue=row[3], acquired=row[5])
+                    self._journal.write("watch.lease", queue=row[3], acquired=row[5], seen=row[9])
 
 
-def _read_lease_snapshot() -> list[tuple[Any, ...]]:
+def read_lease_snapshot() -> list[tuple[Any, ...]]:
     tables = {"lease": Lease._meta.db_table, "job": Job._meta.db_table}
+    vendor = connection.vendor
+    times = {"instant": _ACQUIRED_EPOCH_SQL[vendor], "clock": _CLOCK_EPOCH_SQL[vendor]}
     with connection.cursor() as cursor:
-        cursor.execute(
-            _SELECT_LEASES_AND_LEASED_JOBS.format(
-                instant=_ACQUIRED_EPOCH_SQL[connection.vendor], **tables
-            )
-        )
+        cursor.execute(_SELECT_LEASES_AND_LEASED_JOBS.format(**times, **tables))
         return list(cursor.fetchall())
 
 
 def find_snapshot_violations(rows: list[tuple[Any, ...]]) -> list[tuple[str, str]]:
     """Return the id and a description of each invariant that one snapshot violates."""
     violations = []
-    for lease_id, job_id, run, queue, _key, _at, leased_id, job_run, job_queue in rows:
+    for lease_id, job_id, run, queue, _key, _at, leased_id, job_run, job_queue, _seen in rows:
         if lease_id is None or leased_id is None:
             violations.append(
                 ("lease-iff-leased", f"lease {lease_id} of job {job_id or leased_id}")

@@ -120,7 +120,11 @@ def check_response_times(evidence: Evidence) -> Violations:
 
 
 def check_paused_queues_unclaimed(evidence: Evidence) -> Violations:
-    """While a queue is surely paused, nothing is claimed from it."""
+    """While a queue is surely paused, nothing is claimed from it.
+
+    A pump stamps a lease before its claim reaches the database, which may be after the pause. So
+    the claim ran between that stamp and the server's time at which the lease was first seen.
+    """
     spans: dict[str, list[tuple[float, float]]] = {}
     since: dict[str, float] = {}
     for entry in evidence.entries:
@@ -131,7 +135,7 @@ def check_paused_queues_unclaimed(evidence: Evidence) -> Violations:
             spans.setdefault(targets[0], []).append((since.pop(targets[0]), entry.at))
     for details in evidence.entries_of("watch.lease"):
         for begin, end in spans.get(details["queue"], ()):
-            if begin + _SKEW < details["acquired"] < end - _SKEW:
+            if begin + _SKEW < details["acquired"] and details["seen"] < end:
                 yield "paused-never-claimed", f"{details['queue']}: leased at {details['acquired']}"
 
 

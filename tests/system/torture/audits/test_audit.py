@@ -43,6 +43,14 @@ def test_what_was_spoilt_is_found_under_its_invariant(invariant, spoil):
     assert invariant in broken(scene)
 
 
+def test_claim_that_was_sent_during_a_pause_may_arrive_after_it():
+    scene = build_valid_evidence()
+    (claim_while_paused,) = corruptions.CORRUPTIONS["paused-never-claimed"]
+    claim_while_paused(scene)
+    scene.entries[-1].data["seen"] = 20.1
+    assert "paused-never-claimed" not in broken(scene)
+
+
 @pytest.mark.parametrize("has_waited", [True, False])
 def test_a_requeued_job_must_wait_for_a_newer_job_in_its_line(has_waited):
     scene, success = EvidenceBuilder(), ("succeeded", 2, "succeeded", "succeeded")

@@ -1,13 +1,17 @@
 """The watcher finds what it is there to find: in one look at leases that was made by hand."""
 
 import pytest
+from django.utils import timezone
 
-from tests.system.torture.audits.lease_watcher import find_snapshot_violations
+from backwave_django.models import Lease
+from backwave_django.store import default_store
+from tests.support.builders import T0, claim_request, new_job
+from tests.system.torture.audits.lease_watcher import find_snapshot_violations, read_lease_snapshot
 from tests.system.torture.jobs import CAPPED_LIMIT, GATEWAY, GATEWAY_LIMIT
 
 
 def lease(number, *, queue="plain", key=None, run=1):
-    return (number, f"job-{number}", run, queue, key, 0.0, f"job-{number}", 1, queue)
+    return (number, f"job-{number}", run, queue, key, 0.0, f"job-{number}", 1, queue, 0.0)
 
 
 def test_watcher_sees_nothing_wrong_with_leases_within_their_limits():
@@ -19,8 +23,8 @@ def test_watcher_sees_nothing_wrong_with_leases_within_their_limits():
 @pytest.mark.parametrize(
     ("rows", "invariant"),
     [
-        ([(None, None, None, None, None, None, "job", 1, "plain")], "lease-iff-leased"),
-        ([(1, "job", 1, "plain", None, 0.0, None, None, None)], "lease-iff-leased"),
+        ([(None, None, None, None, None, None, "job", 1, "plain", None)], "lease-iff-leased"),
+        ([(1, "job", 1, "plain", None, 0.0, None, None, None, 0.0)], "lease-iff-leased"),
         ([lease(1, run=2)], "lease-iff-leased"),
         ([lease(1), (2, *lease(1)[1:])], "no-double-lease"),
         ([lease(n, queue="capped") for n in range(CAPPED_LIMIT + 1)], "limit-never-exceeded"),
@@ -29,3 +33,14 @@ def test_watcher_sees_nothing_wrong_with_leases_within_their_limits():
 )
 def test_watcher_sees_what_must_never_be(rows, invariant):
     assert [found for found, _ in find_snapshot_violations(rows)] == [invariant]
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.django_db(transaction=True)
+def test_watcher_reads_the_pumps_stamp_and_the_servers_time():
+    default_store().enqueue([new_job(1)])
+    default_store().claim(claim_request(), now=T0)
+    before = timezone.now().timestamp()
+    (row,) = read_lease_snapshot()
+    assert row[5] == pytest.approx(Lease.objects.get().acquired_at.timestamp(), abs=0.01)
+    assert before - 0.01 < row[9] < timezone.now().timestamp() + 0.01
