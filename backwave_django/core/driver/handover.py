@@ -1,9 +1,9 @@
 """What a new pump takes over from earlier pumps, so that short-lived ones still do maintenance.
 
-A pump recovers expired leases only after the database has been reachable for a heartbeat interval,
-and it purges once a minute. A process that is recycled every few seconds never gets that far by
-itself. But each heartbeat and each stop in the table of pumps proves that the database took a write
-at that time. An outage that can expire a live pump's leases leaves a gap in those times.
+A pump recovers expired leases only after the database has been reachable for long enough to renew
+them, and it purges once a minute. A process that is recycled every few seconds never gets that far
+by itself. But each heartbeat and each stop in the table of pumps proves that the database took a
+write at that time. An outage that can expire a live pump's leases leaves a gap in those times.
 
 Pumps that cron starts leave such gaps too. So there is a second proof: all leases had expired, two
 pumps then wrote more than a heartbeat interval apart, and still nobody has renewed or taken one.
@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from backwave_django.core.driver.events import Registered
+from backwave_django.core.lifecycle.leases import max_database_wait
 
 #: The first pump that starts in each period of this length purges at once.
 _PURGE_PERIOD_SECONDS: Final = 10
@@ -28,9 +29,9 @@ class EarlierPump(NamedTuple):
     stopped_at: datetime | None
 
 
-def earlier_pump_lookback(heartbeat_interval: timedelta) -> timedelta:
+def earlier_pump_lookback(*, heartbeat_interval: timedelta, lease_duration: timedelta) -> timedelta:
     """Return how recently a pump must have been seen to matter to one that is starting."""
-    return 4 * heartbeat_interval
+    return 4 * heartbeat_interval + max_database_wait(lease_duration)
 
 
 def build_registered_event(

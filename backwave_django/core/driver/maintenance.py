@@ -27,6 +27,7 @@ from backwave_django.core.driver.commands import (
 )
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.early_sweeps import EarlySweeps
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.core.lifecycle.shutdowns import MAX_BACKOFF_WHILE_STOPPING, TIME_TO_RECONNECT
 from backwave_django.core.limits.keys import DeclaredLimits
 from backwave_django.core.schedules.schedule import (
@@ -143,8 +144,9 @@ class HeartbeatScheduler:
         # ``_max_silence``, it cannot know whether other pumps were able to renew their leases.
         lease_slack = config.lease_duration - config.heartbeat_interval
         self._max_silence = max(self._interval * 1.25, min(self._interval * 2, lease_slack))
-        # After an outage, a pump sweeps one interval later. By then all other pumps must have
-        # noticed that the outage is over, and have renewed their leases.
+        # When an outage ends, another pump may have just sent a call that hangs until its timeout.
+        # That pump then backs off for at most half an interval, and needs time to renew its leases.
+        self._time_to_renew = max_database_wait(config.lease_duration) + self._interval
         self._max_backoff = min(MAX_BACKOFF, config.heartbeat_interval / 2)
         self._first_backoff = min(config.poll_interval, self._max_backoff)
         self._backoff = self._first_backoff
@@ -236,7 +238,7 @@ class HeartbeatScheduler:
         return (
             self._has_renewed_leases
             and self._in_contact_since is not None
-            and now - self._in_contact_since >= self._interval
+            and now - self._in_contact_since >= self._time_to_renew
         )
 
     def shift_deadlines(self, delta: timedelta) -> None:

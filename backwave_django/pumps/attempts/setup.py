@@ -11,6 +11,7 @@ from django.utils.module_loading import import_string
 from backwave_django.conf import Config, GroupSettings
 from backwave_django.core.driver.events import AttemptEnded
 from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
@@ -58,7 +59,7 @@ def build_attempt_runner(
             progress=progress,
             open_store=partial(default_store, config.database, config=config),
             clock=clock,
-            max_wait=group.lease_duration / 6,
+            max_wait=max_database_wait(group.lease_duration),
         ),
         middleware=middleware,
         attempt_logger=attempt_logger,

@@ -154,7 +154,9 @@ class StoreClient:
         """Return what this pump learns from the pumps before it. Raises ``StoreError``."""
         info = self._info
         now = self._clock.now()
-        since = now - earlier_pump_lookback(heartbeat_interval)
+        since = now - earlier_pump_lookback(
+            heartbeat_interval=heartbeat_interval, lease_duration=info.lease_duration
+        )
         predecessors = self.store.list_recently_seen_pumps(pump_id=info.id, since=since)
         return build_registered_event(
             predecessors,

@@ -32,7 +32,8 @@ def test_the_first_pump_inherits_nothing_and_purges():
 def test_short_lives_add_up_to_unbroken_contact():
     others = [lived(start, start + 4) for start in range(60, 100, 4)]
     assert learns(*others, second=100).reachable_since == at(70)
-    assert at(100) - earlier_pump_lookback(INTERVAL) < at(60)
+    lookback = earlier_pump_lookback(heartbeat_interval=INTERVAL, lease_duration=3 * INTERVAL)
+    assert at(100) - lookback < at(60)
 
 
 def test_contact_from_before_an_outage_is_not_inherited():

@@ -1,6 +1,8 @@
 from typing import Any
 from uuid import UUID
 
+import pytest
+
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver.maintenance import HeartbeatScheduler, MaintenanceQueue
 from tests.support.core.drivers import EXPIRE, SECOND, SETTLE, T0, at, config, require_time
@@ -28,12 +30,13 @@ def test_contact_without_a_heartbeat_is_not_enough_to_sweep():
     assert not link.can_expire_leases(now=at(60))
 
 
-def test_a_heartbeat_and_an_interval_of_contact_are_enough_to_sweep():
-    link = contact()
+@pytest.mark.parametrize(("interval", "wait"), [(20, 30), (1, 11)])
+def test_sweep_waits_for_a_peer_whose_call_hangs_and_then_backs_off(interval, wait):
+    link = contact(heartbeat_interval=interval * SECOND, lease_duration=60 * SECOND)
     link.record_result(now=T0)
     link.record_heartbeat_result(clock=T0, now=T0)
-    assert not link.can_expire_leases(now=at(19.9))
-    assert link.can_expire_leases(now=at(20))
+    assert not link.can_expire_leases(now=at(wait - 0.1))
+    assert link.can_expire_leases(now=at(wait))
 
 
 def test_a_fault_breaks_contact():
@@ -44,8 +47,8 @@ def test_a_fault_breaks_contact():
     link.record_result(now=at(31))
     assert not link.can_expire_leases(now=at(60))
     link.record_heartbeat_result(clock=T0, now=at(31))
-    assert not link.can_expire_leases(now=at(50))
-    assert link.can_expire_leases(now=at(51))
+    assert not link.can_expire_leases(now=at(60))
+    assert link.can_expire_leases(now=at(61))
 
 
 def test_silence_longer_than_a_lease_would_have_left_breaks_contact():
@@ -129,8 +132,8 @@ def test_a_clock_set_back_keeps_the_length_of_contact():
     link.record_result(now=T0)
     link.record_heartbeat_result(clock=T0, now=T0)
     link.shift_deadlines(at(-3600) - T0)
-    assert not link.can_expire_leases(now=at(-3581))
-    assert link.can_expire_leases(now=at(-3580))
+    assert not link.can_expire_leases(now=at(-3571))
+    assert link.can_expire_leases(now=at(-3570))
 
 
 def test_sweeps_are_due_at_the_start_and_at_every_interval():

@@ -14,6 +14,7 @@ from zlib import crc32
 from django.db import transaction
 
 from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.core.signals import GiveUp
 from backwave_django.store.sql.connecting import connect_as_django
 from backwave_django.store.sql.executor import PumpConnection, R
@@ -136,9 +137,9 @@ class MySQLPumpConnection(PumpConnection):
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
-        # A pump waits a sixth of a lease for the server, and the server gives up a little earlier.
+        # The server gives up a little earlier than the pump.
         self._max_wait_seconds = round_up_timeout(
-            lease_duration.total_seconds() / 6 * _SERVER_TIMEOUT_FRACTION
+            max_database_wait(lease_duration).total_seconds() * _SERVER_TIMEOUT_FRACTION
         )
         self._lease_duration = lease_duration
         self._cursor: Any = None

@@ -15,6 +15,7 @@ from msgspec import json
 from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.logs import SafeLogger
 from backwave_django.store.backends.postgresql.endpoints import examine_for_pump, is_behind_pooler
 from backwave_django.store.sql.connecting import (
@@ -142,8 +143,8 @@ class PostgresPumpConnection(PumpConnection):
         super().__init__(using, database)
         self._application_name = application_name
         self._lease_duration = lease_duration
-        # A pump waits at most a sixth of a lease for the server.
-        self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _MIN_TIMEOUT_MS)
+        max_wait = max_database_wait(lease_duration)
+        self._max_wait_ms = max(int(max_wait.total_seconds() * 1000), _MIN_TIMEOUT_MS)
         self._expects_pooler = pooler
         self._is_named_direct = is_named_direct
         self._is_behind_pooler = pooler

@@ -10,6 +10,7 @@ from typing import Any
 
 from django.db import connections
 
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.store.sql.connecting import connect_as_django
 from backwave_django.store.sql.executor import PumpConnection, R
 from backwave_django.store.sql.statements import Dialect, Statement
@@ -32,8 +33,7 @@ class SqlitePumpConnection(PumpConnection):
 
     def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
-        # A pump waits at most a sixth of a lease for the write lock.
-        self._max_wait_seconds = lease_duration.total_seconds() / 6
+        self._max_wait_seconds = max_database_wait(lease_duration).total_seconds()
         self._wait_seconds = self._max_wait_seconds
         self._connection: sqlite3.Connection | None = None
         self.values: ValueConverter = get_sqlite_converter(connections[using].timezone)

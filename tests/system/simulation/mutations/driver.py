@@ -150,8 +150,14 @@ DRIVER = (
     Mutation(
         "leases are swept without contact",
         "driver.maintenance:HeartbeatScheduler.can_expire_leases",
-        "now - self._in_contact_since >= self._interval",
+        "now - self._in_contact_since >= self._time_to_renew",
         "True",
+    ),
+    Mutation(
+        "a sweep does not wait for a call that hangs",
+        "driver.maintenance:HeartbeatScheduler.can_expire_leases",
+        "self._time_to_renew",
+        "self._interval",
     ),
     Mutation(
         "lapsed leases are not swept",
