@@ -198,6 +198,7 @@ PRIVATE_NAMES: Final = (
         "asgiref.sync:SyncToAsync.context_to_thread_executor",
         "asgiref.sync:SyncToAsync.thread_sensitive_context",
     ),
+    *_apis_from_paths("jobs fail with django-tenants", "asgiref.sync:AsyncToSync.executors"),
     *_apis_from_paths(
         "the stack of a job in async_to_sync is incomplete or missing",
         "asgiref.sync:AsyncToSync.loop_thread_executors",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeAlias
@@ -240,6 +241,20 @@ def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
             '("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema"). '
             "If each of your jobs enters its schema itself, silence this check.",
             id="backwave.W021",
+        )
+
+
+@register_check
+def check_threads_inherit_no_tenant() -> CheckMessages:
+    """Report a Python whose new threads would get the tenant of the job that starts them."""
+    # The flag exists from Python 3.14 on, and free-threaded builds set it by default.
+    if apps.is_installed("django_tenants") and getattr(sys.flags, "thread_inherit_context", False):
+        yield checks.Error(
+            "New threads inherit their starter's context, so a thread pool that jobs share would "
+            "work in the schema of another job's tenant.",
+            hint="Set the environment variable PYTHON_THREAD_INHERIT_CONTEXT=0, or start Python "
+            "with -X thread_inherit_context=0.",
+            id="backwave.E110",
         )
 
 

@@ -194,7 +194,10 @@ def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator
                 _carried_values_check.set(tenants.make_tenant_deletion_check()),
             )
             tenants.install_per_schema_content_type_cache()
-            stack.enter_context(context_tenant.share_tenant_with_context(tenants.database_alias()))
+            alias = tenants.database_alias()
+            stack.enter_context(
+                context_tenant.share_tenant_with_context(alias, shares_threads=shares_threads)
+            )
         yield
     finally:
         try:

@@ -9,6 +9,10 @@ that choice whenever code looks up a connection. Choosing a tenant runs no query
 
 That goes for the lookup of any database, because a project's ``EXTRA_SET_TENANT_METHOD`` may switch
 others too, such as a replica. That method may itself look connections up, which adopts nothing.
+
+A copy of a job's context can live on, as in a module's ``asyncio.Runner``. So a choice ends with
+its job, and never applies on the thread or the connection of another job. A third thread cannot
+tell whom it works for: there, such a copy keeps the tenant for as long as the job runs.
 """
 
 from __future__ import annotations
@@ -17,9 +21,11 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from copy import copy
 from functools import cache
 from typing import Any, Final
 
+from asgiref.sync import AsyncToSync
 from django.db import connections
 from django.db.utils import ConnectionHandler
 from django.utils.connection import BaseConnectionHandler
@@ -29,34 +35,113 @@ from msgspec import Struct
 _ADOPTED: Final = "_backwave_tenant_choice"
 #: The attribute with the arguments of ``set_tenant`` that restore a connection's own tenant.
 _OWN: Final = "_backwave_own_tenant"
+#: The attribute with the running ``_Job`` that a connection belongs to.
+_OWNER: Final = "_backwave_owner"
 
 
 class _Choice(Struct, frozen=True):
-    """The arguments of one call of ``set_tenant``, and the connection of the job that made it."""
+    """The arguments of one call of ``set_tenant``, and the job that made it."""
 
     tenant: Any
     includes_public: bool
-    job_connection: Any
+    job: _Job
+    #: The connection on which the call was made, and the tenant that this had got from elsewhere.
+    connection: Any = None
+    inherited_tenant: Any = None
+
+    def applies_to(self, connection: Any) -> bool:
+        """Return whether the choice is still in force for a connection."""
+        if not self.job.has_ended:
+            return True
+        # A thread that outlives the job stays in a tenant that it has entered itself.
+        return connection is self.connection and self.tenant is not self.inherited_tenant
 
 
+class _Job:
+    """What the choices of one attempt share. Only the job's own thread writes it."""
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+        self.has_ended = False
+        #: The last choice of the job's synchronous code.
+        self.latest = _Choice(connection.tenant, connection.include_public_schema, self)
+        #: The choice in the job's own context. It falls behind when code switches in a copy.
+        self.in_own_context = self.latest
+        self._probe = _context_probe.set(None)
+        self._outer_bridge = _get_bridge()
+
+    def is_in_own_context(self) -> bool:
+        """Return whether the current context is the one in which the job began, and no copy."""
+        try:
+            _context_probe.reset(self._probe)
+        except ValueError:  # A token is valid only in the context that has made it.
+            return False
+        self._probe = _context_probe.set(None)
+        return True
+
+    def is_in_synchronous_code(self, connection: Any) -> bool:
+        """Return whether the job's thread is using ``connection``, and not for a coroutine."""
+        is_own = connection is self.connection and _this_thread.job is self
+        return is_own and _get_bridge() is self._outer_bridge
+
+    def keep(self, choice: _Choice) -> None:
+        """Make a choice of the job's synchronous code last, in whichever context it was made."""
+        self.latest = choice
+        if self.is_in_own_context():
+            self.in_own_context = choice
+
+    def update_own_context(self) -> None:
+        """Bring the job's own context up to date, if that is the current one."""
+        choice = _choice.get()
+        if choice is None or choice is self.latest or not self.is_in_own_context():
+            return
+        # Either a copy has switched, or ``async_to_sync`` has brought back a coroutine's choice.
+        if choice is self.in_own_context:
+            choice = self.latest
+        # The context that made the choice must not fall behind together with the job's own.
+        self.latest = self.in_own_context = copy(choice)
+        _choice.set(self.latest)
+
+
+class _ThreadState(threading.local):
+    #: The synchronous job that the thread is running.
+    job: _Job | None = None
+
+
+_this_thread: Final = _ThreadState()
 _choice: Final[ContextVar[_Choice | None]] = ContextVar("backwave_tenant_choice", default=None)
+_context_probe: Final[ContextVar[None]] = ContextVar("backwave_context_probe")
 _is_switching: Final = ContextVar("backwave_is_switching_tenant", default=False)
 _install_lock: Final = threading.Lock()
 
 
 @contextmanager
-def share_tenant_with_context(alias: str) -> Iterator[None]:
-    """Give the current tenant of a database to all code that inherits the context of the block."""
+def share_tenant_with_context(alias: str, *, shares_threads: bool) -> Iterator[None]:
+    """Give the current tenant of a database to all code that inherits the context of the block.
+
+    Pass ``shares_threads`` for an async job, which does not have its thread to itself.
+    """
     with _install_lock:
         _install_hooks(alias)
     connection: Any = connections[alias]
-    choice = _Choice(connection.tenant, connection.include_public_schema, connection)
-    setattr(connection, _ADOPTED, choice)
-    token = _choice.set(choice)
+    job = _Job(connection)
+    outer_owner, outer_job = getattr(connection, _OWNER, None), _this_thread.job
+    setattr(connection, _OWNER, job)
+    setattr(connection, _ADOPTED, job.latest)
+    if not shares_threads:
+        _this_thread.job = job
+    token = _choice.set(job.latest)
     try:
         yield
     finally:
         _choice.reset(token)
+        if not shares_threads:
+            _this_thread.job = outer_job
+        try:
+            # This waits for any call that has outlived its loop, and still needs the tenant.
+            setattr(connection, _OWNER, outer_owner)
+        finally:
+            job.has_ended = True
 
 
 @cache
@@ -70,13 +155,11 @@ def _install_hooks(tenant_alias: str) -> None:
         is_new = getattr(self, "tenant", None) is None
         with _switching():
             set_tenant(self, *args, **kwargs)
-        previous = _choice.get()
-        if previous is None or is_new or _is_switching.get() or self.alias != tenant_alias:
+        if is_new or _is_switching.get() or self.alias != tenant_alias:
             return
-        if self is look_up(connections, tenant_alias):
-            choice = _Choice(self.tenant, self.include_public_schema, previous.job_connection)
-            setattr(self, _ADOPTED, choice)
-            _choice.set(choice)
+        previous = _find_choice(self)
+        if previous is not None and self is look_up(connections, tenant_alias):
+            _share_choice(self, previous)
 
     def look_up_with_tenant(self: ConnectionHandler, alias: str) -> Any:
         connection = look_up(self, alias)
@@ -97,16 +180,47 @@ def _switching() -> Iterator[None]:
         _is_switching.reset(token)
 
 
+def _get_bridge() -> object:
+    """Return an object that stands for the innermost ``async_to_sync`` call, or ``None``."""
+    return getattr(AsyncToSync.executors, "current", None)
+
+
+def _find_choice(connection: Any) -> _Choice | None:
+    """Return the choice that applies to a connection in the current context and thread."""
+    choice = _choice.get()
+    job: _Job | None = getattr(connection, _OWNER, None) or _this_thread.job
+    if job is None:
+        return choice if choice is not None and choice.applies_to(connection) else None
+    if choice is None or choice.job is not job or choice is job.in_own_context:
+        return job.latest
+    return choice
+
+
+def _share_choice(connection: Any, previous: _Choice) -> None:
+    """Pass on the tenant to which a connection has just switched."""
+    job = previous.job
+    inherited = previous.inherited_tenant if previous.connection is connection else previous.tenant
+    choice = _Choice(
+        connection.tenant, connection.include_public_schema, job, connection, inherited
+    )
+    setattr(connection, _ADOPTED, choice)
+    _choice.set(choice)
+    if job.is_in_synchronous_code(connection):
+        job.keep(choice)
+
+
 def _adopt_choice(connection: Any) -> None:
     """Give a connection the tenant of the current context, or its own if there is none."""
-    choice, adopted = _choice.get(), getattr(connection, _ADOPTED, None)
+    if _this_thread.job is not None:
+        _this_thread.job.update_own_context()
+    choice, adopted = _find_choice(connection), getattr(connection, _ADOPTED, None)
     if choice is not None and choice is not adopted:
         if adopted is None:
             setattr(connection, _OWN, (connection.tenant, connection.include_public_schema))
         with _switching():
             connection.set_tenant(choice.tenant, choice.includes_public)
         setattr(connection, _ADOPTED, choice)
-    elif choice is None and adopted is not None and adopted.job_connection is not connection:
+    elif choice is None and adopted is not None and adopted.job.connection is not connection:
         # A thread that has worked for a tenant's job is now working for other code.
         setattr(connection, _ADOPTED, None)
         if (own := vars(connection).pop(_OWN, None)) is None:

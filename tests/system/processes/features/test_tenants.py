@@ -73,6 +73,34 @@ def test_coroutines_and_their_threads_have_the_tenant_of_the_code_around_them(ch
     }, log
 
 
+@pytest.mark.not_on_pool("its jobs share the objects of a module")
+def test_context_that_outlives_a_job_gives_its_tenant_to_no_other_job(child_environ):
+    seen, log = told(child_environ, "outliving_contexts")
+    assert seen == [
+        ["acme", "acme", "acme", "acme"],
+        # The last call runs on a thread that has never got this job's context.
+        ["globex", "globex", "globex", "public"],
+        ["public", "public", "public", "public"],
+        None,
+        {"inherited": "public", "entered": "acme"},
+        "acme",
+        ["globex", "globex", "globex"],
+    ], log
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="threads cannot inherit a context")
+@pytest.mark.not_on_pool("starts no worker")
+def test_check_refuses_threads_that_inherit_a_tenant(child_environ):
+    with pytest.raises(AssertionError, match=r"(?s)backwave\.E110.*THREAD_INHERIT_CONTEXT=0"):
+        manage(child_environ, "check", PYTHON_THREAD_INHERIT_CONTEXT="1")
+
+
+def test_switch_in_a_copy_of_the_context_lasts_but_leaves_concurrent_code_alone(child_environ):
+    (lasting, separate), log = told(child_environ, "switching_in_copies")
+    assert lasting == [["globex"]] * 6, log
+    assert separate == [[["globex"], ["acme"]]] * 4, log
+
+
 @pytest.mark.cost("long")
 def test_replica_that_the_project_switches_along_has_the_tenant_of_each_coroutine(child_environ):
     seen, log = told(child_environ, "reading_a_replica", HAS_REPLICA="1")

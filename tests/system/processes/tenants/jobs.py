@@ -7,7 +7,7 @@ from django.db import connection, transaction
 from django_tenants.utils import schema_context
 
 import backwave_django as backwave
-from tests.system.processes.tenants import coroutines, kinds  # noqa: F401 - They declare more jobs.
+from tests.system.processes.tenants import copies, coroutines, kinds  # noqa: F401 - more jobs
 from tests.system.processes.tenants.models import Tenant
 
 

@@ -1,6 +1,7 @@
 """Scenarios that run inside the tenants project. Each returns what it observed."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -27,7 +28,7 @@ from backwave_django import monitor
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor.database import database_clock
 from backwave_django.testing import Harness
-from tests.system.processes.tenants import request_ids
+from tests.system.processes.tenants import copies, request_ids
 from tests.system.processes.tenants.coroutines import (
     LOOKING,
     end_without_a_thread,
@@ -84,8 +85,9 @@ def run_scenario(scenario):
         execute("DROP TABLE tenants_domain, tenants_tenant")
 
 
-def drain():
-    subprocess.run([sys.executable, "-m", "django", "runpumps", "--drain"], check=True)
+def drain(**environ):
+    command = [sys.executable, "-m", "django", "runpumps", "--drain"]
+    subprocess.run(command, env=os.environ | environ, check=True)
 
 
 def running(tenants):
@@ -136,6 +138,39 @@ def looking_from_coroutines(tenants):
             handles[name] = use_shared_thread.enqueue()
     drain()
     return {name: handle.refresh().output for name, handle in handles.items()}
+
+
+def outliving_contexts(tenants):
+    """Each job begins when the one before has ended, except for the last two."""
+    handles = []
+    for name, job_type in (
+        ("acme", copies.use_runner),
+        ("globex", copies.use_runner),
+        ("public", copies.use_runner),
+        ("acme", copies.leave_threads),
+        ("globex", copies.ask_left_threads),
+    ):
+        with tenant_context(tenants[name]):
+            handles.append(job_type.enqueue())
+    drain(HAS_ONE_SLOT="1")
+    with tenant_context(tenants["acme"]):
+        handles.append(copies.use_runner_first.enqueue())
+    with tenant_context(tenants["globex"]):
+        handles.append(copies.use_runner_second.enqueue())
+    drain()
+    return [handle.refresh().output for handle in handles]
+
+
+def switching_in_copies(tenants):
+    lasting = copies.switch_for_good.enqueue_many(
+        [(index,) for index in range(len(copies.LASTING))]
+    )
+    with tenant_context(tenants["acme"]):
+        separate = copies.switch_one_of_two.enqueue_many(
+            [(index,) for index in range(len(copies.SEPARATE))]
+        )
+    drain()
+    return [[handle.refresh().output for handle in handles] for handles in (lasting, separate)]
 
 
 def reading_a_replica(tenants):

@@ -50,7 +50,7 @@ TENANT_DOMAIN_MODEL = "tenants.Domain"
 TENANT_LIMIT_SET_CALLS = True
 TENANT_MODEL = "tenants.Tenant"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
-BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 3}}}
+BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 1 if os.environ.get("HAS_ONE_SLOT") else 3}}}
 if os.environ.get("HAS_ONE_ASYNC_THREAD"):
     BACKWAVE["GROUPS"]["default"]["ASYNC_THREADS"] = 1
 apply_pool_type(BACKWAVE)
