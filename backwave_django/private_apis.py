@@ -200,8 +200,11 @@ PRIVATE_NAMES: Final = (
     ),
     *_apis_from_paths("jobs fail with django-tenants", "asgiref.sync:AsyncToSync.executors"),
     *_apis_from_paths(
-        "the stack of a job in async_to_sync is incomplete or missing",
+        "the async ORM fails inside a job's asyncio.run(), and stacks in async_to_sync are missing",
         "asgiref.sync:AsyncToSync.loop_thread_executors",
+    ),
+    *_apis_from_paths(
+        "the stack of a job in async_to_sync is incomplete or missing",
         "asgiref.current_thread_executor:CurrentThreadExecutor.run_until_future",
     ),
     # PostgreSQL

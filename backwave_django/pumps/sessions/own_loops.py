@@ -19,7 +19,7 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor, wait
 from functools import cache, partial
 from typing import Any, Final, ParamSpec, TypeVar
 
-from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import BaseConnectionHandler
@@ -86,6 +86,9 @@ class _HelperThreadExecutor(Executor):
     """Passes each call to the helper of the thread on which its loop runs."""
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        # A loop of ``async_to_sync`` is not on the job's thread, but asgiref knows the way there.
+        if bridge := AsyncToSync.loop_thread_executors.get(asyncio.get_running_loop()):
+            return bridge.submit(call, *args, **kwargs)
         if this_thread.helper is None:
             this_thread.helper = _HelperThread()
         return this_thread.helper.submit(partial(call, *args, **kwargs))

@@ -8,7 +8,7 @@ from contextvars import copy_context
 from functools import partial
 
 import pytest
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.contrib.auth.models import Group
 from django.db import OperationalError, close_old_connections, connection, connections, transaction
 
@@ -95,6 +95,25 @@ def test_failed_atomic_job_rolls_back_its_async_writes():
         raise ValueError
 
     assert run(job, atomic=True) == ("dead_lettered", [])
+
+
+@pytest.mark.database("postgresql", "mysql")
+@pytest.mark.parametrize("fails", [False, True])
+def test_coroutine_that_a_thread_hands_to_a_bridged_loop_is_in_the_transaction(fails):
+    def hand_over(loop):
+        coroutine = Group.objects.acreate(name="handed over")
+        asyncio.run_coroutine_threadsafe(coroutine, loop).result(PATIENCE_SECONDS)
+
+    async def start_thread():
+        await sync_to_async(hand_over, thread_sensitive=False)(asyncio.get_running_loop())
+
+    def job():
+        async_to_sync(start_thread)()
+        if fails:
+            raise ValueError
+
+    expected = ("dead_lettered", []) if fails else ("succeeded", ["handed over"])
+    assert run(job, atomic=True) == expected
 
 
 @pytest.mark.database("postgresql")
