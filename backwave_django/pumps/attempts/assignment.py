@@ -46,6 +46,7 @@ from backwave_django.pumps.sessions.cancelling import (
 )
 from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
 from backwave_django.pumps.sessions.other_threads import list_guards_of_other_threads
+from backwave_django.pumps.sessions.own_loops import wait_for_outliving_calls
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -221,7 +222,11 @@ class Assignment(Struct, eq=False):
         try:
             yield
         finally:
-            self.fenced_connections.discard(wrapper)
+            try:
+                # Such a call is still part of the body, so it too may hang or time out.
+                wait_for_outliving_calls()
+            finally:
+                self.fenced_connections.discard(wrapper)
 
     def time_out(self) -> None:
         """Tell the job function that it has timed out, and cancel its SQL. Does not block.

@@ -94,6 +94,12 @@ class _HelperThreadExecutor(Executor):
         return this_thread.helper.submit(partial(call, *args, **kwargs))
 
 
+def wait_for_outliving_calls() -> None:
+    """Wait for the calls that this thread's loops have left behind with its connections."""
+    if this_thread.helper is not None:
+        this_thread.helper.take_connections_back()
+
+
 def _get_connections_outside_loop() -> dict[str, BaseDatabaseWrapper]:
     """Return this thread's connections by alias. Django shows a running loop different ones."""
     loop = asyncio.get_running_loop()
@@ -135,8 +141,7 @@ def _make_waiting_class(real_class: Any) -> type:
 
     def take_back_first(method: Callable[..., Any]) -> Callable[..., Any]:
         def access(wrapper: BaseDatabaseWrapper, *args: object) -> Any:
-            if this_thread.helper is not None:
-                this_thread.helper.take_connections_back()
+            wait_for_outliving_calls()
             return method(wrapper, *args)
 
         return access

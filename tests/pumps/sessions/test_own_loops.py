@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import copy_context
 from functools import partial
 
@@ -16,7 +16,7 @@ import backwave_django as backwave
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.testing import Harness
 from tests.support.pumps.running import RunningNode
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -114,6 +114,67 @@ def test_coroutine_that_a_thread_hands_to_a_bridged_loop_is_in_the_transaction(f
 
     expected = ("dead_lettered", []) if fails else ("succeeded", ["handed over"])
     assert run(job, atomic=True) == expected
+
+
+def leave_hanging_call(has_begun, gate):
+    """Write a row in a call that outlives its loop, and goes on until ``gate`` opens."""
+
+    def hang():
+        write("locked")
+        has_begun.set()
+        gate.wait(2 * PATIENCE_SECONDS)
+
+    async def give_up():
+        task = asyncio.ensure_future(sync_to_async(hang)())
+        await asyncio.to_thread(has_begun.wait, PATIENCE_SECONDS)
+        task.cancel()
+
+    asyncio.run(give_up())
+
+
+@pytest.mark.database("postgresql", "mysql")
+@pytest.mark.parametrize("place", ["job", "failing job", "failing step"])
+@pytest.mark.cost("slow", sensitive=True)
+def test_transaction_is_ended_when_a_call_hangs_after_its_loop(place):
+    has_begun, gate = threading.Event(), threading.Event()
+    once = backwave.Retry(max_attempts=1)
+
+    def work():
+        leave_hanging_call(has_begun, gate)
+        if place != "job":
+            raise ValueError
+
+    @backwave.job("own_loops.hang", atomic=place != "failing step", timeout=0.5, retry=once)
+    def hang():
+        if place == "failing step":
+            backwave.current().remember_atomic("work", work)
+        else:
+            work()
+
+    def write_same_row():
+        with closing(connections["default"]):
+            write("locked")
+
+    handle = hang.enqueue()
+    node = RunningNode(POOL_SIZE=1, LEASE_DURATION=2, HEARTBEAT_INTERVAL=0.2)
+    with node, ThreadPoolExecutor(1) as thread:
+        try:
+            assert has_begun.wait(PATIENCE_SECONDS)
+            thread.submit(write_same_row).result(PATIENCE_SECONDS)
+        finally:
+            gate.set()
+    assert handle.refresh().cause == "timed_out"
+
+
+@pytest.mark.database("postgresql", "mysql")
+@pytest.mark.cost(sensitive=True)
+def test_atomic_job_whose_call_ends_after_the_timeout_does_not_succeed():
+    def job():
+        gate, ctx = threading.Event(), backwave.current()
+        threading.Thread(target=lambda: (until(lambda: ctx.cancelled), gate.set())).start()
+        leave_hanging_call(threading.Event(), gate)
+
+    assert run(job, atomic=True, timeout=0.5) == ("dead_lettered", [])
 
 
 @pytest.mark.database("postgresql")
