@@ -11,6 +11,7 @@ from django.db.models import Count, F, Value, Window
 from django.db.models.functions import RowNumber
 
 import backwave_django as backwave
+from backwave_django.core.driver.commands import CancelReason
 from backwave_django.models import Checkpoint
 from backwave_django.monitor.jobs.checkpoints import read_saved_steps
 from backwave_django.testing import Harness
@@ -38,6 +39,55 @@ def test_each_loop_gets_all_its_rows_wherever_the_job_stops(harness, stop_after)
     seen, last = run(harness, loops, stop_after=stop_after)
     assert (seen, last.kind, last.run) == (TEN * 3, "succeeded", 2)
     assert read_saved_steps(last.job, clock=last.finished_at).steps == []
+
+
+@pytest.mark.parametrize("stop_after", [1, 2, 3])
+@pytest.mark.parametrize("source", [lambda: TEN, lambda: iter(TEN), Row.objects.all])
+def test_deploy_neither_skips_nor_repeats_the_statements_around_a_chunk(
+    harness,  # noqa: F811 - a fixture
+    source,
+    stop_after,
+):
+    seen = []
+
+    def body(ctx=backwave.context()):
+        for chunk in ctx.chunks(source(), size=4):
+            seen.append("before")
+            with chunk as rows:
+                seen.append(len(rows))
+            seen.append("after")
+
+    with temporary_job_type(body) as job:
+        handle = job.enqueue()
+        harness.stop_next(job, after=stop_after)
+        harness.run_until_idle()
+    assert seen == ["before", 4, "after", "before", 4, "after", "before", 2, "after"]
+    assert handle.refresh().record.run == 2
+
+
+def test_cancelled_job_finishes_the_body_of_its_loop_and_closes_its_source(harness):  # noqa: F811 - a fixture
+    seen = []
+
+    def source():
+        try:
+            yield from TEN
+        finally:
+            seen.append("closed")
+
+    def body(ctx=backwave.context()):
+        try:
+            for chunk in ctx.chunks(source(), size=4):
+                with chunk:
+                    ctx._signals.cancel(CancelReason.OPERATOR)
+                seen.append("after")
+        except backwave.Cancelled:
+            seen.append("cancelled")
+            raise
+
+    with temporary_job_type(body) as job:
+        job.enqueue()
+        harness.run_until_idle()
+    assert seen == ["after", "closed", "cancelled"]
 
 
 @pytest.mark.parametrize(

@@ -229,11 +229,17 @@ class AttemptCheckpoints:
             raise self.record_ending_error(SavedValueDoesNotFit(error.problem)) from error.__cause__
 
     def checkpoint(
-        self, position: object, block_value: T, *, name: str = POSITION_CHECKPOINT
+        self,
+        position: object,
+        block_value: T,
+        *,
+        name: str = POSITION_CHECKPOINT,
+        may_stop: bool = True,
     ) -> AbstractContextManager[T]:
         """Return a context manager that saves ``position`` when its block ends.
 
-        The context manager yields ``block_value``.
+        The context manager yields ``block_value``. Without ``may_stop``, the caller must call
+        ``raise_if_stop_requested`` itself after the commit.
         """
         with self.end_attempt_on_usage_error():
             self.check_last_checkpoint_entered()
@@ -243,7 +249,7 @@ class AttemptCheckpoints:
             encoded = encode_checkpoint_value(
                 position, wire_name=self.wire_name, where="position", limit=MAX_POSITION_BYTES
             )
-        block = self._checkpoint_transaction(name, encoded, block_value)
+        block = self._checkpoint_transaction(name, encoded, block_value, may_stop=may_stop)
         self._has_unentered_checkpoint = True
         return block
 
@@ -259,7 +265,9 @@ class AttemptCheckpoints:
             )
 
     @contextmanager
-    def _checkpoint_transaction(self, name: str, encoded: str, block_value: T) -> Iterator[T]:
+    def _checkpoint_transaction(
+        self, name: str, encoded: str, block_value: T, *, may_stop: bool
+    ) -> Iterator[T]:
         self._has_unentered_checkpoint = False
         self.raise_if_cannot_continue()
         with self.end_attempt_on_usage_error():
@@ -273,7 +281,8 @@ class AttemptCheckpoints:
         # nothing more, because the database's state is unknown.
         self._positions[name] = Checkpoint(name, encoded, self._version, previous.saves + 1)
         self.positions_saved += 1
-        self.raise_if_stop_requested()
+        if may_stop:
+            self.raise_if_stop_requested()
 
     def begin_step(self, name: str) -> None:
         """Reserve ``name`` for a remembered call or a wait.

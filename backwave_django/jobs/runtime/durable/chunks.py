@@ -188,10 +188,17 @@ class ResumableChunkLoops:
             checkpoints.in_loop = True
             try:
                 for chunk, position in chunks:
-                    yield checkpoints.checkpoint(position, chunk, name=name)
+                    positions_saved = checkpoints.positions_saved
+                    yield checkpoints.checkpoint(position, chunk, name=name, may_stop=False)
                     checkpoints.check_last_checkpoint_entered()
+                    # Only here can the job stop without skipping or repeating a part of the loop's
+                    # body. After a chunk that has failed, it would get that chunk again.
+                    if checkpoints.positions_saved > positions_saved:
+                        checkpoints.raise_if_stop_requested()
             finally:
                 checkpoints.in_loop = False
+                # A traceback would keep the source open, such as the cursor of ``iterator()``.
+                del chunks
         checkpoints.has_left_loop = had_left_loop
         checkpoints.queue_markers([Checkpoint(ReplayMarker.FINISHED.key(name), "null")])
 
