@@ -7,6 +7,8 @@ from dataclasses import make_dataclass
 from inspect import isgenerator
 from itertools import chain, count, product
 from types import SimpleNamespace
+from xml.dom import minidom
+from xml.etree import ElementTree as ET
 
 import pytest
 from django.contrib.auth.models import User
@@ -14,6 +16,7 @@ from django.core.paginator import Paginator
 from django.db.models import F
 
 from backwave_django.core.errors import UsageError
+from backwave_django.jobs.payload.extended_types import IntWithMetadata
 from backwave_django.jobs.runtime.durable.chunks_by_offset import iter_chunks_by_offset
 from backwave_django.jobs.runtime.saved_codec import (
     decode_checkpoint_value,
@@ -111,6 +114,60 @@ def test_rows_that_cannot_be_compared_are_logged_or_refused(caplog):
     assert resume([object() for _ in TEN], [object() for _ in TEN[4:]], done=4) is None
     assert resume((object() for _ in TEN), (object() for _ in TEN), done=4) == 6
     assert "these rows cannot be compared" in caplog.text
+
+
+XML_ITEMS = {
+    "attribute": '<item id="{}" n="{}"/>',
+    "text": "<item>{} {}</item>",
+    "children": "<item>\n <id>{}</id>\n <n>{}</n>\n</item>",
+    "deep": "<item><a><b><c><d><id>{}</id></d></c></b></a><n>{}</n></item>",
+    "mixed": "<item><br/>{} {}</item>",
+}
+XML_READERS = {
+    "list": lambda feed: ET.fromstring(feed).findall("item"),  # noqa: S314 - our own data
+    "root": ET.fromstring,
+    "numbered": lambda feed: enumerate(ET.fromstring(feed)),  # noqa: S314 - likewise
+    "dicts": lambda feed: ({"item": item} for item in ET.fromstring(feed)),  # noqa: S314 - likewise
+    "minidom": lambda feed: iter(minidom.parseString(feed).getElementsByTagName("item")),  # noqa: S318 - likewise
+}
+
+
+def read_feed(rows, *, item="children", reader="root"):
+    return XML_READERS[reader](f"<feed>{''.join(XML_ITEMS[item].format(*r) for r in rows)}</feed>")
+
+
+@pytest.mark.parametrize("reader", XML_READERS)
+def test_xml_elements_are_compared_by_their_content(reader, caplog):
+    for item, done, (name, change) in product(XML_ITEMS, [1, 15], (MOVES | HARMLESS).items()):
+        changed = change(ROWS, done)
+        before, after = (read_feed(rows, item=item, reader=reader) for rows in (ROWS, changed))
+        expected = None if name in MOVES else len(changed) - done
+        assert resume(before, after, done=done) == expected, (item, done, name)
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("item", "key"),
+    [("attribute", lambda item: item.get("id")), ("children", lambda item: item.findtext("id"))],
+)
+def test_key_that_is_added_for_xml_accepts_new_values_but_no_move(item, key):
+    def resume_with(rows):
+        return resume(
+            read_feed(ROWS, item=item), read_feed(rows, item=item), done=15, added_key=key
+        )
+
+    assert resume_with([(pk, n + 1) for pk, n in ROWS]) == 25
+    assert resume_with(ROWS[::-1]) is None
+
+
+def test_loop_over_xml_resumes_across_2_0_in_both_directions():
+    note_of_2_0 = {"fields": [278197], "length": None}
+    saved = IntWithMetadata(3620930535, note_of_2_0)
+    ((rows, _),) = iter_chunks_by_offset(read_feed(ROWS), 99, done=15, saved_digest=saved)
+    assert len(rows) == 25
+    _, position = next(iter_chunks_by_offset(read_feed(ROWS), 15, done=0, saved_digest=None))
+    assert position["chunks_digest"] == saved
+    assert position["chunks_digest"].note.items() >= note_of_2_0.items()
 
 
 def test_codes_do_not_pass_for_the_keys_of_users_who_have_left():

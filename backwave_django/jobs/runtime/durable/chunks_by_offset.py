@@ -26,7 +26,7 @@ from backwave_django.jobs.runtime.durable.chunk_positions import (
 )
 from backwave_django.jobs.runtime.durable.field_digests import (
     AddedKeyCheck,
-    FieldDigests,
+    RowDigests,
     count_rows_in_memory,
 )
 from backwave_django.jobs.runtime.durable.remaining import RemainingRows, UnpageableRows
@@ -117,7 +117,7 @@ def iter_chunks_by_offset(
     compound rows such as tuples are not compared.
     """
     iterator = iter(rows)
-    field_digests = FieldDigests()
+    row_digests = RowDigests()
     length = count_rows_in_memory(rows)
     count = digest = 0
     are_rows_scalar = True
@@ -130,7 +130,7 @@ def iter_chunks_by_offset(
         are_rows_scalar = are_rows_scalar and (
             isinstance(row, STABLE_SCALAR_TYPES) or bool(get_row_identity(row))
         )
-        field_digests.add(None if are_rows_scalar else row)
+        row_digests.add(None if are_rows_scalar else row)
 
     saved = getattr(saved_digest, "note", {})
     finished = _take_finished_rows(iterator, done)
@@ -142,11 +142,11 @@ def iter_chunks_by_offset(
     if saved_digest not in {None, digest}:
         raise UsageError(ROWS_CHANGED_MESSAGE)
     if not are_rows_scalar and is_checked:
-        _verify_compound_rows(field_digests, saved, length=length, done=done)
+        _verify_compound_rows(row_digests, saved, length=length, done=done)
     while chunk := list(islice(iterator, size)):
         for row in chunk:
             add_to_digests(row)
-        note = {"fields": field_digests.values, "length": length}
+        note = {**row_digests.to_note(), "length": length}
         stored_digest = digest if are_rows_scalar else IntWithMetadata(digest, note)
         yield chunk, {ROW_COUNT_KEY: count, CHUNKS_DIGEST_KEY: stored_digest}
 
@@ -225,7 +225,7 @@ def _check_added_key(
     for row in rows:
         check.add(row, _read_key_parts(row, key))
         yield row
-    if not check.is_confirmed_by(saved["fields"]):
+    if not check.is_confirmed_by(saved):
         raise UsageError(
             f"{ROWS_CHANGED_MESSAGE}; a key that is added later must consist of fields of the "
             "rows that have not changed"
@@ -237,15 +237,14 @@ def _has_shrunk(length: int | None, saved: Mapping[str, Any]) -> bool:
 
 
 def _verify_compound_rows(
-    fields: FieldDigests, saved: Mapping[str, Any], *, length: int | None, done: int
+    digests: RowDigests, saved: Mapping[str, Any], *, length: int | None, done: int
 ) -> None:
     """Compare the finished rows, which are tuples, dicts or the like, with their ``saved`` digests.
 
     This raises if they differ, and warns if it cannot tell.
     """
-    has_changed = saved.get("fields", fields.values) != fields.values
-    is_conclusive = "fields" in saved and fields.can_show_a_move
-    if has_changed or (_has_shrunk(length, saved) and not is_conclusive):
+    is_conclusive = digests.can_show_a_move(saved)
+    if digests.differ_from(saved) or (_has_shrunk(length, saved) and not is_conclusive):
         raise UsageError(
             f"{ROWS_CHANGED_MESSAGE}; if only their values have changed, {_ROW_KEY_HINT}, and "
             "requeue the job"

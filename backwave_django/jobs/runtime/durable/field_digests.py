@@ -4,10 +4,13 @@ A changed value may mean that somebody has corrected a row, or that the rows hav
 the rows tells these apart, so a loop resumes only if no value has changed, or if the job says with
 ``key`` what identifies a row. Each field has its own digest, so that a ``key`` which is added later
 can still be checked.
+
+The content of XML elements has digests of its own. Release 2.0 takes an element for an opaque
+object, and each release must be able to resume a loop that the other has begun.
 """
 
 from collections import deque
-from collections.abc import Iterable, Mapping, MappingView, Sequence, Set, Sized
+from collections.abc import Iterable, Iterator, Mapping, MappingView, Sequence, Set, Sized
 from contextlib import suppress
 from itertools import zip_longest
 from typing import Any, Final
@@ -30,7 +33,7 @@ class FieldDigests:
         self._count = 0
         self._first_row: list[str] | None = None
         self._has_distinct_rows = False
-        self._has_unstable_values = False
+        self.has_unstable_values = False
 
     def add(self, row: object) -> None:
         """Add the next row of the loop to the digests."""
@@ -42,19 +45,49 @@ class FieldDigests:
         self._count += 1
         self._first_row = self._first_row or fields
         self._has_distinct_rows |= fields != self._first_row
-        self._has_unstable_values |= _UNSTABLE_VALUE_PLACEHOLDER in "".join(fields)
+        self.has_unstable_values |= _UNSTABLE_VALUE_PLACEHOLDER in "".join(fields)
 
     @property
     def can_show_a_move(self) -> bool:
         """Whether other rows in these places would probably have given other digests."""
-        return (self._has_distinct_rows or self._count == 1) and not self._has_unstable_values
+        return (self._has_distinct_rows or self._count == 1) and not self.has_unstable_values
+
+
+class RowDigests:
+    """The digests of the rows that have been added, to be compared with a position's note."""
+
+    def __init__(self) -> None:
+        self._fields = FieldDigests()
+        self._xml = FieldDigests()
+
+    def add(self, row: object) -> None:
+        """Add the next row of the loop to the digests."""
+        self._fields.add(row)
+        if self._fields.has_unstable_values and (content := list(_iter_xml_content(row))):
+            self._xml.add(content)
+
+    def to_note(self) -> dict[str, list[int]]:
+        """Return the digests as a position's note has them."""
+        if self._xml.values:
+            return {"fields": self._fields.values, "xml": self._xml.values}
+        return {"fields": self._fields.values}
+
+    def differ_from(self, saved: Mapping[str, Any]) -> bool:
+        """Return whether a note has other digests. It may lack some."""
+        return any(saved.get(name, values) != values for name, values in self.to_note().items())
+
+    def can_show_a_move(self, saved: Mapping[str, Any]) -> bool:
+        """Return whether rows that had moved would probably differ from a note."""
+        if "xml" in saved:
+            return self._xml.can_show_a_move
+        return "fields" in saved and self._fields.can_show_a_move
 
 
 class AddedKeyCheck:
     """Finds out whether the finished rows are the same, by a key that the saved position lacks."""
 
     def __init__(self) -> None:
-        self._rows = FieldDigests()
+        self._rows = RowDigests()
         self._key_parts = FieldDigests()
         #: A part of the key may be the primary key of a model instance in the row.
         self._instances = FieldDigests()
@@ -65,12 +98,13 @@ class AddedKeyCheck:
         self._key_parts.add(key_parts)
         self._instances.add(tuple(_name_instance(_to_stable_string(part)) for part in key_parts))
 
-    def is_confirmed_by(self, saved: Sequence[int]) -> bool:
+    def is_confirmed_by(self, saved: Mapping[str, Any]) -> bool:
         """Return whether nothing has changed, or each part of the key is an unchanged field."""
+        if not self._rows.differ_from(saved):
+            return True
+        unchanged = {*saved["fields"], *saved.get("xml", ())}
         parts = zip_longest(self._key_parts.values, self._instances.values)
-        return self._rows.values == saved or all(
-            field in saved or instance in saved for field, instance in parts
-        )
+        return all(field in unchanged or instance in unchanged for field, instance in parts)
 
 
 def _name_instance(primary_key: object) -> str:
@@ -94,6 +128,25 @@ def _row_to_field_strings(row: object) -> list[str]:
     if len(fields) > _MAX_FIELDS:
         fields[_MAX_FIELDS:] = [" ".join(fields[_MAX_FIELDS:])]
     return fields
+
+
+def _iter_xml_content(value: Any, depth: int = 0) -> Iterator[str]:
+    """Yield the names, attributes and texts of the XML elements that a row is or contains."""
+    if hasattr(type(value), "toxml"):  # minidom
+        yield value.toxml()
+    elif hasattr(type(value), "itertext"):  # ElementTree and lxml
+        for element in value.iter():
+            # A comment has a function as its tag.
+            yield element.tag if isinstance(element.tag, str) else ""
+            for name, attribute in sorted(element.items()):
+                yield from (name, attribute)
+            yield (element.text or "").strip()
+            # What follows the row itself is not part of it, and may not have been parsed yet.
+            if element is not value:
+                yield (element.tail or "").strip()
+    elif depth <= _MAX_NESTING_DEPTH and (members := _get_member_values(value)):
+        for member in members:
+            yield from _iter_xml_content(member, depth + 1)
 
 
 def _get_member_values(value: Any) -> Sequence[Any] | None:
