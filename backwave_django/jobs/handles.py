@@ -127,6 +127,7 @@ class JobHandle(Generic[R_co]):
     """
 
     __slots__ = (
+        "_checked_steps",
         "_created_at",
         "_error_if_unchecked",
         "_record",
@@ -178,7 +179,7 @@ class JobHandle(Generic[R_co]):
         if history is None:
             raise JobGone(self.id)
         self._set_record(history.record)
-        self._seen_state = history.record.state
+        self._note_seen(history.record.state)
         return history
 
     async def ahistory(self) -> JobHistory:
@@ -191,8 +192,9 @@ class JobHandle(Generic[R_co]):
 
         Call ``refresh`` to update it. Raises ``JobGone``.
         """
-        self._seen_state = self._state or self._load_record().state
-        return self._seen_state
+        state = self._state or self._load_record().state
+        self._note_seen(state)
+        return state
 
     @property
     def type(self) -> str:
@@ -216,7 +218,7 @@ class JobHandle(Generic[R_co]):
     def record(self) -> JobRecord:
         """The job's ``JobRecord``, as last read. Raises ``JobGone``."""
         record = self._load_record()
-        self._seen_state = record.state
+        self._note_seen(record.state)
         return record
 
     def _load_record(self) -> JobRecord:
@@ -225,11 +227,16 @@ class JobHandle(Generic[R_co]):
         assert self._record is not None
         return self._record
 
+    def _note_seen(self, state: JobState) -> None:
+        self._seen_state = state
+        if state in _UNSUCCESSFUL_STATES:
+            _get_checked_steps(self).add(self.id)
+
     def _read_output(self) -> Any:
         record = self._load_record()
         if record.output is not None:
             return decode_value(record.output, wire_name=record.wire_name, where="output")
-        # Only ``wait`` and ``ctx.gather`` fill this slot, and an old pickle lacks the other one.
+        # Only a wait or ``ctx.gather`` fills this slot, and an old pickle lacks the other one.
         error_class = getattr(self, "_error_if_unchecked", None)
         if error_class and record.state in _UNSUCCESSFUL_STATES and not self._is_checked(record):
             raise_unless_succeeded(record, error_class)
@@ -238,6 +245,8 @@ class JobHandle(Generic[R_co]):
     def _is_checked(self, record: JobRecord) -> bool:
         """Return whether the program has read the state in which the job has ended."""
         if getattr(self, "_seen_state", None) == record.state:
+            return True
+        if self.id in _get_checked_steps(self):
             return True
         ctx = current_job_context.get()
         return ctx is not None and ctx._has_read_state(self.id)  # noqa: SLF001 - not for users
@@ -464,6 +473,11 @@ class JobHandle(Generic[R_co]):
             self._error_if_unchecked = error_class
         return self
 
+    def _guard_step(self, checked_steps: set[UUID]) -> None:
+        """``_guard_output`` for a step of a workflow that the caller has waited for."""
+        self._error_if_unchecked = JobFailed
+        self._checked_steps = checked_steps
+
     def _set_record(self, record: JobRecord) -> Self:
         self._record = record
         self._state = record.state
@@ -490,7 +504,7 @@ class WorkflowHandle:
     <ActionResult.DONE: 'done'>
     """
 
-    __slots__ = ("_record", "id")
+    __slots__ = ("_checked_steps", "_record", "id")
 
     def __init__(self, workflow_id: UUID | str) -> None:
         self.id = parse_id(workflow_id, option="workflow_id")
@@ -542,6 +556,7 @@ class WorkflowHandle:
         """The state of the whole workflow, as last read. Raises ``WorkflowGone``."""
         status = self.record.status
         assert status is not None, "a workflow goes with its last job"
+        self._note_seen()
         return status
 
     @property
@@ -555,6 +570,7 @@ class WorkflowHandle:
         This works like ``JobHandle.wait``, but raises ``WorkflowGone`` instead of ``JobGone``.
         """
         _wait_until_finished(self, timeout)
+        self._guard_steps()
         if raises:
             self._raise_unless_succeeded()
         return self
@@ -562,11 +578,22 @@ class WorkflowHandle:
     async def await_(self, timeout: Duration, *, raises: bool = False) -> Self:
         """``wait`` for async code."""
         await _await_until_finished(self, timeout)
+        self._guard_steps()
         if raises:
             await sync_to_async(self._raise_unless_succeeded)()
         return self
 
+    def _guard_steps(self) -> None:
+        """Keep ``None`` from passing for the result of a step, from now on."""
+        self._checked_steps = _get_checked_steps(self)
+
+    def _note_seen(self) -> None:
+        """Note that the caller knows how the workflow has ended, if it has waited for that."""
+        if hasattr(self, "_checked_steps"):
+            self._checked_steps.update(self.record.steps.values())
+
     def _raise_unless_succeeded(self) -> None:
+        self._note_seen()
         app_ports = ports.get_ports()
         first = ports.PageRequest(1, newest_first=False, after=None)
         for state in filter(self.counts.get, _UNSUCCESSFUL_STATES):
@@ -584,9 +611,16 @@ class WorkflowHandle:
     def steps(self) -> Mapping[str, JobHandle]:
         """The jobs of the named steps, by name.
 
+        After ``wait``, the missing output of a step that has not succeeded raises ``JobFailed``,
+        unless you have read the step's ``state`` or the workflow's ``status``.
+
         To get all jobs, such as those of a chain, call ``find_jobs(workflow=handle.id)``.
         """
-        return {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
+        steps = {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
+        if hasattr(self, "_checked_steps"):
+            for step in steps.values():
+                step._guard_step(self._checked_steps)  # noqa: SLF001 - not for users
+        return steps
 
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.
@@ -639,6 +673,15 @@ class WorkflowHandle:
         return app_ports.operations.restart_workflow(
             self.id, repeat_succeeded=repeat_succeeded, actor=audit_actor, now=app_ports.now()
         )
+
+
+def _get_checked_steps(handle: JobHandle | WorkflowHandle) -> set[UUID]:
+    """Return the IDs of the steps whose end the caller has seen.
+
+    Each use of ``steps`` makes new handles. So from its first wait on, a workflow's handle shares
+    this set with them. Other handles have none.
+    """
+    return getattr(handle, "_checked_steps", set())
 
 
 def progress_of(

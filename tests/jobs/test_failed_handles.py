@@ -79,7 +79,51 @@ def test_output_is_none_once_this_handle_has_shown_the_failure(check):
 
 def test_handle_that_was_not_waited_for_gives_none():
     with Harness(raises=False, strict=True):
-        assert start_workflow().wait(5).steps["a"].output is None
+        flow = start_workflow()
+        backwave.WorkflowHandle(flow.id).wait(5)
+        assert flow.refresh().steps["a"].output is None
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_missing_output_of_a_step_raises_after_a_wait_for_its_workflow(is_async):
+    with Harness(raises=False):
+        with backwave.workflow("login") as builder:
+            first = builder.add(log_in.s("hunter2"), name="a")
+            builder.add(log_in.s("hunter2"), name="b", after=first)
+        flow = builder.handle
+        assert (flow.status, flow.steps["a"].state) == ("running", "scheduled")
+        waited = async_to_sync(flow.await_)(5) if is_async else flow.wait(5)
+        assert waited.is_finished
+        with pytest.raises(backwave.JobFailed, match="is dead_lettered"):
+            _ = waited.steps["a"].output
+        assert waited.steps["a"].state == "dead_lettered"
+        with pytest.raises(backwave.JobFailed, match="is cancelled"):
+            _ = pickle.loads(pickle.dumps(waited.steps["b"])).output  # noqa: S301 - our own data
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        lambda flow: flow.status,
+        lambda flow: flow.steps["a"].state,
+        lambda flow: flow.steps["a"].history(),
+        catch_failure,
+    ],
+)
+def test_output_of_a_step_is_none_once_its_workflow_has_shown_the_failure(check):
+    with Harness(raises=False):
+        flow = start_workflow().wait(5)
+        step = flow.steps["a"]
+        check(flow)
+        assert (step.output, flow.steps["a"].output) == (None, None)
+
+
+def test_workflow_handle_that_was_pickled_by_2_0_still_works():
+    with Harness(raises=False):
+        flow = backwave.WorkflowHandle.__new__(backwave.WorkflowHandle)
+        flow.id, flow._record = start_workflow().id, None
+        assert flow.steps["a"].output is None
+        assert (flow.wait(5).status, flow.steps["a"].output) == ("failed", None)
 
 
 @pytest.mark.parametrize(
