@@ -29,7 +29,7 @@ from backwave_django.core.strings import dict_or_empty, make_storable
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.tags import CAUSING_OBSERVERS_TAG, OBSERVED_JOB_TAG, RERUN_OF_TAG
+from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import is_task
 
@@ -55,6 +55,17 @@ class DeclaredObserver(Struct, frozen=True):
     job_type: JobType[..., Any]
     #: Returns whether to enqueue a job for an event that matches. The default accepts every event.
     should_enqueue: Callable[[OutcomeEvent], bool] = bool
+    #: Whether to be told of the jobs that the observer has led to. ``None`` if nobody has said.
+    chain: bool | None = None
+
+    def ignores(self, event: OutcomeEvent) -> bool:
+        """Return whether the observer gets no job for an event, because it has caused that."""
+        from backwave_django.jobs.observer_chains import has_caused  # noqa: PLC0415
+
+        if not has_caused(self.job_type, event):
+            return False
+        names_type = not _list_names(event.wire_name).isdisjoint(self.patterns)
+        return self.chain is False or not names_type
 
 
 class ObserverRegistry:
@@ -94,8 +105,8 @@ class ObserverRegistry:
     def jobs(self, ended: EndedJob) -> tuple[NewJob, ...]:
         """Return a new job for each observer of the job that has ``ended``.
 
-        The jobs of observers are not observed. An observer also ignores the jobs that it has
-        enqueued, directly or indirectly.
+        The jobs of observers are not observed. If an observer has not said whether it wants to be
+        told of a job that it has caused, its job is enqueued, and ``observer_chains`` refuses it.
         """
         observers = self._cached_matching_observers(ended.wire_name, ended.state)
         if not observers:
@@ -104,25 +115,19 @@ class ObserverRegistry:
         if OBSERVED_JOB_TAG in tags:
             return ()
         event = _build_outcome_event(ended, tags)
-        observes_tag = {OBSERVED_JOB_TAG: str(ended.job_id)}
-        interested_types = dict.fromkeys(
-            observer.job_type for observer in observers if observer.should_enqueue(event)
-        )
-        non_looping_types = (
-            job_type
-            for job_type in interested_types
-            if not _is_job_caused_by_observer(job_type, tags)
-        )
-        jobs = (
-            job_type.options().new_job((event,), {}, include_carried_values=False)
-            for job_type in non_looping_types
-        )
-        inherited = {name: value for name, value in tags.items() if name != RERUN_OF_TAG}
-        tagged = (
-            replace(job, tags=_merge_observed_tags(job.tags, inherited | observes_tag))
-            for job in jobs
-        )
-        return tuple(replace(job, about=ended.about, trace=ended.trace) for job in tagged)
+        interested = [
+            observer
+            for observer in observers
+            if observer.should_enqueue(event) and not observer.ignores(event)
+        ]
+        # A job type that has several matching declarations still gets only one job.
+        by_type = {observer.job_type: observer for observer in interested}
+        return tuple(_build_job(observer, ended, event) for observer in by_type.values())
+
+    def allows_chain(self, job_type: JobType[..., Any], event: OutcomeEvent) -> bool:
+        """Return whether an observer has ``chain=True`` for an event."""
+        matching = self._cached_matching_observers(event.wire_name, event.state)
+        return any(each.job_type is job_type and each.chain for each in matching)
 
     def _cached_matching_observers(
         self, wire_name: str, state: JobState
@@ -178,6 +183,7 @@ class ObserverDecorator(Protocol):
 def on_outcome(
     *states: JobState | str,
     jobs: Observed | Sequence[Observed] = "*",
+    chain: bool | None = None,
 ) -> ObserverDecorator:
     """Declare a callback: a job that runs whenever another job finishes in one of ``states``.
 
@@ -185,8 +191,13 @@ def on_outcome(
     wildcard. The function gets one argument, an ``OutcomeEvent``.
 
     The job is enqueued exactly once for each outcome, in the transaction that records it. Jobs that
-    observe others are not observed themselves, and no observer observes a job that it has enqueued,
-    even indirectly. Put this decorator above ``@backwave.job`` or ``@task``.
+    observe others are not observed themselves. Put this decorator above ``@backwave.job`` or
+    ``@task``.
+
+    If the observer enqueues a job of a type that ``jobs`` names, even indirectly, pass
+    ``chain=True`` to be told of that job too, or ``chain=False`` to ignore it. Otherwise the
+    observer's job for it is dead-lettered, as it also is once 25 jobs of a chain in a row have not
+    succeeded. An observer's own jobs that match only a pattern are always ignored.
 
     The observer's job inherits the observed job's tags, and has that job's ID in its
     ``backwave.observes`` tag. A requeued job is observed again when it finishes. If a job's process
@@ -203,12 +214,13 @@ def on_outcome(
     """
     observed_states = _parse_terminal_states(states)
     patterns = _parse_job_patterns(jobs)
+    _validate_chain(chain, patterns)
 
     def declare(observer: Any) -> Any:
         job_or_function = task_to_job_type(observer)
         job_type = job_or_function if isinstance(job_or_function, JobType) else job(job_or_function)
         _validate_observer(job_type)
-        observers.add(DeclaredObserver(observed_states, patterns, job_type))
+        observers.add(DeclaredObserver(observed_states, patterns, job_type, chain=chain))
         return observer if is_task(observer) else job_type
 
     return declare
@@ -236,6 +248,13 @@ def _parse_job_patterns(jobs: object) -> tuple[str, ...]:
     raise InvalidOption(
         "jobs", jobs, 'must be job names or job types, such as ["orders.*", charge]'
     )
+
+
+def _validate_chain(chain: object, patterns: Sequence[str]) -> None:
+    if chain is not None and type(chain) is not bool:
+        raise InvalidOption("chain", chain, "must be True or False")
+    if chain and all(set(pattern) & set("*?[") for pattern in patterns):
+        raise InvalidOption("chain", chain, "needs jobs= to name a job type, not only a pattern")
 
 
 def _validate_observer(job_type: JobType[..., Any]) -> None:
@@ -272,13 +291,23 @@ def _validate_observer(job_type: JobType[..., Any]) -> None:
         )
 
 
-def _is_job_caused_by_observer(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
-    """Return whether ``observer`` caused the job with these ``tags``.
+def _list_names(wire_name: str) -> set[str]:
+    """Return the current and the former names of a job type."""
+    job_type = registry.find(wire_name)
+    return {wire_name} if job_type is None else {job_type.wire_name, *job_type.aliases}
 
-    Observing that job would start an endless loop.
-    """
-    causing_observers = f" {tags.get(CAUSING_OBSERVERS_TAG, '')} "
-    return any(f" {name} " in causing_observers for name in (observer.wire_name, *observer.aliases))
+
+def _build_job(observer: DeclaredObserver, ended: EndedJob, event: OutcomeEvent) -> NewJob:
+    job_type = observer.job_type
+    tags = {name: value for name, value in event.tags.items() if name != RERUN_OF_TAG}
+    tags[OBSERVED_JOB_TAG] = str(ended.job_id)
+    if observer.chain:
+        from backwave_django.jobs.observer_chains import build_count_tag  # noqa: PLC0415
+
+        tags |= build_count_tag(job_type, event)
+    job = job_type.options().new_job((event,), {}, include_carried_values=False)
+    merged_tags = _merge_observed_tags(job.tags, tags)
+    return replace(job, tags=merged_tags, about=ended.about, trace=ended.trace)
 
 
 def _build_outcome_event(ended: EndedJob, tags: dict[str, object]) -> OutcomeEvent:

@@ -27,7 +27,7 @@ CARRY_TAG_PREFIX: Final = "backwave.carry."
 OBSERVED_JOB_TAG: Final = "backwave.observes"
 #: The tag on a rerun, which holds the ID of the job that it repeats.
 RERUN_OF_TAG: Final = "backwave.rerun_of"
-#: The tag that names the observers that led to a job, with blanks between them.
+#: The tag that names the observers that led to a job; see ``observer_chains``.
 CAUSING_OBSERVERS_TAG: Final = "backwave.observers"
 #: The common prefix of ``OBSERVED_JOB_TAG`` and ``CAUSING_OBSERVERS_TAG``.
 OBSERVER_TAG_PREFIX: Final = "backwave.observe"
@@ -72,8 +72,12 @@ def get_causing_observer_names(wire_name: str, tags: str) -> str:
     is an observer.
     """
     stored = dict_or_empty(json.loads(tags))
-    observer = wire_name if OBSERVED_JOB_TAG in stored else ""
-    return f"{stored.get(CAUSING_OBSERVERS_TAG, '')} {observer}".strip()
+    words = str(stored.get(CAUSING_OBSERVERS_TAG, "")).split()
+    # A chain's count of failures ends when the type that kept failing enqueues a successor itself.
+    words = [word for word in words if not word.endswith(f"/{wire_name}")]
+    if OBSERVED_JOB_TAG in stored:
+        words.append(wire_name)
+    return " ".join(dict.fromkeys(words))
 
 
 def validate_tags(tags: object) -> dict[str, TagValue]:

@@ -14,6 +14,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.durations import as_delay_or_zero
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.retries import RetryDecision
 from backwave_django.core.signals import (
@@ -28,6 +29,8 @@ from backwave_django.core.signals import (
 )
 from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.declare.registry import AnyJobType
+from backwave_django.jobs.observer_chains import check_chain
+from backwave_django.jobs.observers import observers
 from backwave_django.jobs.runtime.context import (
     JobContext,
     drop_failure_message,
@@ -35,7 +38,7 @@ from backwave_django.jobs.runtime.context import (
 )
 from backwave_django.jobs.runtime.function import TimeoutGuard
 from backwave_django.jobs.runtime.parameters import Call
-from backwave_django.jobs.tags import encode_tags
+from backwave_django.jobs.tags import CAUSING_OBSERVERS_TAG, OBSERVED_JOB_TAG, encode_tags
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.interruption import InterruptGuard
 from backwave_django.pumps.attempts.permits import CallNotPermitted, PermitGuard
@@ -87,6 +90,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
         """Run the job function and return how it ended."""
         listener = self.job_type.listener
         try:
+            if CAUSING_OBSERVERS_TAG in self.assignment.job.tags:
+                self._check_observer_chain()
             if listener is not None:
                 listener.on_start(self.context, at=self.started_at)
             self._store_return_value(self._call_through_middleware())
@@ -103,6 +108,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
         """
         listener = self.job_type.listener
         try:
+            if CAUSING_OBSERVERS_TAG in self.assignment.job.tags:
+                self._check_observer_chain()
             if listener is not None:
                 await sync_to_async(listener.on_start)(self.context, at=self.started_at)
             self._store_return_value(await self._acall_through_middleware())
@@ -114,6 +121,17 @@ class JobExecution(Struct, kw_only=True, eq=False):
         if listener is None:
             return self._build_event_for_return()
         return await sync_to_async(self._build_event_and_notify_success)()
+
+    def _check_observer_chain(self) -> None:
+        job = self.assignment.job
+        if OBSERVED_JOB_TAG not in job.tags:
+            return
+        for argument in (*self.call.args, *self.call.kwargs.values()):
+            if isinstance(argument, OutcomeEvent):
+                is_allowed = observers.allows_chain(self.job_type, argument)
+                check_chain(
+                    self.job_type, argument, is_allowed=is_allowed, is_first_run=job.run == 1
+                )
 
     def _store_return_value(self, value: object) -> None:
         """Store the job's return value.

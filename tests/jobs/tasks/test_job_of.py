@@ -130,6 +130,15 @@ def test_the_decorators_of_jobs_leave_a_task_a_task():
     assert observers.states == {"dead_lettered"}
 
 
+def test_task_that_has_led_to_the_job_that_it_observes_must_state_a_chain(harness):
+    backwave.on_outcome("succeeded", jobs=declared.add)(declared.anything)
+    name = "tests.support.tasks.declared.anything"
+    job_id = declared.add.enqueue(1, b=2).id
+    Job.objects.filter(pk=job_id).update(tags={"backwave.observers": name})
+    harness.run_until_idle()
+    assert "chain=True" in Job.objects.get(wire_name=name).outcomes.get().message
+
+
 def test_workflows_and_observers_take_tasks(harness):
     backwave.on_outcome("succeeded", jobs=declared.add)(declared.anything)
     with backwave.workflow("sums") as flow:
