@@ -7,11 +7,13 @@ from attaching our variables, which hold the arguments of jobs.
 import logging
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, cached_property, lru_cache
 from typing import Any, Final
+
+from django.utils.log import AdminEmailHandler
 
 from backwave_django.core.strings import escape_control_chars
 
@@ -26,13 +28,26 @@ _logged_mistakes: Final[set[tuple[str, str]]] = set()
 IS_FINAL_FAILURE: Final = "_backwave_is_final_failure"
 #: The name of the handler that ``runpumps`` adds if the project has none for Backwave's log.
 FALLBACK_HANDLER: Final = "backwave.stderr"
+#: The format of the lines that go to standard error, for lack of a handler that works.
+STDERR_FORMATTER: Final = logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S")
+
+
+class MaskedError(Exception):
+    """Stands in a log record for an exception whose own traceback must not be printed.
+
+    Its message is the masked traceback. Unlike ``stack_info``, every logging library prints that.
+    """
+
+    def __init__(self, masked_traceback: str) -> None:
+        super().__init__(_escape_value(masked_traceback.rstrip(), keep_line_breaks=True))
 
 
 class SafeLogger(logging.LoggerAdapter[logging.Logger]):
     """A logger that catches the exceptions of the project's filters and handlers.
 
-    Filters often expect a request, and their exception must not end a worker or halt a pump. The
-    first exception is printed, to explain why lines are missing.
+    Filters often expect a request, and a mail server may be down. Their exception must not end a
+    worker or halt a pump. It keeps the line from the remaining handlers, so the line goes to
+    standard error. The first exception is printed there too.
     """
 
     def __init__(self, name: str) -> None:
@@ -53,40 +68,76 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
 
         If ``msg`` puts the last value on a line of its own, as for a stack, that value keeps its
         line breaks. A string passed as ``stack`` becomes the record's ``stack_info`` instead, which
-        keeps it out of the subject of Django's error email. In an attempt, so does the masked
-        traceback of a current exception that quotes a secret.
+        keeps it out of the subject of Django's error email. In an attempt, a current exception that
+        quotes a secret is replaced with a ``MaskedError``.
         """
+        record = None
         try:
+            if not self.logger.isEnabledFor(level):
+                return
             if sentry_scope := sys.modules.get("sentry_sdk.scope"):
                 _register_with_sentry(getattr(sentry_scope, "add_global_event_processor", None))
-            if args and self.logger.isEnabledFor(level):
-                last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
-                args = (*map(_escape_value, args[:-1]), last_arg)
-            stack = kwargs.pop("stack", "")
-            if kwargs.get("exc_info") is True and (job_log := current_job_log.get()):
-                stack = find_masked_traceback(sys.exception(), job_log.secrets.mask_traceback)
-            if not stack:
-                self.logger.log(level, msg, *args, stacklevel=2, **kwargs)
-            elif self.logger.isEnabledFor(level):
-                file, line, function, _ = self.logger.findCaller(stacklevel=2)
-                kwargs.pop("exc_info", None)
-                kwargs["sinfo"] = _escape_value(stack, keep_line_breaks=True)
-                record = self.logger.makeRecord(
-                    self._name, level, file, line, msg, args, None, function, **kwargs
-                )
-                self.logger.handle(record)
+            record = self._build_record(level, msg, args, **kwargs)
+            self.logger.handle(record)
         except Exception:
-            if not self._has_failed:
-                self._has_failed = True
-                with suppress(Exception):  # the standard error stream may be closed
+            with suppress(Exception):  # the standard error stream may be closed
+                if not self._has_failed:
+                    self._has_failed = True
                     traceback.print_exc()
+                if record is not None:
+                    sys.stderr.write(f"{STDERR_FORMATTER.format(record)}\n")
+
+    def _build_record(
+        self,
+        level: int,
+        msg: object,
+        args: tuple[object, ...],
+        *,
+        exc_info: BaseException | bool | None = None,
+        stack: str = "",
+        extra: Mapping[str, object] | None = None,
+    ) -> logging.LogRecord:
+        if args:
+            last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
+            args = (*map(_escape_value, args[:-1]), last_arg)
+        error = sys.exception() if exc_info is True else exc_info
+        if exc_info is True and (job_log := current_job_log.get()):
+            error = mask_error(sys.exception(), job_log.secrets.mask_traceback) or error
+        file, line, function, _ = self.logger.findCaller(stacklevel=3)
+        return self.logger.makeRecord(
+            self._name,
+            level,
+            file,
+            line,
+            msg,
+            args,
+            (type(error), error, error.__traceback__) if isinstance(error, BaseException) else None,
+            function,
+            extra,
+            str(_escape_value(stack, keep_line_breaks=True)) or None,
+        )
 
 
-def find_masked_traceback(error: BaseException | None, mask: Callable[[str], str]) -> str | None:
-    """Return the traceback of ``error`` as ``mask`` leaves it, or ``None`` if it has no secret."""
-    text = "".join(traceback.format_exception(error)).rstrip() if error is not None else ""
+def mask_error(error: BaseException | None, mask: Callable[[str], str]) -> MaskedError | None:
+    """Return a stand-in for ``error``, or ``None`` if ``mask`` finds no secret in its traceback."""
+    text = "".join(traceback.format_exception(error)) if error is not None else ""
     masked = mask(text)
-    return None if masked == text else masked
+    return None if masked == text else MaskedError(masked)
+
+
+def find_admin_email_handlers(logger_name: str) -> list[AdminEmailHandler]:
+    """Return the handlers that email the admins about the errors of a logger."""
+    logger = logging.getLogger(logger_name)
+    current = logger if logger.isEnabledFor(logging.ERROR) else None
+    handlers: list[logging.Handler] = []
+    while current is not None:
+        handlers += current.handlers
+        current = current.parent if current.propagate else None
+    return [
+        handler
+        for handler in handlers
+        if isinstance(handler, AdminEmailHandler) and handler.level <= logging.ERROR
+    ]
 
 
 @cache

@@ -1,7 +1,8 @@
 """``BACKWAVE["ALERTS"]``: check for problems, and report them as ``core.incidents`` decides.
 
 The check is not a job, because stopped pumps could not run it. Each ``runpumps`` command checks
-once a minute. If none does, web processes take over, but only if the setting names a recipient.
+once a minute, and before a planned exit. If none does, web processes take over, but only if the
+setting names a recipient.
 
 A *report* tells the recipient that a problem has begun or is over. It stays in the *outbox*, which
 is part of the stored alert state, until it has been delivered.
@@ -49,10 +50,11 @@ ALERT_POLL_SECONDS: Final = 60.0
 WEB_TAKEOVER_DELAY: Final = timedelta(minutes=3)
 
 
-def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
+def check_and_send_alerts(*, late: timedelta = timedelta(0), is_last: bool = False) -> None:
     """Report what has changed, if the next check has been due for at least ``late``.
 
-    Raises ``DeliveryFailed``. The following check then tries again.
+    ``is_last`` says that this process will not check again. Raises ``DeliveryFailed``. The
+    following check then tries again.
     """
     now = ports.get_ports().now()
     update_state = partial(notices.update_alert_state, now=now)
@@ -62,7 +64,9 @@ def check_and_send_alerts(*, late: timedelta = timedelta(0)) -> None:
         with statement_timeout():
             problems, unresolved = monitor.find_problems(clock=now)
         checked = update_state(
-            lambda state: incidents.apply_check(state, problems, unresolved=unresolved, now=now)
+            lambda state: incidents.apply_check(
+                state, problems, unresolved=unresolved, is_last=is_last, now=now
+            )
         )
         if not checked.outbox:
             return
@@ -171,6 +175,21 @@ def checking_alerts_in_background() -> Iterator[None]:
         yield
     finally:
         stop_event.set()
+
+
+def check_alerts_before_exit() -> None:
+    """Check for alerts in a worker that stops by itself, perhaps before its first minute is up."""
+
+    def check() -> None:
+        read_with_timeout(bool)  # A server that hangs would block the check forever.
+        check_and_send_alerts(is_last=True)
+
+    # The check closes the connections of its thread, and the caller may still need its own.
+    thread = threading.Thread(
+        target=_run_check_and_log_errors, args=(check,), name="backwave-alerts", daemon=True
+    )
+    thread.start()
+    thread.join()
 
 
 def _check_from_web_process() -> None:

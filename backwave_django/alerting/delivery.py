@@ -9,11 +9,10 @@ from inspect import isawaitable, signature
 from typing import Final
 
 from asgiref.sync import async_to_sync
-from django.conf import settings
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from backwave_django.conf import get_config
+from backwave_django.conf import get_alert_recipient
 from backwave_django.conf.config import ADMINS
 from backwave_django.core.incidents import DELIVERY_TIMEOUT, Report
 from backwave_django.jobs.records import Alert
@@ -31,13 +30,6 @@ class DeliveryFailed(Exception):
 
 class DeliveryRefused(DeliveryFailed):
     """The project's function has raised an exception, perhaps because of only one alert."""
-
-
-def get_alert_recipient() -> str | None:
-    """Return whom running workers notify: ``ALERTS``, or without that key the admins, if any."""
-    if "ALERTS" in getattr(settings, "BACKWAVE", {}):
-        return get_config().alerts
-    return ADMINS if settings.ADMINS else None
 
 
 def deliver(

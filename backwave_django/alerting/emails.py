@@ -7,6 +7,7 @@ from typing import Final
 import django
 from django.conf import settings
 from django.core import mail
+from django.core.mail.backends.base import BaseEmailBackend
 from django.core.mail.backends.smtp import EmailBackend as SMTPBackend
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -15,6 +16,7 @@ from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.incidents import Report
 from backwave_django.core.strings import escape_control_chars
 from backwave_django.jobs.records import Alert
+from backwave_django.logs import find_admin_email_handlers
 from backwave_django.mail import smtp
 from backwave_django.monitor.formats import format_instant
 from backwave_django.monitor.health.alert_rules import shorten_alerts
@@ -40,12 +42,21 @@ def mail_admins(reports: Sequence[Report[Alert]], *, now: datetime) -> None:
         # An entry of ADMINS is either an address or a pair of a name and an address.
         [admin[1] if isinstance(admin, list | tuple) else admin for admin in settings.ADMINS],
     )
-    has_mailers = django.VERSION >= (6, 1) and hasattr(settings, "MAILERS")
-    backend = mail.mailers["default"] if has_mailers else mail.get_connection()
+    backend = _open_backend_of_error_emails()
     if isinstance(backend, SMTPBackend) and getattr(backend, "timeout", None) is None:
         backend.timeout = smtp.TIMEOUT_SECONDS
     if backend.send_messages([message]) == 0:  # Some backends return None after a success.
         raise OSError("the email backend has sent nothing: turn off its fail_silently to see why")
+
+
+def _open_backend_of_error_emails() -> BaseEmailBackend:
+    """Return the backend that ``LOGGING`` names for emails to the admins, or else the default."""
+    handlers = find_admin_email_handlers("backwave") + find_admin_email_handlers("django.request")
+    if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
+        aliases = (handler.using for handler in handlers if handler.using)  # type: ignore[attr-defined]
+        return mail.mailers[next(aliases, "default")]
+    paths = (handler.email_backend for handler in handlers if handler.email_backend)
+    return mail.get_connection(next(paths, None))
 
 
 def _build_subject(reports: Sequence[Report[Alert]]) -> str:

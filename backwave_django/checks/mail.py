@@ -1,13 +1,11 @@
 """Checks of mail through jobs, and of the recipients of alerts."""
 
-import logging
 from collections.abc import Iterator
 from typing import Any
 
 import django
 from django.conf import settings
 from django.core import checks
-from django.utils.log import AdminEmailHandler
 
 from backwave_django import conf
 from backwave_django.checks.settings import (
@@ -18,6 +16,7 @@ from backwave_django.checks.settings import (
 )
 from backwave_django.conf.config import ADMINS
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
+from backwave_django.logs import find_admin_email_handlers
 
 BACKWAVE_EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
 _DEVELOPMENT_BACKENDS = {
@@ -113,27 +112,16 @@ def check_alert_recipients(config: conf.Config) -> CheckMessages:
 
 
 @register_config_check
-def check_emails_for_failed_tasks(config: conf.Config) -> CheckMessages:
+def check_emails_for_failed_tasks(_config: conf.Config) -> CheckMessages:
     """Warn if the admins get an email for each failed task, on top of the alert for them all."""
     name = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
-    gets_alerts = config.alerts == ADMINS and settings.ADMINS
-    if gets_alerts and registry.uses_django_tasks and _emails_errors(logging.getLogger(name)):
+    gets_alerts = conf.get_alert_recipient() == ADMINS and settings.ADMINS
+    if gets_alerts and registry.uses_django_tasks and find_admin_email_handlers(name):
         yield checks.Warning(
-            "Django emails ADMINS about each failed task, although ALERTS reports them together.",
+            "Django emails ADMINS about each failed task, although alerts report them together.",
             hint=(
                 f'In LOGGING, give the "{name}" logger "propagate": False and a handler that '
                 "sends no email. To keep these emails, silence this check."
             ),
             id="backwave.W025",
         )
-
-
-def _emails_errors(logger: logging.Logger) -> bool:
-    """Return whether an error that ``logger`` logs reaches a handler that emails the admins."""
-    current = logger if logger.isEnabledFor(logging.ERROR) else None
-    while current is not None:
-        for handler in current.handlers:
-            if isinstance(handler, AdminEmailHandler) and handler.level <= logging.ERROR:
-                return True
-        current = current.parent if current.propagate else None
-    return False

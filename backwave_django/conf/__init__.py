@@ -13,7 +13,7 @@ from django.conf import settings
 from django.core.signals import setting_changed
 from django.dispatch import receiver
 
-from backwave_django.conf.config import Config
+from backwave_django.conf.config import ADMINS, Config
 from backwave_django.conf.reader import SettingPath, SettingProblem, SettingsParser
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings
@@ -36,6 +36,16 @@ def get_config() -> Config:
     if config is None:
         raise ConfigurationError("\n".join(f"{problem.text} {problem.hint}" for problem in errors))
     return config
+
+
+def get_alert_recipient() -> str | None:
+    """Return who gets alerts: ``ALERTS``, or without that key the admins, if there are any.
+
+    Like Django's own error emails, that default is off under ``DEBUG``.
+    """
+    if "ALERTS" in (getattr(settings, "BACKWAVE", None) or {}):
+        return get_config().alerts
+    return ADMINS if settings.ADMINS and not settings.DEBUG else None
 
 
 def get_setting_problems() -> tuple[SettingProblem, ...]:

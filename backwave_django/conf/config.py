@@ -323,7 +323,7 @@ class Config(StoreSettings, JobDefaults):
             "Who [is notified of problems]"
             "(../how-to/operate/monitor.md#email-alerts-for-failed-jobs-and-stopped-workers): "
             '`"admins"`, or the dotted path of a function that receives a list of alerts. '
-            "Without this key, only running workers email `ADMINS`. `None` turns that off."
+            "Without this key, workers email `ADMINS` unless `DEBUG` is on. `None` turns that off."
         ),
     )
     max_wait: Mapping[str, timedelta] = setting(

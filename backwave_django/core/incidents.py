@@ -1,7 +1,8 @@
 """The rules for when people hear of problems, modelled on Prometheus's Alertmanager.
 
 1. Problems with one cause are one *incident*.
-2. A problem counts once two checks in a row have seen it.
+2. A problem counts once two checks in a row have seen it. An event, such as a dead letter, counts
+   at once in the last check of a process, because the next one may be hours away.
 3. An incident is reported when it opens, and when it becomes severe.
 4. A new member is reported once the last report is ``QUIET_PERIOD`` old, even if it has ended by
    then. Repeated events, such as further dead letters, wait for ``UPDATE_INTERVAL``.
@@ -110,6 +111,7 @@ def apply_check(
     problems: Sequence[Problem[AlertT]],
     *,
     unresolved: Collection[str] = (),
+    is_last: bool = False,
     now: datetime,
 ) -> AlertState[AlertT]:
     """Return the state after a check has seen ``problems``, with any new reports in its outbox.
@@ -119,7 +121,11 @@ def apply_check(
     seen = frozenset(fact for problem in problems for fact in problem.implied_facts)
     present = seen | {Fact(key) for key in unresolved}
     incidents = {each.key: _forget_absent_facts(each, present, now) for each in state.incidents}
-    confirmed = [problem for problem in problems if problem.fact in state.last_seen]
+    confirmed = [
+        problem
+        for problem in problems
+        if problem.fact in state.last_seen or (is_last and problem.happened_at is not None)
+    ]
     severe = {key for key, incident in incidents.items() if incident.is_severe}
     severe |= {problem.fact.incident for problem in confirmed if problem.fact.is_severe}
 

@@ -61,6 +61,11 @@ def test_only_later_events_are_reported_again_and_at_most_hourly():
     assert list(play(timeline)) == [1, 61]
 
 
+def test_last_check_of_a_process_reports_an_event_at_once_but_no_other_problem():
+    state = apply_check(AlertState(), [dead_letter(0), MILD], is_last=True, now=T0)
+    assert [report.alert for report in state.outbox] == ["dead letter"]
+
+
 def test_further_member_of_an_incident_is_reported_within_a_quarter_of_an_hour():
     first, second = (Problem(Fact("schedules", name), name) for name in "ab")
     assert play([[first]] * 5 + [[first, second]] * 200) == {1: ["a"], 16: ["a", "b"]}

@@ -1,5 +1,6 @@
 """``BACKWAVE["ALERTS"]``: people hear of each problem once."""
 
+import logging
 import socket
 import threading
 from contextlib import suppress
@@ -16,6 +17,7 @@ from django.core.management import CommandError, call_command
 from django.core.signals import request_finished
 from django.db import DatabaseError, OperationalError, connections, transaction
 from django.utils import timezone
+from django.utils.log import AdminEmailHandler
 
 import backwave_django as backwave
 from backwave_django import alerting
@@ -406,13 +408,82 @@ def test_workers_mail_the_admins_by_default(transactional_db, monkeypatch, setti
     assert mailoutbox[0].to == ["ops@example.com"]
     assert "alerts.broken0" in mailoutbox[0].subject
     assert not request_finished.disconnect(dispatch_uid="backwave.alerts")
-    with pytest.raises(CommandError, match="ALERTS"):
-        call_command("backwave_status", "--notify")
 
 
-@pytest.mark.parametrize(("ours", "admins"), [({"ALERTS": None}, ["ops@example.com"]), ({}, [])])
-def test_workers_do_not_check_without_a_recipient(transactional_db, settings, ours, admins):
-    settings.ADMINS, settings.BACKWAVE = admins, ours
+@pytest.fixture
+def only_admins(settings):
+    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.BACKWAVE = {}
+
+
+def test_status_command_notifies_the_admins_by_default(only_admins, transactional_db, mailoutbox):
+    idle.enqueue()
+    for _ in range(2):
+        Notice.objects.update(next_check_at=None)
+        with suppress(SystemExit):
+            call_command("backwave_status", "--notify", stdout=StringIO())
+    assert [message.to for message in mailoutbox] == [["ops@example.com"]]
+
+
+@pytest.mark.usefixtures("only_admins")
+@pytest.mark.parametrize("logger", ["django", "backwave", ""])
+def test_alerts_take_the_same_way_as_djangos_error_emails(
+    checks, settings, monkeypatch, capsys, logger
+):
+    console = "django.core.mail.backends.console.EmailBackend"
+    if django.VERSION >= (6, 1):
+        default = {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}
+        settings.MAILERS = {"default": default, "ops": {"BACKEND": console}}
+        handler = AdminEmailHandler(using="ops")
+    else:
+        handler = AdminEmailHandler(email_backend=console)
+    monkeypatch.setattr(logging.getLogger("django"), "propagate", True)
+    monkeypatch.setattr(logging.getLogger(logger), "handlers", [AdminEmailHandler(), handler])
+    idle.enqueue()
+    checks(2)
+    assert "To: ops@example.com" in capsys.readouterr().out
+
+
+def run_from_cron(*options):
+    Notice.objects.update(next_check_at=None)  # A minute has passed.
+    call_command("runpumps", *options, "--skip-checks", stdout=StringIO())
+
+
+@pytest.mark.parametrize("options", [["--drain"], ["--max-jobs", "1"]])
+def test_worker_from_cron_mails_a_dead_letter_once(
+    only_admins, transactional_db, mailoutbox, options
+):
+    broken[0].enqueue()
+    run_from_cron(*options)
+    assert ["alerts.broken0" in message.subject for message in mailoutbox] == [True]
+    for _ in range(2):
+        idle.enqueue()
+        run_from_cron(*options)
+    assert len(mailoutbox) == 1
+
+
+def test_worker_that_ends_as_planned_does_not_report_its_own_absence(
+    only_admins, transactional_db, mailoutbox, settings
+):
+    settings.BACKWAVE = {"WORKERS_MAY_BE_ABSENT": False}
+    for _ in range(5):
+        idle.enqueue()
+    for _ in range(3):
+        run_from_cron("--max-jobs", "1")
+    assert Job.objects.filter(state="scheduled").exists()
+    assert mailoutbox == []
+
+
+@pytest.mark.parametrize(
+    ("ours", "admins", "debug"),
+    [
+        ({"ALERTS": None}, ["ops@example.com"], False),
+        ({}, [], False),
+        ({}, ["ops@example.com"], True),
+    ],
+)
+def test_workers_do_not_check_without_a_recipient(transactional_db, settings, ours, admins, debug):
+    settings.ADMINS, settings.BACKWAVE, settings.DEBUG = admins, ours, debug
     handle = idle.enqueue()
     with RunningNode():
         handle.wait(60)

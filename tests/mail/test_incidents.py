@@ -408,8 +408,13 @@ def test_many_queues_hide_no_other(shop, settings):
     assert shop.codes().count("backlog") == 261
 
 
+@pytest.mark.parametrize("is_default", [True, False])
 @pytest.mark.parametrize("propagates", [True, False])
-def test_check_warns_of_an_email_for_each_failed_task(shop, monkeypatch, propagates):
+def test_check_warns_of_an_email_for_each_failed_task(
+    shop, monkeypatch, settings, propagates, is_default
+):
+    if is_default:
+        settings.BACKWAVE = {}
     logger = logging.getLogger("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
     monkeypatch.setattr(logger.parent, "handlers", [AdminEmailHandler()])
     monkeypatch.setattr(logger, "propagate", propagates)

@@ -5,7 +5,7 @@ import sys
 from typing import Final
 
 from backwave_django.jobs.masking.quotes import JobSecrets
-from backwave_django.logs import find_masked_traceback
+from backwave_django.logs import mask_error
 
 #: These call a job's code, such as a task, a receiver or a commit callback, and log what it raises.
 _FRAMEWORKS: Final = frozenset({"django", "celery"})
@@ -27,8 +27,8 @@ def mask_error_record(record: logging.LogRecord, secrets: JobSecrets) -> bool:
             for name, value in fields.items()
         }
     error = record.exc_info[1] if record.exc_info else None
-    if (traceback := find_masked_traceback(error, secrets.mask_traceback)) is None:
+    if (masked := mask_error(error, secrets.mask_traceback)) is None:
         return False
-    # As a stack, the traceback stays out of a mail's subject. Sentry reads only the extra field.
-    vars(record).update(exc_info=None, exc_text=None, stack_info=traceback, traceback=traceback)
+    record.exc_info = (type(masked), masked, None)
+    record.exc_text = None
     return True

@@ -14,7 +14,7 @@ from django.core.management.base import CommandError
 
 from backwave_django import alerting, monitor
 from backwave_django.alerting.delivery import DeliveryFailed
-from backwave_django.conf import get_config
+from backwave_django.conf import get_alert_recipient
 from backwave_django.core.strings import escape_control_chars
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import UnescapedString
@@ -62,9 +62,9 @@ class Command(DatabaseCommand):
 
     def _try_to_notify(self) -> bool:
         """Check for alerts, and return false if their delivery failed."""
-        if get_config().alerts is None:
+        if get_alert_recipient() is None:
             raise CommandError(
-                '--notify needs BACKWAVE["ALERTS"]. Set it to "admins" or a function.'
+                '--notify needs a recipient. Set BACKWAVE["ALERTS"] to "admins" or a function.'
             )
         # This only tests the connection, because an unresponsive server would block the check.
         read_with_timeout(bool)

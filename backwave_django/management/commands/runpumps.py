@@ -24,16 +24,15 @@ from django.db import connections
 from msgspec.structs import replace
 
 from backwave_django import telemetry
-from backwave_django.alerting import checking_alerts_in_background
-from backwave_django.alerting.delivery import get_alert_recipient
+from backwave_django.alerting import check_alerts_before_exit, checking_alerts_in_background
 from backwave_django.api_suggestions import append_flag_suggestions
-from backwave_django.conf import Config, GroupSettings, get_config
+from backwave_django.conf import Config, GroupSettings, get_alert_recipient, get_config
 from backwave_django.conf.reference import format_settings_help
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - Preloaded; see above.
-from backwave_django.logs import FALLBACK_HANDLER, SafeLogger
+from backwave_django.logs import FALLBACK_HANDLER, STDERR_FORMATTER, SafeLogger
 from backwave_django.management.worker_checks import (
     check_environment_and_other_pumps,
     connect_to_jobs_database,
@@ -251,6 +250,9 @@ class Command(BaseCommand):
             code = runner.run()
             if plan.stop != PumpStopConditions() and not runner.is_draining:
                 log_planned_exit(plan, code=code, using=config.database)
+            stops_by_itself = plan.stop != PumpStopConditions() or options["max_time"] is not None
+            if stops_by_itself and get_alert_recipient() is not None:
+                check_alerts_before_exit()
             return code
 
     def _create_runner(
@@ -452,7 +454,7 @@ def _log_to_stderr() -> None:
         return
     handler = logging.StreamHandler()
     handler.name = FALLBACK_HANDLER
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
+    handler.setFormatter(STDERR_FORMATTER)
     log.addHandler(handler)
     if log.level == logging.NOTSET:
         log.setLevel(logging.INFO)

@@ -20,8 +20,7 @@ from django.db.utils import Error as DatabaseError
 
 from backwave_django import private_apis
 from backwave_django.alerting import checking_alerts_in_background
-from backwave_django.alerting.delivery import get_alert_recipient
-from backwave_django.conf import Config, GroupSettings, get_config
+from backwave_django.conf import Config, GroupSettings, get_alert_recipient, get_config
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.errors import ConfigurationError, StoreError

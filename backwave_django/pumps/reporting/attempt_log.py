@@ -31,7 +31,7 @@ from backwave_django.core.signals import RetryWithCall
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
-from backwave_django.logs import IS_FINAL_FAILURE, SafeLogger
+from backwave_django.logs import IS_FINAL_FAILURE, MaskedError, SafeLogger
 from backwave_django.pumps.reporting.tracebacks import is_printable
 from backwave_django.pumps.reporting.variables import hide_frame_locals
 from backwave_django.telemetry import trace_id
@@ -203,6 +203,7 @@ class AttemptLogger(AttemptObserver):
         # Handlers would fail on text that cannot be encoded as UTF-8, and would print a secret
         # that the traceback masks.
         printable = is_printable(error) and MASK not in traceback
+        logged_error = error if printable else MaskedError(traceback)
         next_attempt = _describe_next_attempt(end, decision)
         is_final = not next_attempt
         if end.kind is OutcomeKind.TIMED_OUT:
@@ -220,8 +221,7 @@ class AttemptLogger(AttemptObserver):
                 job.queue,
                 end.wait_seconds,
                 end.run_seconds,
-                exc_info=error if printable and not is_expected else None,
-                stack="" if printable or is_expected else traceback.rstrip(),
+                exc_info=None if is_expected else logged_error,
                 extra=failure_log_fields(job, pump=self.pump, is_final=is_final),
             )
 

@@ -4,7 +4,6 @@ Django's error mail and error trackers do that. ``@sensitive_variables`` is not 
 the decorated function and what that calls, but its callers hold the same arguments.
 """
 
-import logging
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
@@ -15,7 +14,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime import function
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import MaskedError, SafeLogger
 from backwave_django.pumps.reporting.tracebacks import failure_from_exception
 
 logger = SafeLogger("backwave.job")
@@ -35,9 +34,7 @@ def log_error_without_secrets(
     secrets = get_attempt_secrets(job)
     traceback = secrets.mask_traceback(failure_from_exception(error, job).traceback)
     if MASK in traceback:
-        # Sentry reads no stack of a record, but it does read extra fields.
-        fields = {**(extra or {}), "traceback": traceback}
-        logger.log(logging.ERROR, message, *values, stack=traceback.rstrip(), extra=fields)
+        logger.error(message, *values, exc_info=MaskedError(traceback), extra=extra)
         return
     with hide_frame_locals(error, job):
         logger.error(message, *values, exc_info=error, extra=extra)

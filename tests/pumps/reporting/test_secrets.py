@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 
 import pytest
+import structlog
 from django.db import transaction
 
 import backwave_django as backwave
@@ -28,6 +29,13 @@ def bad_delay(token: str) -> None:
     refuse(token)
 
 
+def format_error(record):
+    """Return the traceback that loguru and structlog print. They know only ``exc_info``."""
+    return structlog.processors.format_exc_info(None, "", {"exc_info": record.exc_info})[
+        "exception"
+    ]
+
+
 @pytest.mark.parametrize(
     ("job", "line"),
     [(after_commit, "a step after the commit failed"), (bad_delay, "retry_delay of")],
@@ -37,14 +45,16 @@ def test_an_error_outside_the_function_is_logged_without_the_secret(job, line, c
     job.enqueue("hunter22")
     drained()
     assert "hunter22" not in caplog.text
-    (stack,) = (record.stack_info for record in caplog.records if line in record.message)
+    (stack,) = (format_error(record) for record in caplog.records if line in record.message)
     assert "https://example.com/bot********/send was refused" in stack
 
 
 def test_a_traceback_keeps_the_files_and_functions_that_a_secret_happens_to_name(caplog):
     bad_delay.enqueue("reporting")
     drained()
-    (stack,) = (each.stack_info for each in caplog.records if "failed on attempt 1" in each.message)
+    (stack,) = (
+        format_error(each) for each in caplog.records if "failed on attempt 1" in each.message
+    )
     assert "bot********/send" in stack
     assert f'File "{__file__}"' in stack
     assert "botreporting/send" in Outcome.objects.get().traceback
