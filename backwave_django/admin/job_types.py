@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
     Action,
+    ActionForm,
     ActionMessage,
     Button,
     ConfirmationDetails,
@@ -25,7 +26,6 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.base.pages import SinglePageListAdmin
 from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end, warn_of_global_pause
 from backwave_django.admin.base.permissions import has_perm
-from backwave_django.admin.run_form import RunJobForm, bind_form_arguments
 from backwave_django.conf import get_config
 from backwave_django.core.actions import Actor
 from backwave_django.core.settings.fields import format_value
@@ -38,9 +38,17 @@ from backwave_django.models import Job, JobType, OperatorAction
 MAX_SHOWN: Final = 200
 
 
+def _build_run_form(*args: Any, **kwargs: Any) -> ActionForm:
+    from backwave_django.admin.run_form import RunJobForm  # noqa: PLC0415 - only for pages
+
+    return RunJobForm(*args, **kwargs)
+
+
 def _run_job_now(
     view: monitor.JobTypeView, values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
+    from backwave_django.admin.run_form import bind_form_arguments  # noqa: PLC0415 - only for pages
+
     if view.admin_runnable_job_type is None:
         return nothing_changed_message(
             _("this job type cannot be run here: its code needs schedulable=True")
@@ -84,7 +92,7 @@ RUN_NOW_ACTION: Final[Action[monitor.JobTypeView]] = Action(
     label=gettext_lazy("Run one job now"),
     effect=gettext_lazy("This enqueues one job, which is due now."),
     applies_to=lambda view: view.admin_runnable_job_type is not None,
-    form=RunJobForm,
+    form=_build_run_form,
     conflicts_with=_is_same_run,
     run=_run_job_now,
 )

@@ -10,12 +10,14 @@ from django.utils.translation import gettext_lazy
 from msgspec.structs import replace
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import Action, ActionMessage, nothing_changed_message
-from backwave_django.admin.base.pauses import warn_of_global_pause
-from backwave_django.admin.schedules.forms import (
-    ScheduleForm,
-    schedulable_types,
+from backwave_django.admin.base.actions import (
+    Action,
+    ActionForm,
+    ActionMessage,
+    nothing_changed_message,
 )
+from backwave_django.admin.base.pauses import warn_of_global_pause
+from backwave_django.admin.schedules.job_types import schedulable_types
 from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import add_dates
@@ -106,6 +108,12 @@ def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec
     return replace(spec, payload=kept.payload, payload_version=kept.payload_version)
 
 
+def _build_form(*args: Any, **kwargs: Any) -> ActionForm:
+    from backwave_django.admin.schedules.forms import ScheduleForm  # noqa: PLC0415 - only for pages
+
+    return ScheduleForm(*args, **kwargs)
+
+
 def _warn_if_no_schedulable_types(_view: monitor.ScheduleView | None) -> list[str]:
     if schedulable_types():
         return []
@@ -123,7 +131,7 @@ ADD_SCHEDULE_ACTION: Final[Action[None]] = Action(
     label=gettext_lazy("Add schedule"),
     effect=gettext_lazy("The schedule enqueues its first job at its next scheduled time."),
     warnings=_warn_if_no_schedulable_types,
-    form=ScheduleForm,
+    form=_build_form,
     run=_save_schedule,
 )
 ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
@@ -185,7 +193,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         effect=gettext_lazy("The change applies to the next run."),
         applies_to=lambda view: not view.is_defined_in_code,
         warnings=_warn_if_no_schedulable_types,
-        form=ScheduleForm,
+        form=_build_form,
         run=_save_schedule,
     ),
     Action(

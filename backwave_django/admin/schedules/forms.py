@@ -15,6 +15,7 @@ from backwave_django import monitor
 from backwave_django.admin.argument_fields import JsonField, coerce_json_arguments
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.admin.base.permissions import can_view_sensitive_data
+from backwave_django.admin.schedules.job_types import schedulable_types
 from backwave_django.core import bounds
 from backwave_django.core.cron import MAX_EXPRESSION_CHARS, load_timezone
 from backwave_django.core.errors import InvalidOption, UnknownJobType, UsageError
@@ -223,8 +224,3 @@ def _format_local_time(instant: datetime | None, zone: str) -> str:
         return instant.isoformat(" ")
     # ``fold`` marks the second occurrence of a local time, after the clocks were set back.
     return (local if local.fold else local.replace(tzinfo=None)).isoformat(" ")
-
-
-def schedulable_types() -> list[str]:
-    """Return the job types that users may schedule."""
-    return [job_type.wire_name for job_type in registry.all() if job_type.schedulable]
