@@ -59,7 +59,7 @@ def test_only_the_first_pump_of_a_period_purges():
 
 def test_a_pump_that_is_done_finishes_its_first_round_of_maintenance():
     driver = d.new_driver()
-    driver.step(e.Registered(reachable_since=at(-20), purges=True), now=T0)
+    driver.step(e.Registered(reachable_since=at(-30), purges=True), now=T0)
     driver.step(e.FinishRequested(when_idle=False), now=T0)
     assert driver.step(d.heartbeat_returned(), now=T0) == (EXPIRE,)
     assert driver.step(d.leases_expired(), now=T0) == (SETTLE,)

@@ -66,7 +66,7 @@ def test_the_silence_of_a_pump_that_just_waits_for_its_heartbeat_breaks_nothing(
     link.record_result(now=T0)
     link.record_heartbeat_result(clock=T0, now=T0)
     link.record_result(now=at(55))
-    assert link.can_expire_leases(now=at(55))
+    assert link.can_expire_leases(now=at(60))
     link.record_result(now=at(120))
     assert not link.can_expire_leases(now=at(120))
 

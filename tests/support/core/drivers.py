@@ -47,12 +47,17 @@ def new_driver(**settings: Any) -> Driver:
     return Driver(config(**settings), now=T0)
 
 
-def started_driver(*jobs: LeasedJob, **settings: Any) -> Driver:
+def started_driver(
+    *jobs: LeasedJob, sweeps_with_heartbeat: bool = False, **settings: Any
+) -> Driver:
     """Return a driver whose first claim, at T0, returned ``jobs``. No command is in flight.
 
-    The next poll is due at 1 s, maintenance at 5 s, the heartbeat at 20 s.
+    The next poll is due at 1 s, maintenance at 5 s, the heartbeat at 20 s. Expired leases are swept
+    from 30 s on, or with ``sweeps_with_heartbeat`` from 20 s on.
     """
     driver = new_driver(**settings)
+    if sweeps_with_heartbeat:
+        driver.step(e.Registered(reachable_since=at(-10), purges=False), now=T0)
     driver.step(e.Ticked(), now=T0)
     commands = driver.step(heartbeat_returned(), now=T0)
     claims = [command for command in commands if isinstance(command, c.Claim)]

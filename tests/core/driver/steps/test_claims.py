@@ -143,7 +143,7 @@ def test_weighted_claims_in_flight_reserve_their_slots():
 
 
 def test_an_applied_outcome_asks_for_a_poll_at_once():
-    driver = started_driver(*jobs(1), pool_size=2)
+    driver = started_driver(*jobs(1), sweeps_with_heartbeat=True, pool_size=2)
     driver.step(TICK, now=at(1))
     driver.step(claimed(), now=at(1))
     driver.step(attempt_succeeded(1), now=at(20))

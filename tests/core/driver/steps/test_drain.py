@@ -199,7 +199,7 @@ def test_the_late_end_of_a_released_job_function_counts_for_nothing():
 
 
 def test_an_abandoned_job_function_does_not_hold_up_the_exit():
-    driver = started_driver(*jobs(1), pool_size=1)
+    driver = started_driver(*jobs(1), sweeps_with_heartbeat=True, pool_size=1)
     driver.step(TICK, now=at(20))
     driver.step(heartbeat_returned(lost=(1,)), now=at(20))
     driver.step(e.SweepReturned(answer=jobs_settled().answer), now=at(20))

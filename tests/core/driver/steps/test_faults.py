@@ -155,7 +155,9 @@ def test_leases_that_the_database_lists_and_the_pump_does_not_are_recovered():
 
 
 def test_recovered_work_is_polled_for_at_once():
-    driver = started_driver(pool_size=2, poll_interval=15 * (at(1) - T0))
+    driver = started_driver(
+        sweeps_with_heartbeat=True, pool_size=2, poll_interval=15 * (at(1) - T0)
+    )
     driver.step(TICK, now=at(15))
     driver.step(claimed(), now=at(15))
     driver.step(jobs_settled(), now=at(15))
@@ -167,17 +169,21 @@ def test_recovered_work_is_polled_for_at_once():
     )
 
 
-def test_expired_leases_are_not_swept_before_one_heartbeat_interval_of_contact():
+def test_expired_leases_are_not_swept_before_other_pumps_could_renew_them():
     driver = started_driver(pool_size=1, poll_interval=at(1000) - T0)
     for second in (5, 10, 15):
         assert driver.step(TICK, now=at(second)) == (SETTLE,)
         driver.step(jobs_settled(), now=at(second))
     driver.step(TICK, now=at(20))
-    assert driver.step(heartbeat_returned(), now=at(20)) == (EXPIRE,)
+    assert driver.step(heartbeat_returned(), now=at(20)) == (SETTLE,)
+    driver.step(jobs_settled(), now=at(20))
+    assert driver.step(TICK, now=at(25)) == (SETTLE,)
+    driver.step(jobs_settled(), now=at(25))
+    assert driver.step(TICK, now=at(30)) == (EXPIRE,)
 
 
 def test_a_fault_starts_the_wait_for_sweeping_again():
-    driver = started_driver(job(1), pool_size=1)
+    driver = started_driver(job(1), sweeps_with_heartbeat=True, pool_size=1)
     driver.step(TICK, now=at(20))
     driver.step(heartbeat_returned(), now=at(20))
     driver.step(fault(EXPIRE), now=at(20))
@@ -186,7 +192,9 @@ def test_a_fault_starts_the_wait_for_sweeping_again():
         assert driver.step(TICK, now=at(second)) == (SETTLE,)
         driver.step(jobs_settled(), now=at(second))
     driver.step(TICK, now=at(50))
-    assert driver.step(heartbeat_returned(), now=at(50)) == (EXPIRE,)
+    assert driver.step(heartbeat_returned(), now=at(50)) == (SETTLE,)
+    driver.step(jobs_settled(), now=at(50))
+    assert driver.step(TICK, now=at(60)) == (EXPIRE,)
 
 
 def test_a_long_silence_starts_the_wait_for_sweeping_again():
@@ -263,7 +271,7 @@ def test_purges_come_round_once_a_minute():
 
 
 def test_swept_leases_are_polled_for_at_once():
-    driver = started_driver(pool_size=1, poll_interval=at(1000) - T0)
+    driver = started_driver(sweeps_with_heartbeat=True, pool_size=1, poll_interval=at(1000) - T0)
     driver.step(TICK, now=at(20))
     driver.step(heartbeat_returned(), now=at(20))
     assert driver.step(leases_expired(2), now=at(20)) == (

@@ -17,10 +17,10 @@ def run(driver, event, *, now):
 def test_only_claims_wait_for_the_first_process():
     driver = new_driver(awaits_first_process=True)
     hint = e.JobsDueHinted(queue="default", priority=0)
-    issued = set().union(*(run(driver, hint, now=at(second)) for second in range(30)))
+    issued = set().union(*(run(driver, hint, now=at(second)) for second in range(31)))
     assert {c.Heartbeat, c.SettleJobs, c.ExpireLeases} <= issued
     assert c.Claim not in issued
-    assert c.Claim in run(driver, e.FirstStartEnded(), now=at(29))
+    assert c.Claim in run(driver, e.FirstStartEnded(), now=at(30))
 
 
 def test_waiting_pump_does_not_wake_up_to_poll():

@@ -199,7 +199,7 @@ def test_maintenance_rides_behind_the_claim():
 
 
 def test_a_full_sweep_alternates_with_claims():
-    driver = started_driver(pool_size=2)
+    driver = started_driver(sweeps_with_heartbeat=True, pool_size=2)
     driver.step(TICK, now=at(20))
     assert driver.step(heartbeat_returned(), now=at(20)) == (claim(2), EXPIRE)
     driver.step(claimed(), now=at(20))

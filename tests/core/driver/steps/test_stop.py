@@ -20,8 +20,6 @@ from tests.support.core.drivers import (
     empty_result_for,
     execute,
     fault,
-    heartbeat,
-    heartbeat_returned,
     job,
     jobs,
     jobs_settled,
@@ -76,20 +74,21 @@ def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
     driver = worked_off()
     driver.step(e.LostJobsFound(), now=at(1))
     answer_with_empty_results(driver, [claim(3)], now=at(1))
-    advance_with_idle_store(driver, 10, 19)
+    advance_with_idle_store(driver, 10, 20, 29)
     assert not driver.has_stopped
-    assert driver.step(TICK, now=at(20)) == (heartbeat(),)
-    assert driver.step(heartbeat_returned(), now=at(20)) == (COMPLETE_CLAIM,)
-    assert driver.step(claimed(), now=at(20)) == (EXPIRE,)
-    assert driver.step(leases_expired(1), now=at(20))[0] == COMPLETE_CLAIM
-    assert driver.step(claimed(job(1)), now=at(20))[0] == execute(1)
+    assert driver.step(TICK, now=at(30)) == (COMPLETE_CLAIM,)
+    assert driver.step(claimed(), now=at(30)) == (EXPIRE,)
+    assert driver.step(leases_expired(1), now=at(30))[0] == COMPLETE_CLAIM
+    assert driver.step(claimed(job(1)), now=at(30))[0] == execute(1)
 
 
 def test_until_idle_ends_if_another_pump_has_expired_the_leases():
     driver = worked_off()
     driver.step(e.LostJobsFound(), now=at(1))
     answer_with_empty_results(driver, [claim(3)], now=at(1))
-    answer_with_empty_results(driver, driver.step(TICK, now=at(20)), now=at(20))
+    advance_with_idle_store(driver, 20)
+    assert not driver.has_stopped
+    answer_with_empty_results(driver, driver.step(TICK, now=at(30)), now=at(30))
     assert driver.has_stopped
 
 

@@ -109,7 +109,7 @@ def test_a_cancel_hint_brings_the_heartbeat_forward():
 
 
 def test_a_cancel_hint_during_a_heartbeat_brings_another():
-    driver = started_driver(job(1), pool_size=1)
+    driver = started_driver(job(1), sweeps_with_heartbeat=True, pool_size=1)
     driver.step(TICK, now=at(20))
     assert driver.step(e.CancelHinted(), now=at(20)) == ()
     assert driver.step(heartbeat_returned(), now=at(20)) == (heartbeat(1),)
