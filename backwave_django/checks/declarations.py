@@ -1,5 +1,6 @@
 """Checks of the schedules and job types that the project declares."""
 
+import inspect
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -26,6 +27,7 @@ from backwave_django.checks.settings import (
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.jobs.declare.registry import AnyJobType, registry
+from backwave_django.jobs.runtime.context import WAIT_METHODS
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SUPPORTS_OWN_PROCESS
 
@@ -135,6 +137,26 @@ def _find_primary_key_as_subject(job_type: AnyJobType) -> Iterator[tuple[str, st
             f"To name the row, pass about=lambda {name}: {model}(pk={name})."
         )
         yield problem, hint
+
+
+@register_check
+def check_resumable_functions() -> CheckMessages:
+    """Report code that would give a wrong result when its job resumes."""
+    for job_type in registry.all():
+        function = inspect.unwrap(job_type)
+        if not inspect.isfunction(function):
+            continue
+        if {*WAIT_METHODS, "chunks"}.isdisjoint(function.__code__.co_names):
+            continue
+        from backwave_django.checks.resumable import find_mistakes  # noqa: PLC0415
+
+        for line, problem, cure in find_mistakes(job_type, function):
+            yield checks.Error(
+                f"Resumable job {job_type.wire_name!r} has a mistake in line {line} of "
+                f"{function.__code__.co_filename}: {problem}.",
+                hint=cure,
+                id="backwave.E120",
+            )
 
 
 @register_check

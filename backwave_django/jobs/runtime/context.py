@@ -650,6 +650,9 @@ class JobContext:
         return (await sync_to_async(self._ancestors.find)(job)).output
 
 
+#: The methods of the context after which a job's function runs again from the top.
+WAIT_METHODS: Final = frozenset({"snooze", "asnooze", "wait_for", "await_for", "gather", "agather"})
+
 current_context: Final[ContextVar[JobContext | None]] = current_job_context
 
 

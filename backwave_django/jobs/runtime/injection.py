@@ -102,6 +102,11 @@ class ParameterInjector:
         self._find_service_type = find_service_type
         self._service_type: Any = None
 
+    @property
+    def is_context(self) -> bool:
+        """Whether the parameter gets the ``JobContext``."""
+        return self._find_service_type is None
+
     def get_value(self, ctx: JobContext) -> Any:
         """Return the service or the context to pass for this parameter."""
         return ctx if self._find_service_type is None else ctx.services.get(self.kind)

@@ -4,7 +4,7 @@ import ast
 import inspect
 import sys
 from collections.abc import Iterator
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import NamedTuple
 
 from backwave_django.jobs.runtime.injection import get_function_parameters
@@ -78,13 +78,25 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
             offset = positional_count + offset - position
 
 
+def parse_source(code: CodeType) -> ast.Module:
+    """Return the syntax tree of a function, with the line numbers of its file.
+
+    Raises ``OSError`` if there is no source, and ``SyntaxError`` if it cannot be parsed alone.
+    """
+    lines, first_line = inspect.getsourcelines(code)
+    source = "".join(lines)
+    if source[:1].isspace():
+        # The source of a nested function is indented, so it only parses inside a block.
+        source = f"if True:\n{source}"
+        first_line -= 1
+    return ast.increment_lineno(ast.parse(source), first_line - 1)
+
+
 def _find_forwarding_calls(wrapper: FunctionType) -> list[_ForwardingCall]:
     """Return the calls in a wrapper's source that pass its ``*args`` to a closure variable."""
     code = wrapper.__code__
     try:
-        source = inspect.getsource(code)
-        # The source of a nested function is indented, so it only parses inside a block.
-        tree = ast.parse(f"if True:\n{source}" if source[:1].isspace() else source)
+        tree = parse_source(code)
         closure_variables = inspect.getclosurevars(wrapper).nonlocals
     except (OSError, SyntaxError, ValueError):
         return []

@@ -27,6 +27,8 @@ TEMPLATES = [
         "OPTIONS": {"context_processors": _PROCESSORS},
     }
 ]
+# Two jobs return only the rows of their last attempt, to show where it resumed.
+SILENCED_SYSTEM_CHECKS = ["backwave.E120"]
 BACKWAVE = {"UNROUTABLE_GRACE": 0, "GROUPS": {"default": {"QUEUES": ["default", "mail"]}}}
 #: Whether the project is that of 341cac7 or a later release.
 HAS_FEATURES = os.environ.get("RELEASE") not in {None, "956c0f3", "ffc2410"}

@@ -1,0 +1,188 @@
+"""The source of a job function, and what its names certainly stand for. Nothing here runs it."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from types import FunctionType, ModuleType
+from typing import Final, NamedTuple, TypeAlias
+
+from django.db import transaction
+from django.db.models.base import ModelBase
+
+from backwave_django.jobs.runtime.context import current
+
+Definition: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
+
+_SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda)
+
+
+class Mistake(NamedTuple):
+    """What goes wrong in a line of a function's file, and how to put it right."""
+
+    line: int
+    problem: str
+    cure: str
+
+
+class FunctionSource:
+    """A function's syntax tree, with the values of the names around the function.
+
+    ``contexts`` are the expressions that hold the ``JobContext``, such as ``ctx`` or ``self.ctx``.
+    """
+
+    def __init__(
+        self, definition: Definition, namespace: Mapping[str, object], contexts: Collection[str]
+    ) -> None:
+        self.definition: Final = definition
+        self._contexts = contexts
+        self.parameters: Final = {
+            node.arg for node in ast.walk(definition.args) if isinstance(node, ast.arg)
+        }
+        #: How many statements assign or delete each local name.
+        self.bindings: Final = Counter(
+            node.id
+            for node in ast.walk(definition)
+            if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)
+        )
+        self._namespace = {
+            name: value
+            for name, value in (dict(namespace) | _find_local_names(definition)).items()
+            if name not in self.bindings and name not in self.parameters
+        }
+        #: The statements that stand outside any condition, loop or ``try``.
+        self.statements: Final = list(self._flatten(definition.body))
+        self._values = {
+            name: value
+            for statement in self.statements
+            for name, value in iter_assignments(statement)
+            if self.bindings[name] == 1 and name not in self.parameters
+        }
+
+    def resolve(self, node: ast.AST) -> object:
+        """Return the object that a dotted name from outside stands for, or else ``None``."""
+        if isinstance(node, ast.Name):
+            return self._namespace.get(node.id)
+        if not isinstance(node, ast.Attribute):
+            return None
+        owner = self.resolve(node.value)
+        # Unlike ``isinstance``, this does not evaluate a lazy object.
+        if issubclass(type(owner), ModelBase | ModuleType):
+            return getattr(owner, node.attr, None)
+        return None
+
+    def expand(self, node: ast.expr) -> ast.expr:
+        """Return the value of a variable that is assigned only once, or else ``node`` itself."""
+        if isinstance(node, ast.Name) and node.id in self._values:
+            value = self._values[node.id]
+            if (value.lineno, value.col_offset) < (node.lineno, node.col_offset):
+                return self.expand(value)
+        return strip_await(node)
+
+    def find_steps(self, node: ast.AST, methods: Collection[str]) -> list[ast.Call]:
+        """Return the calls of these methods of the context, outside any nested function."""
+        return [
+            call
+            for call in walk_scope(node)
+            if isinstance(call, ast.Call)
+            and isinstance(call.func, ast.Attribute)
+            and call.func.attr in methods
+            and self.is_context(call.func.value)
+        ]
+
+    def is_context(self, node: ast.expr) -> bool:
+        """Return whether an expression is the context of the job."""
+        node = self.expand(node)
+        if isinstance(node, ast.Call):
+            return self.resolve(node.func) is current
+        return ast.unparse(node) in self._contexts
+
+    def _flatten(self, body: list[ast.stmt]) -> Iterator[ast.stmt]:
+        for statement in body:
+            if isinstance(statement, ast.With) and all(map(self._is_plain, statement.items)):
+                yield from self._flatten(statement.body)
+            else:
+                yield statement
+
+    def _is_plain(self, item: ast.withitem) -> bool:
+        """Return whether a ``with`` block is a transaction or a file, which hides no error."""
+        call = item.context_expr
+        if not isinstance(call, ast.Call):
+            return False
+        is_file = ast.unparse(call.func).rpartition(".")[2] == "open"
+        return is_file or self.resolve(call.func) is transaction.atomic
+
+
+def read_namespace(function: FunctionType) -> dict[str, object]:
+    """Return the globals of a function, and the variables of the functions around it."""
+    namespace = dict(function.__globals__)
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        namespace[name] = None
+        with suppress(ValueError):  # The variable has no value yet.
+            namespace[name] = cell.cell_contents
+    return namespace
+
+
+def _find_local_names(definition: Definition) -> dict[str, object]:
+    """Return what a function imports or defines itself. An unknown value is ``None``."""
+    names: dict[str, object] = {}
+    for node in ast.walk(definition):
+        if isinstance(node, ast.ImportFrom):
+            module = None if node.level else sys.modules.get(node.module or "")
+            for alias in node.names:
+                names[alias.asname or alias.name] = inspect.getattr_static(module, alias.name, None)
+        elif isinstance(node, Definition | ast.ClassDef) and node is not definition:
+            names[node.name] = None
+    return names
+
+
+def walk_scope(node: ast.AST, *, skipped: tuple[type, ...] = ()) -> Iterator[ast.AST]:
+    """Yield a node and its descendants, except for nested functions and ``skipped`` nodes."""
+    if not isinstance(node, _SCOPES + skipped):
+        yield node
+        for child in ast.iter_child_nodes(node):
+            yield from walk_scope(child, skipped=skipped)
+
+
+def iter_assignments(node: ast.AST) -> Iterator[tuple[str, ast.expr]]:
+    """Yield each variable that a statement assigns with ``=``, and the value that it gets."""
+    if isinstance(node, ast.AnnAssign) and node.value:
+        yield from _match_target(node.target, node.value)
+    elif isinstance(node, ast.Assign):
+        for target in node.targets:
+            yield from _match_target(target, node.value)
+
+
+def _match_target(target: ast.expr, value: ast.expr) -> Iterator[tuple[str, ast.expr]]:
+    if isinstance(target, ast.Name):
+        yield target.id, value
+    elif isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple):
+        for item, item_value in zip(target.elts, value.elts, strict=False):
+            yield from _match_target(item, item_value)
+
+
+def list_names(node: ast.AST) -> set[str]:
+    """Return the names that occur in a node."""
+    return {each.id for each in ast.walk(node) if isinstance(each, ast.Name)}
+
+
+def get_method_name(node: ast.AST) -> str:
+    """Return ``"b"`` for a call ``a.b()``, and an empty string for any other node."""
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+        return node.func.attr
+    return ""
+
+
+def get_receiver(call: ast.Call) -> ast.expr:
+    """Return the ``a`` of a call ``a.b()``."""
+    assert isinstance(call.func, ast.Attribute)
+    return call.func.value
+
+
+def strip_await(node: ast.expr) -> ast.expr:
+    """Return an expression without its ``await``."""
+    return node.value if isinstance(node, ast.Await) else node

@@ -1,0 +1,134 @@
+"""The check of functions that resume reports their mistakes, and no correct function."""
+
+import runpy
+from textwrap import indent
+
+import pytest
+from django.core import checks
+
+HEAD = """\
+import logging
+from decimal import Decimal
+
+from django.contrib.auth.models import Group, User
+from django.core import mail
+from django.core.mail import EmailMessage, send_mail
+from django.db import transaction
+
+import backwave_django as backwave
+
+logger = logging.getLogger(__name__)
+charge = backwave.job("resumable.charge")(lambda pk: None)
+keyed = backwave.job("resumable.keyed", unique="all", if_duplicate="reject")(lambda pk: None)
+"""
+FUNCTION = '@backwave.job("resumable.job")\ndef job(ids, ctx=backwave.context()):\n'
+WAIT = '\nctx.snooze("pause", 60)'
+LOOP = "\nfor chunk in ctx.chunks(ids):\n  with chunk as rows:\n    "
+GATHER = '\nparts = ctx.gather("all", [charge.s(row) for row in rows])\n'
+ZIP = "return list(zip(rows, parts))"
+
+WRONG = [
+    "charge.enqueue(7)  # here" + WAIT,
+    "job_id = charge.options(delay=5).enqueue(7).id  # here" + WAIT,
+    "charge.s(7).enqueue()  # here\nif ids:\n  ctx.wait_for('ok', timeout=5)",
+    "if not ids:\n  return\ncharge.on_commit(7)  # here" + WAIT,
+    "ctx.snooze('first', 1)\nGroup.objects.create(name='a')  # here" + WAIT,
+    "with transaction.atomic():\n  Group.objects.bulk_create(ids)  # here" + WAIT,
+    "send_mail('a', 'b', None, ids)  # here\nbackwave.current().snooze('pause', 1)",
+    "from django.core.mail import mail_admins\nmail_admins('a', 'b')  # here" + WAIT,
+    "mail.send_mail('a', 'b', None, ids)  # here" + WAIT,
+    "message = EmailMessage('a')\nmessage.send()  # here" + WAIT,
+    f"total = 0{LOOP}total += len(rows)  # here\nreturn total",
+    f"total, n = Decimal(0), 0{LOOP}total = total + sum(rows)  # here\nctx.output = total",
+    f"n = 0{LOOP}n += 1  # here\ntext = f'{{n}} rows'\nsend_mail(text, '', None, [])",
+    f"found = []{LOOP}found.extend(rows)  # here\nGroup.objects.bulk_create(found)",
+    f"n = 0{LOOP}n += 1  # here\nuser = User.objects.get()\nuser.n = n\nuser.save()",
+    f"rows = User.objects.filter(is_active=True){GATHER}{ZIP}  # here",
+    f"rows = list(User.objects.values_list('pk')[:9]){GATHER}{ZIP}  # here",
+    f"user = User.objects.get()\nrows = user.groups.all(){GATHER}{ZIP}  # here",
+    "for chunk in ctx.chunks(User.objects.order_by('email')):  # here\n  pass",
+    "rows = User.objects.order_by('-pk').filter()\nfor chunk in ctx.chunks(rows):  # here\n  pass",
+]
+CORRECT = [
+    "ctx.snooze('pause', 60)\ncharge.enqueue(7)",
+    "ctx.remember('a', charge.enqueue, 7)\nctx.remember('b', lambda: charge.enqueue(7))" + WAIT,
+    "def pay():\n  charge.enqueue(7)\nctx.remember('pay', pay)" + WAIT,
+    "keyed.enqueue(7)\ncharge.options(unique='k', if_duplicate='reject').enqueue(7)" + WAIT,
+    "charge.options(**ids).enqueue(7)" + WAIT,
+    "charge = keyed\ncharge.enqueue(7)" + WAIT,
+    "if not Group.objects.exists():\n  Group.objects.create()" + WAIT,
+    "Group.objects.first() or Group.objects.create()" + WAIT,
+    "if Group.objects.exists():\n  return\nGroup.objects.create()" + WAIT,
+    "try:\n  Group.objects.create()\nexcept Exception:\n  pass" + WAIT,
+    "Group.objects.all().delete()\nGroup.objects.create()" + WAIT,
+    "Group.objects.bulk_create(ids, ignore_conflicts=True)\nGroup.objects.get_or_create()" + WAIT,
+    "client.orders.create()\nrequests.post('url')" + WAIT,
+    "charge.enqueue(7)\nasyncio.gather()\nalarm.snooze()\nctx.wait(1)",
+    "call = charge.s(7)\nctx.gather('all', [call])",
+    f"n = 0{LOOP}n += 1\ntext = f'{{n}}'\nlogger.info(text)\nctx.progress(n)\nreport(n)",
+    f"seen = {{}}{LOOP}seen[1] = 2\nreturn len(seen)",
+    f"n = Group.objects.count(){LOOP}n += len(rows)\nreturn n",
+    f"before = Group.objects.count()\nn = 0{LOOP}n += len(rows)\nreturn before + n",
+    f"n = 0{LOOP}n += 1\nn = Group.objects.count()\nreturn n",
+    f"new = []{LOOP}new.extend(rows)\n    Group.objects.bulk_create(new)\n    new.clear()",
+    f"n = 0{LOOP}n += 1\n  if n > 9:\n    raise backwave.Snooze(1)",
+    "n = 0\nfor chunk in ids.chunks():\n  n += 1\nreturn n",
+    f"rows = ctx.remember('rows', lambda: list(User.objects.all())){GATHER}{ZIP}",
+    f"rows = User.objects.filter(pk__in=ids).order_by('pk'){GATHER}{ZIP}",
+    f"rows = User.objects.all(){GATHER}return [part.output for part in parts]",
+    "for chunk in ctx.chunks(User.objects.order_by('email').order_by('id')):\n  pass",
+    "for chunk in ctx.chunks(list(User.objects.order_by('email'))):\n  pass",
+    "for chunk in ctx.chunks(User.objects.order_by('email').iterator()):\n  pass",
+]
+
+
+@pytest.fixture
+def check(tmp_path):
+    """Declare a module's jobs, and assert that exactly the lines with ``# here`` are reported."""
+
+    def check_module(code):
+        path = tmp_path / "jobs.py"
+        path.write_text(HEAD + code + "\n")
+        runpy.run_path(str(path))
+        errors = [error for error in checks.run_checks(tags=["backwave"]) if str(path) in error.msg]
+        lines = enumerate(path.read_text().splitlines(), start=1)
+        marked = [number for number, line in lines if line.endswith("# here")]
+        assert len(errors) == len(marked), errors
+        for error, number in zip(errors, marked, strict=True):
+            assert (error.id, error.is_serious()) == ("backwave.E120", True)
+            assert f"line {number} of" in error.msg
+            assert error.hint
+
+    return check_module
+
+
+@pytest.mark.parametrize("body", WRONG)
+def test_mistake_is_reported_with_its_line(check, body):
+    check(FUNCTION + indent(body, "  "))
+
+
+@pytest.mark.parametrize("body", CORRECT)
+def test_correct_function_is_not_reported(check, body):
+    check(FUNCTION + indent(body, "  "))
+
+
+def test_async_functions_and_classes_are_read(check):
+    check("""
+@backwave.job("resumable.async")
+async def job(context=backwave.context()):
+    await charge.aenqueue(7)  # here
+    await context.asnooze("pause", 60)
+
+@backwave.job("resumable.class")
+class Job:
+    def __init__(self, ctx: backwave.JobContext):
+        self.ctx = ctx
+
+    def run(self):
+        charge.enqueue(7)  # here
+        self.ctx.snooze("pause", 60)
+""")
+
+
+def test_function_without_source_is_left_alone(check):
+    check(f"exec({FUNCTION + indent('charge.enqueue(7)' + WAIT, '  ')!r})")
