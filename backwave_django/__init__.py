@@ -48,6 +48,7 @@ from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import aenqueue, enqueue
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.owners import NOBODY, current_owner, owned_by
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle, aprogress_of, progress_of
 from backwave_django.jobs.observers import on_outcome
@@ -57,6 +58,7 @@ from backwave_django.jobs.records import (
     JobHistory,
     JobProgress,
     JobRecord,
+    OwnerStatus,
     PastAttempt,
     ProgressSummary,
     Reason,
@@ -68,6 +70,7 @@ from backwave_django.jobs.tasks.adapter import job_of, job_options
 from backwave_django.jobs.workflows import Graph, Workflow, chain, parallel, workflow
 
 __all__ = [
+    "NOBODY",
     "ActionAnswer",
     "ActionResult",
     "Actor",
@@ -99,6 +102,7 @@ __all__ = [
     "Limit",
     "NotAnAncestor",
     "OutcomeEvent",
+    "OwnerStatus",
     "PastAttempt",
     "PayloadTooLarge",
     "ProgressSummary",
@@ -129,6 +133,7 @@ __all__ = [
     "chain",
     "context",
     "current",
+    "current_owner",
     "delete_schedule",
     "enqueue",
     "find_jobs",
@@ -136,6 +141,7 @@ __all__ = [
     "job_of",
     "job_options",
     "on_outcome",
+    "owned_by",
     "parallel",
     "progress_of",
     "save_schedule",

@@ -244,10 +244,6 @@ def _query_boolean(sql: str, *params: str) -> bool:
 
 def is_per_tenant_model(subject: str) -> bool:
     """Return whether a job's ``about`` names a model of which each tenant has its own table."""
-    try:
-        app_label = apps.get_model(subject.partition(":")[0])._meta.app_label  # noqa: SLF001 - documented
-    except (LookupError, ValueError):  # Any string may be a subject.
-        return False
     if utils.has_multi_type_tenants():
         tenant_types = utils.get_tenant_types()
         tenant_apps = [
@@ -258,7 +254,22 @@ def is_per_tenant_model(subject: str) -> bool:
         ]
     else:
         tenant_apps = list(getattr(settings, "TENANT_APPS", ()))
-    return bool(TenantSyncRouter().app_in_list(app_label, tenant_apps))
+    return _is_model_of_apps(subject, tenant_apps)
+
+
+def is_shared_model(subject: str) -> bool:
+    """Return whether ``subject`` names a model that has a table in the public schema."""
+    if utils.has_multi_type_tenants():
+        return _is_model_of_apps(subject, utils.get_tenant_types()[public_schema()]["APPS"])
+    return _is_model_of_apps(subject, list(getattr(settings, "SHARED_APPS", ())))
+
+
+def _is_model_of_apps(subject: str, app_names: list[str]) -> bool:
+    try:
+        app_label = apps.get_model(subject.partition(":")[0])._meta.app_label  # noqa: SLF001 - documented
+    except (LookupError, ValueError):  # Any string may be a subject.
+        return False
+    return bool(TenantSyncRouter().app_in_list(app_label, app_names))
 
 
 def install_per_schema_content_type_cache() -> None:

@@ -288,6 +288,9 @@ class _DashboardBuilder:
             yield from self._queue_links(alert.code, key)
         elif kind == "job_type":
             yield from self._paused_type_links(key)
+        elif kind == "owner":
+            jobs = f"{self._admin_url('job', 'changelist')}?{urlencode({'owner': key})}"
+            yield AlertLink(_("Show jobs"), jobs)
         elif kind == "limit":
             yield AlertLink(_("Show limits"), self._admin_url("limit", "changelist"))
         elif kind in {"pump", "group"}:

@@ -22,6 +22,7 @@ from backwave_django.celery_broker.messages import shorten_with_hash
 from backwave_django.celery_broker.results import patch_result_backend, try_defer_result_to_pump
 from backwave_django.celery_broker.unreached import fail_unreached_tasks
 from backwave_django.jobs import ports
+from backwave_django.jobs.enqueue.owners import current_owner
 from backwave_django.store import celery_results as tables
 
 _FIRST_POLL_SECONDS: Final = 0.01
@@ -67,7 +68,14 @@ class Backend(ChordBackend):
         # If possible, the pump stores a final result on the task's behalf.
         if not (is_final and try_defer_result_to_pump(name, data, keep_for=keep_for)):
             call_with_reconnect(
-                partial(tables.write_value, name, data, is_final=is_final, keep_for=keep_for)
+                partial(
+                    tables.write_value,
+                    name,
+                    data,
+                    is_final=is_final,
+                    keep_for=keep_for,
+                    owner=current_owner(),
+                )
             )
 
     def delete(self, key: bytes) -> None:

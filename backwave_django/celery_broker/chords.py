@@ -21,6 +21,7 @@ from backwave_django.celery_broker.messages import shorten_with_hash
 from backwave_django.celery_broker.task_attempts import current_task_attempt
 from backwave_django.celery_broker.unreached import fail_chord_body, mark_errbacks_as_called
 from backwave_django.core.errors import UsageError
+from backwave_django.jobs.enqueue.owners import current_owner
 from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
 
@@ -83,6 +84,7 @@ class ChordBackend(KeyValueStoreBackend):
         part = tables.ChordPartResult(
             task=shorten_with_hash(request.id),
             position=request.group_index,
+            owner=current_owner(),
             value=ensure_bytes(self.encode([request.id, state, self.encode_result(result, state)])),
             has_failed=state in states.PROPAGATE_STATES,
         )

@@ -156,8 +156,8 @@ def _build_job_from_message(
     )
     args = ()
     kwargs = {}
-    # The arguments are decoded only if a limit key depends on them.
-    if any(limit.by for limit in job_type.limits):
+    # The arguments are decoded only if a limit key or the owner depends on them.
+    if callable(job_type.owner) or any(limit.by for limit in job_type.limits):
         args, kwargs, _embed = message.to_kombu_message([str(message.content_type)]).payload
     job = bound.new_job(args, kwargs)
     ctx = current()

@@ -28,6 +28,7 @@ from backwave_django.celery_broker.errbacks import patch_errbacks
 from backwave_django.celery_broker.task_attempts import get_running_attempt
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
+from backwave_django.jobs.enqueue.owners import current_owner
 from backwave_django.logs import warn_once
 from backwave_django.pumps.joblog import current_log
 from backwave_django.pumps.reporting.deferred_writes import DeferredWrite, current_deferred_writes
@@ -186,7 +187,7 @@ def try_defer_result_to_pump(name: str, value: bytes, *, keep_for: timedelta | N
     ):
         return False
     expires_at = None if keep_for is None else timezone.now() + keep_for
-    result = CeleryTaskResult(name, value, expires_at)
+    result = CeleryTaskResult(name, value, expires_at, current_owner())
     writes.add(DeferredWrite(log.lease_id, DatabaseStore.write_unlocked_celery_results, result))
     return True
 

@@ -100,6 +100,14 @@ class Store(Protocol):
         - If B depends on A, and A was skipped as a duplicate, B waits for the existing job that has
           A's unique key. B also waits for the parents of A.
 
+        Owners:
+
+        - The store raises ``KeyOfOtherOwner``, and inserts nothing, if an unfinished holder has an
+          owner that the new job does not have. So it does for a blocking holder that has ended
+          without success.
+        - An unfinished holder gets the mark of a duplicate with the same owner. A job that replaces
+          or supersedes a marked holder gets that one's mark.
+
         Lines (the policy ``wait``):
 
         - The new job takes the key from its unfinished holder, and waits for it by a dependency of
@@ -164,6 +172,8 @@ class Store(Protocol):
         Skipped jobs:
 
         - No two claims get the same run of a job.
+        - A job whose owner was closed before the claim began is not skipped, but has
+          ``is_owner_closed``, unless it has an exemption.
         - The store skips a job whose deadline has passed, or whose type is paused.
         - The store skips locked jobs, keys that another claim is using, and job types that this
           pump leaves to others. They count as *withheld*: see ``ClaimResult.next_due``. If only
@@ -204,6 +214,8 @@ class Store(Protocol):
         - The outcome's progress replaces the job's. Without one, the job keeps its progress.
         - The outcome's holds begin. A key that is held for longer stays so. A hold for an outage
           also extends the key's outage, by ``extend_outage``.
+        - After a release with ``is_owner_closed``, the store cancels the job as ``settle`` would.
+          The result still has the state ``scheduled``.
         - If the database refuses a value, a success becomes ``dead_lettered`` (cause
           ``output_refused``). Other outcomes keep their kind, with cleaned details. The rest of the
           batch is applied as reported.
@@ -426,6 +438,16 @@ class Store(Protocol):
         - A scheduled job past its deadline becomes ``expired`` if it never ran, otherwise
           ``dead_lettered``. Its cause is ``expired``, its outcome has no run, and its children
           follow.
+
+        If the visit to a closed owner is due, the call also takes one step of it, and is ``full``.
+        See ``core.lifecycle.owners``. A whole visit does this to the owner's rows that no other
+        transaction has locked:
+
+        - It cancels the waiting jobs without an exemption (cause ``operator``), and asks the
+          running ones to stop. If such a job's workflow has only jobs of this owner, that workflow
+          is marked as cancelled.
+        - If the erasure is due, all jobs have ended, and no marked job has failed, it deletes the
+          jobs that ``delete`` would accept, and the schedules that code does not declare.
         """
 
     def purge(self, *, limit: int, now: datetime) -> SweepResult:
@@ -573,6 +595,21 @@ class Store(Protocol):
         if an unfinished job holds the unique key of one of them.
         """
 
+    def close_owner(
+        self, name: str, *, erase_at: datetime | None, actor: Actor, now: datetime
+    ) -> None:
+        """Close an owner in the caller's transaction, without reading its jobs. Audited.
+
+        ``erase_at`` plans an erasure, and replaces an earlier plan. Without it, any plan stays.
+        Raises ``UsageError`` while a pump is live that does not know of owners.
+        """
+
+    def reopen_owner(self, name: str, *, actor: Actor, now: datetime) -> None:
+        """Let an owner's jobs run again, and call off its erasure. Audited.
+
+        No step of a visit changes anything after this has committed.
+        """
+
     def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
         """Stop claims from ``queue`` that begin after this commits. Audited.
 
@@ -648,7 +685,8 @@ class Store(Protocol):
 
         Saving the same values again changes nothing. Only a new rule changes the next run, and a
         paused schedule stays paused. A schedule of another owner is ``refused``. Concurrent calls
-        for one name wait for each other, and none fails.
+        for one name wait for each other, and none fails. Without a ``job_owner``, the schedule
+        keeps the one that it has, with its mark.
         """
 
     def delete_runtime_schedule(self, name: str, *, owner: str) -> ScheduleActionResult:
@@ -676,6 +714,7 @@ class Store(Protocol):
         ``no_overlap``, the store skips a run while a job of the schedule is unfinished. The
         schedule counts its skipped runs, and keeps the time and reason of the last one.
         ``missed_at`` is set if a decision skips runs and enqueues none. The next job clears it.
+        If the owner of its jobs is closed, an unmarked schedule skips all runs, and misses none.
         """
 
     def declare_schedules(

@@ -9,6 +9,7 @@
     │   ├── WrongArguments         (TypeError) arguments that the job function does not take
     │   ├── InvalidOption          (ValueError) a wrong delay, priority, queue, tag, ...
     │   │   ├── KeyOfOtherJobType  a unique key that a job of another type has
+    │   │   ├── KeyOfOtherOwner    a unique key that a job of another owner has
     │   │   └── InvalidOptionType  (TypeError) a wrong type in a retry policy
     │   ├── InvalidDeclaration     (TypeError) a decorator on something that cannot be a job
     │   ├── DuplicateWireName      (ValueError) two job types with the same job name
@@ -137,6 +138,10 @@ class InvalidOptionType(InvalidOption, TypeError):
 
 class KeyOfOtherJobType(InvalidOption):
     """An enqueue would drop or replace a job, because two job types have the same unique key."""
+
+
+class KeyOfOtherOwner(InvalidOption):
+    """An enqueue would tie one owner's work to a job that may be cancelled with another owner."""
 
 
 class InvalidDeclaration(UsageError, TypeError):

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.observers import EndedJob, OutcomeEvent
+from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.core.strings import dict_or_empty, make_storable
@@ -58,12 +59,14 @@ class DeclaredObserver(Struct, frozen=True):
     #: Whether to be told of the jobs that the observer has led to. ``None`` if nobody has said.
     chain: bool | None = None
 
-    def ignores(self, event: OutcomeEvent) -> bool:
+    def ignores(self, event: OutcomeEvent, *, is_owner_closed: bool) -> bool:
         """Return whether the observer gets no job for an event, because it has caused that."""
         from backwave_django.jobs.observer_chains import has_caused  # noqa: PLC0415
 
         if not has_caused(self.job_type, event):
             return False
+        if is_owner_closed:  # Closing would also cancel the next job of the chain, without end.
+            return True
         names_type = not _list_names(event.wire_name).isdisjoint(self.patterns)
         return self.chain is False or not names_type
 
@@ -115,10 +118,12 @@ class ObserverRegistry:
         if OBSERVED_JOB_TAG in tags:
             return ()
         event = _build_outcome_event(ended, tags)
+        was_stopped_by_closing = ended.is_owner_closed and ended.state is JobState.CANCELLED
         interested = [
             observer
             for observer in observers
-            if observer.should_enqueue(event) and not observer.ignores(event)
+            if observer.should_enqueue(event)
+            and not observer.ignores(event, is_owner_closed=was_stopped_by_closing)
         ]
         # A job type that has several matching declarations still gets only one job.
         by_type = {observer.job_type: observer for observer in interested}
@@ -284,6 +289,11 @@ def _validate_observer(job_type: JobType[..., Any]) -> None:
         )
     if job_type.secret:
         raise InvalidDeclaration(f"{job_type.label} observes outcomes: remove secret=")
+    if callable(job_type.owner):
+        raise InvalidDeclaration(
+            f"{job_type.label} observes outcomes, so its jobs take their owner from the job that "
+            "finished: remove owner=, or pass backwave.NOBODY"
+        )
     if job_type.about is not None:
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so its jobs take about from the job that "
@@ -307,7 +317,11 @@ def _build_job(observer: DeclaredObserver, ended: EndedJob, event: OutcomeEvent)
         tags |= build_count_tag(job_type, event)
     job = job_type.options().new_job((event,), {}, include_carried_values=False)
     merged_tags = _merge_observed_tags(job.tags, tags)
-    return replace(job, tags=merged_tags, about=ended.about, trace=ended.trace)
+    job = replace(job, tags=merged_tags, about=ended.about, trace=ended.trace)
+    if ended.owner is None or job.is_shared:
+        return job
+    exemption = Exemption.MARKED if job_type.even_if_closed else Exemption.CLEANUP
+    return replace(job, owner=ended.owner, exemption=exemption)
 
 
 def _build_outcome_event(ended: EndedJob, tags: dict[str, object]) -> OutcomeEvent:

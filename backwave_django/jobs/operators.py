@@ -22,6 +22,7 @@ from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.enqueue.about import format_about_subject, unwrap_enum_member
+from backwave_django.jobs.enqueue.owners import format_owner
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import parse_id
 from backwave_django.jobs.records import JobHistory
@@ -60,9 +61,10 @@ def find_jobs(
     """Return the jobs that currently match all conditions.
 
     The conditions are those of ``backwave_requeue``: ``state``, ``type``, ``queue``, ``error``,
-    ``about``, ``unique_key``, ``tag``, ``search``, ``since`` and so on. Each takes a string.
-    ``type`` also takes a job type or task, ``about`` a model instance, ``search`` and
-    ``unique_key`` a number, and ``since`` and ``until`` a ``datetime`` or ``timedelta``.
+    ``about``, ``owner``, ``unique_key``, ``tag``, ``search``, ``since`` and so on. Each takes a
+    string. ``type`` also takes a job type or task, ``about`` and ``owner`` a model instance,
+    ``search`` and ``unique_key`` a number, and ``since`` and ``until`` a ``datetime`` or
+    ``timedelta``.
     A time without an offset is in UTC. In a tenant, only its own jobs are found.
 
     With ``limit``, ``newest_first`` or ``after``, the jobs are ordered by ID, which grows with the
@@ -117,12 +119,14 @@ def _condition_to_string(name: str, value: object) -> str:
         return str(value)
     if name == "about" and isinstance(value, Model):
         return format_about_subject(value)
+    if name == "owner" and not isinstance(value, str):
+        return format_owner(value)
     if name in {"since", "until"} and isinstance(value, timedelta):
         value = ports.get_ports().now() - as_duration(value, option=name)
     if name in {"since", "until"} and isinstance(value, datetime):
         return validate_instant(name, value).isoformat()
     if isinstance(value, str | UUID):
-        return str(unwrap_enum_member(value) if name == "about" else value)
+        return str(unwrap_enum_member(value) if name in {"about", "owner"} else value)
     advice = 'pass "name=value"' if name == "tag" else "pass one, or leave the condition out"
     raise InvalidOption(name, value, f"must be a string: {advice}")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from datetime import datetime
 from typing import Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
@@ -164,6 +164,37 @@ class Alert(NamedTuple):
     remedy: str
     severe: bool = True
     about: tuple[str, str] | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
+class OwnerStatus:
+    """Whether an owner is open, closed, being erased or erased. It compares equal to its ``state``.
+
+    An owner is ``"erasing"`` from the call of ``erase_owner``, also before ``erase_at``.
+    ``obstacle`` is a sentence that says what holds up an erasure, or else empty.
+
+    >>> status = backwave.operations.owner_status("acme")
+    >>> status == "open", status.obstacle
+    (True, '')
+    """
+
+    owner: str
+    state: Literal["open", "closed", "erasing", "erased"]
+    closed_at: datetime | None = None
+    erase_at: datetime | None = None
+    erased_at: datetime | None = None
+    obstacle: str = ""
+
+    def __str__(self) -> str:
+        return self.state
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, OwnerStatus):
+            return astuple(self) == astuple(other)
+        return self.state == other
+
+    def __hash__(self) -> int:
+        return hash(self.state)
 
 
 class PastAttempt(NamedTuple):

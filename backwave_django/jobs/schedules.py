@@ -216,9 +216,9 @@ def add_schedule(
 ) -> None:
     """Run a job with arguments on a schedule. Call this at the top level of a ``jobs`` module.
 
-    Of the options that the job was given, only ``queue``, ``priority``, ``tags`` and ``about``
-    apply. The other arguments are those of ``schedule``. Raises ``InvalidOption``. To create a
-    schedule at runtime, use ``save_schedule``.
+    Of the options that the job was given, only ``queue``, ``priority``, ``tags``, ``about``,
+    ``owner`` and ``even_if_closed`` apply. The other arguments are those of ``schedule``. Raises
+    ``InvalidOption``. To create a schedule at runtime, use ``save_schedule``.
 
     >>> backwave.add_schedule("hourly sum", job=add.s(1, 2), every="1 hour")
     """
@@ -256,6 +256,8 @@ def save_schedule(
     each tenant has its own names. Only a new rule, time zone, start or end moves the next run. A
     paused schedule stays paused. Later runs follow the job type's queue, priority, limits and
     share.
+
+    The schedule gets its owner as a job does. If it gets none, it keeps the one that it has.
 
     To apply new ``tags`` or a new ``about``, save the schedule again. Workers call your ``by`` and
     ``share`` functions for every run, so keep them fast. To run an interval right away, pass

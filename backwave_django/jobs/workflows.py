@@ -35,6 +35,7 @@ from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.enqueue import warn_if_in_other_database_transaction
 from backwave_django.jobs.enqueue.options import parse_parent_job_ids
+from backwave_django.jobs.enqueue.owners import exempt_if_cleanup
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
@@ -228,7 +229,7 @@ class Workflow:
             self._check_and_count_name(name)
         parents = tuple((parent, mode) for parent in parse_parent_job_ids(after))
         job = call.new_step()
-        job = replace(job, workflow=self.id, parents=(*parents, *job.parents))
+        job = exempt_if_cleanup(replace(job, workflow=self.id, parents=(*parents, *job.parents)))
         handle: JobHandle[R] = JobHandle(job.id)
         self._jobs.append(job)
         self._handles.append(handle)

@@ -1,6 +1,6 @@
 """The tables. Only the store, operations, the monitor and the admin may touch them."""
 
-from backwave_django.models import celery, environment, submission  # noqa: F401 - These tables are not public.
+from backwave_django.models import celery, environment, owner, submission  # noqa: F401 - These tables are not public.
 from backwave_django.models.action import OperatorAction
 from backwave_django.models.attempt_count import AttemptCount, JobType
 from backwave_django.models.checkpoint import Checkpoint

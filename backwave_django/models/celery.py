@@ -2,21 +2,32 @@
 
 from django.db import models
 
+from backwave_django.models.base import PartiallyIndexedModel
 
-class CeleryValue(models.Model):
+
+class CeleryValue(PartiallyIndexedModel):
     """A Celery task's encoded result, or a marker such as a revocation, stored under a name.
 
-    Nothing replaces a value that ``is_final``. Without ``expires_at``, it is kept forever.
+    Nothing replaces a value that ``is_final``. Without ``expires_at``, it is kept forever,
+    unless its ``owner`` is erased.
     """
 
     name = models.CharField(max_length=255, primary_key=True)
     value = models.BinaryField()
     is_final = models.BooleanField()
     expires_at = models.DateTimeField(null=True)
+    owner = models.CharField(max_length=200, null=True)  # noqa: DJ001
 
     class Meta:
         default_permissions = ()
-        indexes = [models.Index(name="backwave_celery_value_expires", fields=["expires_at"])]
+        indexes = [
+            models.Index(name="backwave_celery_value_expires", fields=["expires_at"]),
+            models.Index(
+                name="backwave_celery_value_owner",
+                fields=["owner"],
+                condition=models.Q(owner__isnull=False),
+            ),
+        ]
 
     def __str__(self) -> str:
         return self.name
@@ -44,7 +55,7 @@ class CeleryChord(models.Model):
         return self.name
 
 
-class CeleryPart(models.Model):
+class CeleryPart(PartiallyIndexedModel):
     """The result of one member of a chord."""
 
     id = models.BigAutoField(primary_key=True)
@@ -55,9 +66,17 @@ class CeleryPart(models.Model):
     position = models.IntegerField(null=True)
     value = models.BinaryField()
     has_failed = models.BooleanField()
+    owner = models.CharField(max_length=200, null=True)  # noqa: DJ001
 
     class Meta:
         default_permissions = ()
+        indexes = [
+            models.Index(
+                name="backwave_celery_part_owner",
+                fields=["owner"],
+                condition=models.Q(owner__isnull=False),
+            )
+        ]
         constraints = [
             models.UniqueConstraint(name="backwave_celery_part_task", fields=["chord", "task"])
         ]

@@ -40,6 +40,9 @@ class Job(PartiallyIndexedModel):
     ``about`` names the job's subject, as ``jobs.enqueue.about`` writes it. ``progress`` is the last
     progress that a finished attempt reported. That of a running attempt is in its lease.
 
+    ``owner`` says whose work the job is. With an ``exemption``, the job runs even if that owner is
+    closed: it is ``marked``, or it is a ``cleanup``, such as an observer.
+
     >>> from backwave_django.models import Job
     >>> handle = add.enqueue(1, 2)
     >>> Job.objects.filter(wire_name="add", state="scheduled").count()
@@ -94,6 +97,8 @@ class Job(PartiallyIndexedModel):
     scheduled_for = models.DateTimeField(_("nominal time"), null=True)
     workflow = models.UUIDField(_("workflow"), null=True)
     about = models.CharField(_("about"), max_length=255, null=True)  # noqa: DJ001
+    owner = models.CharField(_("owner"), max_length=200, null=True)  # noqa: DJ001
+    exemption = models.CharField(max_length=8, null=True)  # noqa: DJ001
     trace = models.CharField(_("trace"), max_length=255, null=True)  # noqa: DJ001
     created_at = models.DateTimeField(_("enqueued"))
     terminal_at = models.DateTimeField(_("ended"), null=True)
@@ -213,6 +218,12 @@ class Job(PartiallyIndexedModel):
                 name="backwave_job_about",
                 fields=["about", "terminal_at", "id"],
                 condition=Q(about__isnull=False),
+            ),
+            # The same for the jobs of one owner.
+            models.Index(
+                name="backwave_job_owner",
+                fields=["owner", "terminal_at", "id"],
+                condition=Q(owner__isnull=False),
             ),
             # Only failing jobs are in this index, and they are few. With the state, it covers the
             # query.

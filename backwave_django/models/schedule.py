@@ -36,6 +36,9 @@ class Schedule(models.Model):
     limit_key = models.CharField(_("limit key"), max_length=200, null=True, blank=True)  # noqa: DJ001
     share = models.CharField(_("share"), max_length=200, default="", db_default="", blank=True)
     about = models.CharField(_("about"), max_length=255, null=True)  # noqa: DJ001
+    #: The owner of its jobs, or empty for ``NOBODY``. ``owner`` says whose code has stored the row.
+    job_owner = models.CharField(_("owner"), max_length=200, null=True, blank=True)  # noqa: DJ001
+    even_if_closed = models.BooleanField(default=False, db_default=False)
     catch_up = models.CharField(
         _("missed ticks"),
         max_length=16,
@@ -79,6 +82,7 @@ class Schedule(models.Model):
             models.Index(name="backwave_schedule_due", fields=["enabled", "next_at", "name"]),
             models.Index(name="backwave_schedule_shape", fields=["shape", "name"]),
             models.Index(name="backwave_schedule_owner", fields=["owner"]),
+            models.Index(name="backwave_schedule_job_owner", fields=["job_owner", "name"]),
             models.Index(name="backwave_schedule_missed", fields=["missed_at"]),
         ]
 

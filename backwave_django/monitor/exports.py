@@ -110,6 +110,12 @@ from backwave_django.monitor.limits import (
     read_limit_views,
 )
 from backwave_django.monitor.messages import sort_by_error_frequency
+from backwave_django.monitor.owners import (
+    describe_owner_status,
+    is_known_owner,
+    read_owner_status,
+    resolve_owner,
+)
 from backwave_django.monitor.pumps import (
     PumpView,
     group_health,

@@ -27,6 +27,7 @@ from backwave_django.operations.limits import (
     set_limit,
 )
 from backwave_django.operations.manual_runs import run_job_type
+from backwave_django.operations.owners import close_owner, erase_owner, owner_status, reopen_owner
 from backwave_django.operations.pauses import (
     pause,
     pause_all,
@@ -69,12 +70,14 @@ __all__ = [
     "adopt",
     "cancel",
     "cancel_workflow",
+    "close_owner",
     "count_dependents",
     "delete",
     "delete_schedule",
     "dependents_of",
     "drain",
     "end_wait",
+    "erase_owner",
     "find_outdated",
     "find_overlaps",
     "find_parts",
@@ -83,6 +86,7 @@ __all__ = [
     "lift_hold",
     "on_jobs",
     "open_queue",
+    "owner_status",
     "pause",
     "pause_all",
     "pause_job_type",
@@ -90,6 +94,7 @@ __all__ = [
     "purge",
     "purge_steps",
     "redact_conditions",
+    "reopen_owner",
     "requeue",
     "restart_workflow",
     "resume",

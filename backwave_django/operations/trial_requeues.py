@@ -19,6 +19,7 @@ from backwave_django.core.actions import ActionAnswer, Actor
 from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
+from backwave_django.jobs.enqueue.owners import NOBODY
 from backwave_django.jobs.runtime.context import current
 from backwave_django.operations.arguments import put_lines_in_order, run_in_write_transaction
 from backwave_django.operations.bulk import on_jobs, redact_conditions, tally
@@ -93,7 +94,7 @@ def start_trial_requeue(
         assert parent is not None, "this transaction has locked the job"
         tags = {_REPEAT_SUCCEEDED_TAG: True} if repeat_succeeded else {}
         REQUEUE_REMAINING_JOB_TYPE.options(
-            queue=parent.queue, after=requeued_ids, tags=tags
+            queue=parent.queue, after=requeued_ids, tags=tags, owner=NOBODY
         ).enqueue(
             [job_id.hex for job_id in remaining_ids],
             as_of=now.isoformat(),

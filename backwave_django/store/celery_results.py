@@ -54,13 +54,21 @@ def list_names_between(first: str, last: str) -> list[str]:
     return list(values.filter(name__range=(first, last)).values_list("name", flat=True))
 
 
-def write_value(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
+def write_value(
+    name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None, owner: str | None = None
+) -> bool:
     """Store a Celery result or marker.
 
     Return false, unchanged, if ``name`` has a final value.
     """
     expires_at = None if keep_for is None else timezone.now() + keep_for
-    row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
+    row = {
+        "name": name,
+        "value": value,
+        "is_final": is_final,
+        "expires_at": expires_at,
+        "owner": owner,
+    }
     executor = DjangoExecutor(get_config().database)
     return bool(executor.execute(UPSERT_CELERY_VALUE, row | {"hex": _to_hex_on_mysql(value)}))
 
@@ -93,6 +101,7 @@ class ChordPartResult(Struct, frozen=True, kw_only=True):
     position: int | None
     value: bytes
     has_failed: bool
+    owner: str | None = None
 
 
 def restart_ended_chord(name: str) -> None:
@@ -137,7 +146,7 @@ def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
     value: object = part.value
     if (hex_value := _to_hex_on_mysql(part.value)) is not None:
         value = Func(Value(hex_value), function="UNHEX", output_field=BinaryField())
-    fields = {"value": value, "has_failed": part.has_failed}
+    fields = {"value": value, "has_failed": part.has_failed, "owner": part.owner}
     had_failed = parts.filter(task=part.task).values_list("has_failed", flat=True).first()
     # The task either ends for the first time, succeeds after a failure, or has nothing new to
     # report.

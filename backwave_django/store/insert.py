@@ -105,6 +105,7 @@ def build_job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
         due_at=job.due_at or now,
         # ``None`` keeps the column out of the INSERT, and its default is the empty share.
         share=job.share or None,
+        exemption=job.exemption and job.exemption.value,
         created_at=now,
         unique_key=None,
         unique_live=None,

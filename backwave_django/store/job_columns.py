@@ -49,6 +49,9 @@ JOB_COLUMNS: Final = {
     "own_attempts": _option("int"),
     "own_timeout_seconds": _option("float8"),
     "about": _option("text"),
+    # A debounce keeps these two. If the waiting job has no owner, it may serve other owners too.
+    "owner": JobColumn("text", is_copied=True),
+    "exemption": JobColumn("text", is_copied=True),
     "created_at": JobColumn("timestamptz"),
     "unique_key": JobColumn("text", is_copied=True),
     # The unique key again, but only while the job holds it. A copy sets this column and the next
@@ -121,6 +124,7 @@ _LEASE_FIELDS: Final = (
     "expires_at",
     "has_progressed",
     "is_exclusive",
+    "is_owner_closed",
 )
 #: The columns of the job ``j`` that a claim returns. ``RUNS_ALONE_SQL`` needs ``unique_key``.
 LEASED_COLUMNS_SQL: Final = ", ".join(
@@ -130,6 +134,13 @@ LEASED_COLUMNS_SQL: Final = ", ".join(
 RUNS_ALONE_SQL: Final = (
     "(j.unique_key IS NOT NULL OR j.schedule IS NOT NULL"
     " AND (SELECT s.no_overlap FROM {schedule} s WHERE s.name = j.schedule) IS TRUE)"
+)
+
+#: Whether the job ``j`` must not run, because its owner is closed. For EXISTS, PostgreSQL might
+#: read all closed owners.
+IS_OWNER_CLOSED_SQL: Final = (
+    "(j.owner IS NOT NULL AND j.exemption IS NULL"
+    " AND (SELECT c.name FROM {closed_owner} c WHERE c.name = j.owner) IS NOT NULL)"
 )
 
 
@@ -142,6 +153,7 @@ def leased_job_sql(**computed: str) -> str:
         "blamed": "COALESCE(j.blamed, 0)",
         "has_progressed": "{false}",
         "is_exclusive": RUNS_ALONE_SQL,  # The claim's search adds the jobs under limits.
+        "is_owner_closed": IS_OWNER_CLOSED_SQL,
     } | computed
     return ", ".join(
         f"{values[name]} AS {name}" if name in values else f"j.{name}" for name in LeasedJob._fields

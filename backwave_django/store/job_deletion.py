@@ -1,6 +1,6 @@
 """Deletes ended jobs with all their related rows, for the purge and for operators."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -19,6 +19,22 @@ class EndedJob(NamedTuple):
     workflow: UUID | None
 
 
+#: All jobs that depend on the job ``j`` have ended. The subqueries force lookups by key.
+CHILDREN_HAVE_ENDED: Final = """(SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id
+  AND (SELECT c.state FROM {job} c WHERE c.id = d.child_id) NOT IN {terminal} LIMIT 1) IS NULL
+"""
+# This tests ``terminal_at``, because for a condition on the state, SQLite would read all ended
+# jobs.
+_SELECT_DELETABLE_JOBS: Final = Statement(
+    "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL AND "  # noqa: S608 - constants
+    + CHILDREN_HAVE_ENDED,
+    EndedJob,
+)
+_SELECT_UNFINISHED_WORKFLOWS: Final = Statement(
+    "SELECT DISTINCT w.workflow AS id FROM {job} w{index:backwave_job_workflow}"
+    " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
+    IdRow,
+)
 # When a success is deleted, the failed jobs with its unique key must remember that their work was
 # done, in ``key_has_succeeded``. This finds the keys ``k`` of the successes to be deleted. It
 # leaves out a key that has a later success with the same tags, so that a busy key need not be
@@ -115,6 +131,27 @@ _DELETE_EMPTY_WORKFLOWS: Final = delete_where(
     """id {any:flows} AND (SELECT 1 FROM {job} j{index:backwave_job_workflow}
   WHERE j.workflow = {workflow}.id LIMIT 1) IS NULL""",
 )
+
+
+def find_deletable_jobs(session: Session, job_ids: Sequence[UUID]) -> list[EndedJob]:
+    """Return those of these locked jobs that have ended, with their dependents and workflows."""
+    if not job_ids:
+        return []
+    ended = session.executor.fetch(_SELECT_DELETABLE_JOBS, {"jobs": list(job_ids)})
+    unfinished = find_unfinished_workflows(session, (job.workflow for job in ended))
+    return [job for job in ended if job.workflow not in unfinished]
+
+
+def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:
+    """Return the ``workflows`` with a job that has not ended.
+
+    This reads each workflow once. As a condition on jobs, it would do so for each of its jobs.
+    """
+    workflow_ids = sorted({workflow for workflow in workflows if workflow is not None})
+    if not workflow_ids:
+        return set()
+    rows = session.executor.fetch(_SELECT_UNFINISHED_WORKFLOWS, {"flows": workflow_ids})
+    return {row.id for row in rows}
 
 
 def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = True) -> int:

@@ -14,7 +14,6 @@ from backwave_django.store.claim import claim, permits, report_and_claim, spendi
 from backwave_django.store.enqueue import cancellation, dependencies, enqueue
 from backwave_django.store.maintenance import (
     dead_pumps,
-    deadlines,
     expired,
     heartbeat,
     killed_pumps,
@@ -28,6 +27,7 @@ from backwave_django.store.operators import (
     job_types,
     jobs,
     limits,
+    owners,
     queues,
     requeue,
     rerun,
@@ -35,6 +35,7 @@ from backwave_django.store.operators import (
     unknown_targets,
     workflows,
 )
+from backwave_django.store.owners import visits
 from backwave_django.store.report import attempt_counts, celery_values, report, unroutable
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.sql.faults import translate_errors
@@ -75,7 +76,7 @@ class DatabaseStore(Session):
     release_killed_pump_leases = translate_errors(killed_pumps.release_killed_pump_leases)
     start_trials = translate_errors(trials.start_trials)
     expire_leases = translate_errors(expired.expire_leases)
-    settle = translate_errors(deadlines.settle)
+    settle = translate_errors(visits.settle_and_visit)
     purge = translate_errors(purge_sweep.purge)
 
     # Beside the contract:
@@ -118,6 +119,8 @@ class DatabaseStore(Session):
     cancel_workflow = translate_errors(workflows.cancel_workflow)
     retry_workflow = translate_errors(workflows.retry_workflow)
     restart_workflow = translate_errors(workflows.restart_workflow)
+    close_owner = translate_errors(owners.close_owner)
+    reopen_owner = translate_errors(owners.reopen_owner)
     pause = translate_errors(queues.pause)
     resume = translate_errors(queues.resume)
     pause_job_type = translate_errors(job_types.pause_job_type)

@@ -13,7 +13,7 @@ from uuid import UUID
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import CancelledWorkflows
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import IdRow, Statement
 
 
 class _MemberRow(NamedTuple):
@@ -31,6 +31,14 @@ SELECT j.id, j.workflow FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
 _MARK_CANCELLED: Final = Statement(
     "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = %(now)s"
     " WHERE id {any:flows} AND cancelled_at IS NULL"
+)
+_SELECT_UNMARKED_WORKFLOWS_OF_OWNER: Final = Statement(
+    """
+SELECT w.id FROM {workflow} w WHERE w.id {any:flows} AND w.cancelled_at IS NULL
+  AND (SELECT 1 FROM {job} j{index:backwave_job_workflow}
+    WHERE j.workflow = w.id AND COALESCE(j.owner, '') <> %(owner)s LIMIT 1) IS NULL
+""",
+    IdRow,
 )
 _LIFT_MARKS: Final = Statement(
     "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = NULL WHERE id {any:flows}"
@@ -54,6 +62,18 @@ def mark_cancelled(session: Session, workflow_ids: Collection[UUID], *, now: dat
     """Mark workflows as cancelled. The caller must have locked their failed jobs."""
     if workflow_ids:
         session.executor.execute(_MARK_CANCELLED, {"flows": sorted(workflow_ids), "now": now})
+
+
+def mark_cancelled_if_wholly_owned(
+    session: Session, workflow_ids: Collection[UUID], *, owner: str, now: datetime
+) -> None:
+    """Mark those of these workflows whose jobs all have this closed owner.
+
+    This needs no lock on their failed jobs, because the closing also stops a requeued job.
+    """
+    parameters = {"flows": sorted(workflow_ids), "owner": owner}
+    rows = session.executor.fetch(_SELECT_UNMARKED_WORKFLOWS_OF_OWNER, parameters)
+    mark_cancelled(session, [row.id for row in rows], now=now)
 
 
 def lift_marks(session: Session, workflow_ids: Collection[UUID]) -> None:

@@ -253,7 +253,8 @@ class Harness:
             instant = find_next_due_time(
                 after=self.now, using=self._using, schedules=self._store.chosen
             )
-            self._clock.move_to(min(instant or target, target))
+            erasure = self._store.find_next_erasure_time()
+            self._clock.move_to(min(instant or target, erasure or target, target))
             attempt_count += self.run_until_idle()
         return attempt_count
 
@@ -394,29 +395,35 @@ class Harness:
         self._align_stored_rows()
         self._is_running = True
         try:
-            attempt_count = 0
-            while True:
+            attempt_count = self._run_pumps(run, attempt_count=0)
+            # The jobs may have enqueued work for closed owners, or may have held up an erasure.
+            while run is not _simulate_pump_crash and self._store.make_visits_due():
                 previous_count = attempt_count
-                groups = groups_by_retry_policy(find_queues_to_serve(using=self._using))
-                for group in groups:
-                    attempt_count = InlinePump(
-                        store=self._store,
-                        clock=self._clock,
-                        group=group,
-                        attempts=attempt_count,
-                        run=run,
-                        progress=self._attempts.progress,
-                    ).run()
-                # A job of one group may have enqueued a job for another, so go round again until
-                # nothing runs. That is needless with only one group, or if the pumps only crash.
-                if (
-                    attempt_count == previous_count
-                    or len(groups) == 1
-                    or run is _simulate_pump_crash
-                ):
-                    return attempt_count
+                attempt_count = self._run_pumps(run, attempt_count=attempt_count)
+                if attempt_count == previous_count:
+                    break
+            return attempt_count
         finally:
             self._is_running = False
+
+    def _run_pumps(self, run: AttemptFunction, *, attempt_count: int) -> int:
+        """Run each group's pump until it is idle. Return ``attempt_count`` plus their attempts."""
+        while True:
+            previous_count = attempt_count
+            groups = groups_by_retry_policy(find_queues_to_serve(using=self._using))
+            for group in groups:
+                attempt_count = InlinePump(
+                    store=self._store,
+                    clock=self._clock,
+                    group=group,
+                    attempts=attempt_count,
+                    run=run,
+                    progress=self._attempts.progress,
+                ).run()
+            # A job of one group may have enqueued a job for another, so go round again until
+            # nothing runs. That is needless with only one group, or if the pumps only crash.
+            if attempt_count == previous_count or len(groups) == 1 or run is _simulate_pump_crash:
+                return attempt_count
 
     def _align_stored_rows(self) -> None:
         """Make what was stored before the harness count from its start, once."""

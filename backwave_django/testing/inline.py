@@ -28,6 +28,7 @@ from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retries import RetryDecision
 from backwave_django.core.signals import CannotReplay, GiveUp, PartFailed, RetryAfter
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.owners import owner_scope, scope_of_job
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.carried import apply_carried_values, import_tenants_module
@@ -262,7 +263,9 @@ class InlineAttemptRunner:
         The job's ``CARRY`` values, such as its tenant, apply while the callbacks run.
         """
         with ExitStack() as stack:
-            # As during the attempt, the callbacks must know which observers have caused this job.
+            # As during the attempt, the callbacks must know this job's owner, and which observers
+            # have caused it.
+            stack.callback(owner_scope.reset, owner_scope.set(scope_of_job(job)))
             if OBSERVER_TAG_PREFIX in job.tags:
                 stack.callback(
                     causing_observers.reset,
@@ -274,7 +277,9 @@ class InlineAttemptRunner:
             return list(self._hooks.run())
 
     def _run_attempt(self, assignment: Assignment) -> e.AttemptEnded:
-        # A pump does not inherit the language, time zone or rounding of the test or its requests.
+        # A pump does not inherit the owner, language, time zone or rounding of the test or its
+        # requests.
+        owner_scope.set(None)
         decimal.setcontext(decimal.Context())
         set_script_prefix(settings.FORCE_SCRIPT_NAME or "/")
         translation.deactivate()

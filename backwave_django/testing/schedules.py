@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,6 +12,7 @@ from backwave_django.core.schedules.transitions import plan_first_run
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import deletion_listeners, schedules
 from backwave_django.monitor.next_due import first_schedule_names, has_schedule
+from backwave_django.store.owners.visits import read_next_visit_time
 from backwave_django.store.schedules.rows import (
     SELECT_ALL_SCHEDULES,
     build_active_schedules_query,
@@ -39,6 +40,17 @@ _SELECT_DELAYED_JOB: Final = Statement(
     "SELECT 1 FROM {job} j WHERE j.state IN ('scheduled', 'awaiting')"
     " AND (j.due_at <> j.created_at OR j.deadline IS NOT NULL) LIMIT 1"
 )
+_MAKE_VISITS_DUE: Final = Statement("UPDATE {closed_owner} SET visit_at = %(now)s")
+
+
+class _ErasureRow(NamedTuple):
+    erase_at: datetime
+
+
+_SELECT_NEXT_ERASURE: Final = Statement(
+    "SELECT erase_at FROM {closed_owner} WHERE erase_at > %(now)s ORDER BY erase_at LIMIT 1",
+    _ErasureRow,
+)
 
 
 class HarnessStore(DatabaseStore):
@@ -57,6 +69,23 @@ class HarnessStore(DatabaseStore):
             return SchedulePage(schedules=(), full=False, clock=self.clock())
         rows = read_schedules(self, _SELECT_CHOSEN_SCHEDULES, chosen=[*self.chosen], now=now)
         return SchedulePage(schedules=tuple(rows), full=False, clock=self.clock())
+
+    def make_visits_due(self) -> bool:
+        """Let the next pump visit all closed owners, which a real one may put off for a day.
+
+        Return whether the last pump has seen a closed owner.
+        """
+        if read_next_visit_time(self) is None:
+            return False
+        self.executor.execute(_MAKE_VISITS_DUE, {"now": self.clock()})
+        return True
+
+    def find_next_erasure_time(self) -> datetime | None:
+        """Return when the next erasure of an owner is due, if the last pump has seen any."""
+        if read_next_visit_time(self) is None:
+            return None
+        rows = self.executor.fetch(_SELECT_NEXT_ERASURE, {"now": self.clock()})
+        return rows[0].erase_at if rows else None
 
     @contextmanager
     def watch_deletions(self) -> Iterator[None]:

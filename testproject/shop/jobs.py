@@ -27,6 +27,11 @@ def about_order(order_id: int) -> Order:
     return Order(pk=order_id)
 
 
+def customer_of_order(order_id: int) -> Customer | None:
+    """Say whose work a job is. The jobs that ``take_in`` enqueues inherit that instead."""
+    return Customer.objects.filter(orders=order_id).first()
+
+
 @backwave.job("shop.charge", queue="critical", retry=SOON, about=about_order)
 def charge(
     order_id: int,
@@ -51,7 +56,14 @@ def charge(
     return {"transaction": paid.transaction, "amount": str(paid.amount)}
 
 
-@backwave.job("shop.send_receipt", queue="mail", retry=SOON, about=about_order, schedulable=True)
+@backwave.job(
+    "shop.send_receipt",
+    queue="mail",
+    retry=SOON,
+    about=about_order,
+    owner=customer_of_order,
+    schedulable=True,
+)
 def send_receipt(order_id: int) -> None:
     """Mail the receipt, unless an earlier attempt came as far as noting that it did."""
     order = order_of(order_id)
@@ -92,7 +104,13 @@ def ship(line_id: int) -> None:
     OrderLine.objects.filter(pk=line_id, shipped_at=None).update(shipped_at=timezone.now())
 
 
-@backwave.job("shop.track_parcel", timeout=20, retry=backwave.Retry(2), about=about_order)
+@backwave.job(
+    "shop.track_parcel",
+    timeout=20,
+    retry=backwave.Retry(2),
+    about=about_order,
+    owner=customer_of_order,
+)
 async def track_parcel(order_id: int) -> None:
     """Ask a carrier that never answers, so that the admin has a stack to show."""
     logger.info("asking the carrier about order %d", order_id)
@@ -141,6 +159,7 @@ def draft_reply(complaint: Complaint, ctx: backwave.JobContext = backwave.contex
 
 @backwave.job(
     "shop.write_report",
+    owner=lambda customer_id: Customer(pk=customer_id),
     limit=backwave.Limit("customer-reports:*", 2, by=lambda customer_id: customer_id),
 )
 def write_report(customer_id: int, day: int, ctx: backwave.JobContext = backwave.context()) -> str:

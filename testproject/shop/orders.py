@@ -4,6 +4,7 @@ from typing import Any
 
 from django.db import transaction
 
+import backwave_django as backwave
 from testproject.shop.jobs import approve_and_ship, charge, send_receipt
 from testproject.shop.models import Customer, Order, OrderLine, Product
 from testproject.shop.order_file import Line
@@ -34,8 +35,9 @@ def take_in(lines: list[Line]) -> Order | None:
             )
             for line in lines
         )
-        for job in jobs_for(lines):
-            job.enqueue(order.pk)
+        with backwave.owned_by(customer):
+            for job in jobs_for(lines):
+                job.enqueue(order.pk)
     return order
 
 

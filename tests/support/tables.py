@@ -39,3 +39,20 @@ def _delete_statistics():
     with connection.cursor() as cursor:
         cursor.execute("DELETE FROM sqlite_stat1")
         cursor.execute("ANALYZE sqlite_master")  # The connection reads the statistics again.
+
+
+def find_columns_with(text):
+    """Return each column, as ``table.column``, in which some row of the database has ``text``."""
+    found = set()
+    with connection.cursor() as cursor:
+        for table in connection.introspection.table_names():
+            cursor.execute(f"SELECT * FROM {connection.ops.quote_name(table)}")  # noqa: S608 - names of tables
+            names = [column[0] for column in cursor.description]
+            for row in cursor.fetchall():
+                values = (bytes(each) if isinstance(each, memoryview) else each for each in row)
+                found |= {
+                    f"{table}.{name}"
+                    for name, value in zip(names, values, strict=True)
+                    if text in str(value)
+                }
+    return found

@@ -20,7 +20,10 @@ from tests.system.released.project.keeper.surface import INTERNAL, MODULES, RECE
 #: The title of each page, and its names. A name that begins with a dot is a whole module.
 PAGES = {
     "declare": ("Declarations", "job context service Retry Limit job_options"),
-    "enqueue": ("Job types", "JobType BoundOptions enqueue aenqueue job_of Signature"),
+    "enqueue": (
+        "Job types",
+        "JobType BoundOptions enqueue aenqueue job_of Signature owned_by current_owner NOBODY",
+    ),
     "handles": (
         "Handles",
         (
@@ -41,7 +44,7 @@ PAGES = {
         "Operations",
         (
             "find_jobs QueueHandle status Alert ActionAnswer ActionResult Actor WorkflowAnswer "
-            ".operations"
+            "OwnerStatus .operations"
         ),
     ),
     "exceptions": ("Exceptions", ""),
@@ -96,6 +99,9 @@ def _render_module(suffix: str) -> Iterator[str]:
 def _render_entry(path: str, value: Any) -> Iterator[str]:
     name = path.rpartition(".")[2]
     yield f"## `{path}`"
+    if isinstance(value, Enum):  # A constant, such as NOBODY, is described by its class.
+        yield _docstring_to_markdown(type(value))
+        return
     if not inspect.isclass(value):
         overloads = get_overloads(value) or [inspect.unwrap(value)]
         yield _code_block("\n".join(_format_signature(name, overload) for overload in overloads))

@@ -270,6 +270,8 @@ class JobPageBuilder:
         yield from monitor.describe_job_overrides(job)
         if job.about is not None:
             yield _("About"), self._link_to_related_object(job.about, job.tags)
+        if job.owner is not None:
+            yield from self._owner_fields(job.owner, job.exemption)
         optional = (
             (_("Unique key"), job.unique_key and self._secrets.mask(job.unique_key)),
             *((_("Limit key"), key) for key in job_limit_keys(job.limit_key)),
@@ -284,6 +286,15 @@ class JobPageBuilder:
         yield from self._checkpoint_summary_fields(clock)
         tags = mask_secrets(job.tags, self._secrets.mask)
         yield from (self._build_tag_field(key, tags[key]) for key in sorted(tags))
+
+    def _owner_fields(self, owner: str, exemption: str | None) -> Iterator[LabelledValue]:
+        url = f"{self._admin.url('changelist')}?{urlencode({'owner': owner})}"
+        yield _("Owner"), format_html('<a href="{}">{}</a>', url, owner)
+        status = monitor.read_owner_status(owner)
+        if status != "open":
+            yield _("Owner's status"), monitor.describe_owner_status(status)
+        if exemption is not None:
+            yield _("Runs if its owner is closed"), _("Yes")
 
     def _build_tag_field(self, name: str, value: object) -> LabelledValue:
         if name in {OBSERVED_JOB_TAG, RERUN_OF_TAG} and (job_id := parse_id_or_none(str(value))):

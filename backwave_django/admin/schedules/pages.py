@@ -35,6 +35,7 @@ _SKIP_REASON_LABELS: Final[dict[str, Promise]] = {
     SkipReason.MISSED: gettext_lazy("no pump enqueued it in time"),
     SkipReason.CHANGED: gettext_lazy("the rule was changed while it was due"),
     SkipReason.OVERLAP: gettext_lazy("an earlier job was still running"),
+    SkipReason.OWNER_CLOSED: gettext_lazy("the owner of its jobs was closed"),
 }
 
 
@@ -146,6 +147,8 @@ def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tu
         yield _("Share"), row.share
     if row.about:
         yield _("About"), row.about
+    if row.job_owner:
+        yield _("Owner of its jobs"), row.job_owner
 
 
 def _describe_skipped_runs(view: ScheduleView) -> str:

@@ -333,13 +333,30 @@ class Driver:
         self._claiming.record_result(
             result, idle=is_idle, has_callbacks=bool(self._held.callbacks), now=self._now
         )
-        jobs = result.jobs
+        jobs = self._release_jobs_of_closed_owners(result.jobs)
         # A job that was lost with its last process may kill this one too. It waits in its slot for
         # a trial; see ``core.lifecycle.trials``.
         if suspects := self._slots.find_suspects(jobs):
             self._trials.add(suspects, result, on_loop=self._config.on_loop, now=self._now)
             jobs = tuple(job for job in jobs if job.lease_id not in self._held.waiting)
         return self._start_attempts(jobs, result.strict_rates, urgent=result.start_immediately)
+
+    def _release_jobs_of_closed_owners(self, jobs: tuple[LeasedJob, ...]) -> tuple[LeasedJob, ...]:
+        """Give back the jobs whose owners are closed, and return the others.
+
+        The store cancels them, unless they have been marked, or their owners reopened, meanwhile.
+        """
+        closed = [job for job in jobs if job.is_owner_closed]
+        if not closed:
+            return jobs
+        for job in closed:
+            self._permits.refund(job.lease_id, now=self._now)
+            self._claiming.announce(job.queue, -job.priority)
+            release = verdicts.outcome_for_release(
+                job, started_at=self._now, ran=False, now=self._now
+            )
+            self._held.buffered[job.lease_id] = release._replace(is_owner_closed=True)
+        return tuple(job for job in jobs if not job.is_owner_closed)
 
     def _on_trials_returned(self, result: TrialResult) -> tuple[c.Command, ...]:
         request = self._in_flight.pop_completed(c.StartTrials).request

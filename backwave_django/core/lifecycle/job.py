@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import force_setattr
 
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
+from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import NO_LIMIT_KEY
 
@@ -90,6 +91,8 @@ class NewJob(Struct, frozen=True, kw_only=True):
       ``None``, these override the values of the job's type and group.
     - ``share``: the share in which the job takes its turn, or empty.
     - ``about``: what the job is about, for people.
+    - ``owner``: whose work it is. Only a job with an owner has an ``exemption``.
+    - ``is_shared``: it has no owner because the caller said so. Not stored.
     - ``debounce``: needs ``IfDuplicate.WAIT``.
     - ``is_copy``: an operator repeats a stored job, and is told if its key is taken. Not stored.
     """
@@ -118,6 +121,9 @@ class NewJob(Struct, frozen=True, kw_only=True):
     own_timeout_seconds: float | None = None
     share: str = ""
     about: str | None = None
+    owner: str | None = None
+    exemption: Exemption | None = None
+    is_shared: bool = False
     debounce: Debounce | None = None
     is_copy: bool = False
 
@@ -159,6 +165,7 @@ class LeasedJob(NamedTuple):
     - ``has_progressed`` means that this attempt has saved progress, which has reset these counts.
     - ``is_exclusive`` means that the lease is also a lock; see ``core.lifecycle.exclusivity``.
     - ``progress`` is the last that an earlier attempt reported, from ``Progress.encode``.
+    - ``is_owner_closed`` means that the job must not start; see ``core.lifecycle.owners``.
     """
 
     lease_id: UUID
@@ -192,6 +199,9 @@ class LeasedJob(NamedTuple):
     has_progressed: bool = False
     is_exclusive: bool = False
     progress: str | None = None
+    owner: str | None = None
+    exemption: Exemption | None = None
+    is_owner_closed: bool = False
 
     def __repr__(self) -> str:
         return (

@@ -68,6 +68,8 @@ class EndedJob(Struct, frozen=True):
     schedule: str | None = None
     scheduled_for: datetime | None = None
     is_interrupted_too_often: bool = False
+    owner: str | None = None
+    is_owner_closed: bool = False
 
 
 class Observers(Protocol):

@@ -179,6 +179,8 @@ class Outcome(NamedTuple):
     is_interruption: bool = False
     #: Whether that interruption also adds to the count of blamed ones.
     is_blamed: bool = False
+    #: Whether the pump releases the job because the claim has found its owner closed.
+    is_owner_closed: bool = False
     #: The period of the policy's ``max_age``. If this outcome uses up an attempt, these two times
     #: replace the ones that are stored with the job.
     retrying_since: datetime | None = None

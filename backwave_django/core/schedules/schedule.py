@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import NewJob, to_job_type_version
+from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.schedules.rules import ScheduleRule, Timetable, first_run_time
 
 #: A run that is noticed later than this was missed, because no pump was there to notice it.
@@ -53,12 +54,14 @@ class SkipReason(StrEnum):
     OVERLAP = "overlap"
     #: The rule was changed while the run was due.
     CHANGED = "changed"
+    OWNER_CLOSED = "owner_closed"
 
 
 class ScheduleSpec(Struct, frozen=True, kw_only=True):
     """A schedule as code or an operator declares it: a rule, and the job of each run.
 
     ``priority`` is what a caller writes, high first. ``payload`` and ``tags`` are JSON strings.
+    ``job_owner`` is the owner of its jobs. It is empty for ``NOBODY``, and ``None`` if not given.
     """
 
     name: str
@@ -72,6 +75,8 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
     limit_key: str | None = None
     share: str = ""
     about: str | None = None
+    job_owner: str | None = None
+    even_if_closed: bool = False
     catch_up: str = CatchUp.SKIP
     no_overlap: bool = False
 
@@ -153,6 +158,8 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
             limit_key=spec.limit_key,
             share=spec.share,
             about=spec.about,
+            owner=spec.job_owner or None,
+            exemption=Exemption.MARKED if spec.job_owner and spec.even_if_closed else None,
             schedule=spec.name,
             scheduled_for=scheduled_time,
         )
@@ -367,6 +374,8 @@ class ScheduledRunStatus(StrEnum):
     ENQUEUED = "minted"
     #: The run was skipped, because an earlier job of the schedule is not over.
     OVERLAPPED = "overlapped"
+    #: The run was skipped, because the owner of the schedule's jobs is closed.
+    CLOSED = "closed"
     #: There was no run to enqueue. The rest of the decision was applied.
     NO_RUN = "noted"
     #: The row is not as it was seen, or another transaction holds it: nothing was applied.

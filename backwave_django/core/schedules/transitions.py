@@ -8,7 +8,7 @@ project whose code has declared or saved it. It is *retired* once that code no l
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from datetime import datetime
 from hashlib import sha256
 
@@ -31,7 +31,12 @@ from backwave_django.core.schedules.schedule import (
 
 
 def apply_decision(
-    row: ScheduleRow | None, decision: ScheduleDecision, *, overlaps: bool, taken: bool
+    row: ScheduleRow | None,
+    decision: ScheduleDecision,
+    *,
+    overlaps: bool,
+    taken: bool,
+    closed_owners: Container[str | None] = (),
 ) -> tuple[ScheduleRow | None, ScheduledRunStatus]:
     """Apply a pump's ``decision`` to a schedule, and return the new row and the result.
 
@@ -51,6 +56,8 @@ def apply_decision(
         problem=decision.problem,
         skipped=row.skipped + decision.skipped,
     )
+    if row.spec.job_owner in closed_owners and not row.spec.even_if_closed:
+        return _skip_runs_of_closed_owner(updated, decision), ScheduledRunStatus.CLOSED
     if decision.skipped_at is not None:
         updated = _with_last_skip(updated, decision.skipped_at, SkipReason.MISSED)
         if decision.scheduled_time is None:
@@ -63,6 +70,16 @@ def apply_decision(
             updated, decision.scheduled_time, SkipReason.OVERLAP
         ), ScheduledRunStatus.OVERLAPPED
     return replace(updated, missed_at=None), ScheduledRunStatus.ENQUEUED
+
+
+def _skip_runs_of_closed_owner(row: ScheduleRow, decision: ScheduleDecision) -> ScheduleRow:
+    """Return ``row`` after a decision whose runs nobody wants, so that none counts as missed."""
+    row = replace(row, missed_at=None)
+    if decision.scheduled_time is not None:
+        row = replace(row, skipped=row.skipped + 1)
+    if skipped_at := decision.scheduled_time or decision.skipped_at:
+        return _with_last_skip(row, skipped_at, SkipReason.OWNER_CLOSED)
+    return row
 
 
 def apply_declaration(
@@ -103,6 +120,8 @@ def apply_runtime_save(
     result = ownership_check_result(row, spec.name, owner=owner)
     if result.result is ActionResult.REFUSED:
         return None, result
+    if row is not None and spec.job_owner is None:
+        spec = replace(spec, job_owner=row.spec.job_owner, even_if_closed=row.spec.even_if_closed)
     updated, sync_result = apply_declaration(row, spec, owner=owner, now=now)
     detail = sync_result.detail if row is None else ""
     return updated and replace(updated, shape=_compute_shape(spec)), replace(

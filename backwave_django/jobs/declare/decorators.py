@@ -59,6 +59,9 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     * ``about`` is a function of the arguments that returns the row that the job is about, such as
       ``Order(pk=order_id)``, or a string. You can then find the job by that row or string. The
       name of a parameter stands for its value as a string, which names no row.
+    * ``owner`` is a function of the arguments that returns whose work a job is, such as
+      ``Customer(pk=customer_id)``, or else ``NOBODY`` for shared work. Without it, jobs inherit
+      their owner. With ``even_if_closed=True``, they run even if that owner is closed.
     * ``unique`` deduplicates jobs by a unique key: a function of the arguments that returns a
       string or ``None``, or one fixed string for all jobs.
     * ``if_duplicate`` says what an enqueue does if its key is taken. ``unique`` needs it, unless
@@ -76,8 +79,9 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     * ``own_process=True`` runs each attempt in its own process, which a timeout can kill whatever
       the code is doing. ``memory_limit`` is the number of bytes by which that process may grow.
 
-    A function for ``unique``, ``about``, ``tags``, ``share`` or a limit's ``by`` gets the job's
-    arguments by name. If its parameter names differ from the job's, it gets them by position.
+    A function for ``unique``, ``about``, ``owner``, ``tags``, ``share`` or a limit's ``by`` gets
+    the job's arguments by name. If its parameter names differ from the job's, it gets them by
+    position.
 
     A share is a string, an integer or a UUID. Shares span job types and have no weights. The jobs
     without a share together form one more.

@@ -42,6 +42,7 @@ from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.limits import Limit, limits_as_tuple
 from backwave_django.jobs.enqueue.options import OptionValues, UniquenessOptions
+from backwave_django.jobs.enqueue.owners import Nobody, OwnerFunction
 from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
@@ -131,6 +132,8 @@ class Declaration(Struct, frozen=True, kw_only=True):
     own_process: bool = False
     memory_limit: int | None = None
     about: str | AboutFunction | None = None
+    owner: OwnerFunction | Nobody | None = None
+    even_if_closed: bool = False
     secret: tuple[str, ...] = ()
     unique: UniquenessOptions | None = None
 
@@ -225,6 +228,8 @@ class JobType(Generic[P, R]):
         self.at_most_once = declaration.at_most_once
         self.own_process = declaration.needs_own_process
         self.memory_limit = declaration.memory_limit
+        self.owner = declaration.owner
+        self.even_if_closed = declaration.even_if_closed
 
     def option(self, name: str) -> object:
         """Return the current value of an option of ``job``.
@@ -326,6 +331,8 @@ class JobType(Generic[P, R]):
         * ``unique``: a key that deduplicates jobs. It needs ``if_duplicate``, unless the job type
           has a key of its own, whose policy then applies. See ``backwave.job``.
         * ``about``: the row that the job is about, such as an order, or a string
+        * ``owner``: whose work the job is, as a row, a string, ``NOBODY`` or ``current_owner``.
+          With ``even_if_closed=True``, the job runs even if that owner is closed.
         * ``after``: jobs that must finish first. With ``after_mode="on_any"`` they may also fail.
 
         ``unique=None`` does not remove the job type's key. A requeued job keeps its options, except
@@ -631,7 +638,12 @@ def _validate_declaration(declaration: Declaration, job_function: JobFunction) -
             f"{job_function.label} is async, so it cannot be atomic: Django's transactions belong "
             "to a thread; use a plain def, and async_to_sync to call async code"
         )
-    key_sources = [("share", declaration.share), ("about", declaration.about)]
+    key_sources: list[tuple[str, str | Callable[..., object] | None]] = [
+        ("share", declaration.share),
+        ("about", declaration.about),
+    ]
+    if callable(declaration.owner):
+        key_sources.append(("owner", declaration.owner))
     key_sources += [("by", limit.by) for limit in limits_as_tuple(declaration.limit)]
     for name in declaration.secret:
         parameter = job_function.parameters.signature.parameters.get(name)

@@ -22,6 +22,7 @@ from backwave_django.jobs.declare.job_type import Declaration, JobType, RetryDel
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.limits import Limit, check_limits
 from backwave_django.jobs.enqueue.options import build_unique_rule, check_priority, check_timeout
+from backwave_django.jobs.enqueue.owners import NOBODY, Nobody, OwnerFunction
 from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.tags import TagsFunction, TagValue, validate_tags
 from backwave_django.jobs.validators import (
@@ -60,6 +61,8 @@ class TaskOptions(TypedDict, total=False):
     own_process: bool
     memory_limit: int | None
     about: str | AboutFunction | None
+    owner: OwnerFunction | Nobody | None
+    even_if_closed: bool
     secret: str | Sequence[str]
     unique: str | Callable[..., str | None] | None
     if_duplicate: IfDuplicate | IfDuplicateName | None
@@ -207,6 +210,15 @@ OPTIONS: Final[Mapping[str, OptionSpec]] = {
             "lambda order_id: Order(pk=order_id)",
         )
     ),
+    "owner": OptionSpec(
+        _make_predicate_validator(
+            lambda value: value is NOBODY or (callable(value) and not isinstance(value, type)),
+            "backwave.NOBODY, or a function of the arguments: lambda customer_id: "
+            "Customer(pk=customer_id). A parameter's value would not tell customer 42 from user 42",
+        ),
+        _make_predicate_validator(lambda value: value is NOBODY, "backwave.NOBODY", or_none=False),
+    ),
+    "even_if_closed": OptionSpec(_CHECK_BOOLEAN, validate_bool),
     "unique": OptionSpec(_accept_unchecked),
     "if_duplicate": OptionSpec(_accept_unchecked),
     "debounce": OptionSpec(_accept_unchecked),

@@ -28,18 +28,27 @@ def format_about_subject(subject: object) -> str:
     Raises ``InvalidOption`` for an instance without a primary key, and for any other type.
     """
     if isinstance(subject, Model):
-        model = subject._meta.concrete_model  # noqa: SLF001 - documented
-        assert model is not None, "an abstract model has no instances"
-        meta = model._meta  # noqa: SLF001 - documented
-        if subject.pk is None:
-            hint = "has no primary key yet: save it first"
-            raise InvalidOption("about", f"a new {meta.label}", hint)
-        # A key may be given as text or number; both name the same row.
-        subject = f"{meta.label_lower}:{meta.pk.to_python(subject.pk)}"
+        subject = format_row(subject, option="about")
     elif not isinstance(subject, str):
         hint = "must be a model instance, such as Order(pk=42), or a string"
         raise InvalidOption("about", subject, hint)
     return check_key("about", unwrap_enum_member(subject), max_chars=MAX_ABOUT_CHARS)
+
+
+def format_row(row: Model, *, option: str) -> str:
+    """Return a string such as ``shop.order:42``. Raises ``InvalidOption`` for an invalid key."""
+    model = row._meta.concrete_model  # noqa: SLF001 - documented
+    assert model is not None, "an abstract model has no instances"
+    meta = model._meta  # noqa: SLF001 - documented
+    if row.pk is None:
+        hint = "has no primary key yet: save it first, and do not delete it before this call"
+        raise InvalidOption(option, f"a new {meta.label}", hint)
+    try:
+        # A key may be given as text or number; both name the same row.
+        return f"{meta.label_lower}:{meta.pk.to_python(row.pk)}"
+    except ValidationError:
+        hint = f"is not a primary key of {meta.label}"
+        raise InvalidOption(option, row.pk, hint) from None
 
 
 def unwrap_enum_member(subject: object) -> object:
@@ -63,5 +72,5 @@ def normalize_about_query(text: str) -> str:
     try:
         model = apps.get_model(match_ignoring_case(app, app_labels) or app, model_name)
         return format_about_subject(model(pk=primary_key)) if primary_key else strip_invisible(text)
-    except (LookupError, ValidationError, ValueError, TypeError):  # any text may be a subject
+    except (LookupError, ValueError, TypeError):  # any text may be a subject
         return strip_invisible(text)

@@ -33,6 +33,7 @@ from backwave_django.jobs.enqueue.options import (
     UniquenessOptions,
     validate_unique_key,
 )
+from backwave_django.jobs.enqueue.owners import Nobody, OwnerFunction, add_owner, owner_scope
 from backwave_django.jobs.enqueue.shares import Share, compute_share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, set_enqueued
@@ -104,6 +105,10 @@ class _EnqueueableJobType(Protocol):
     @property
     def about(self) -> str | AboutFunction | None: ...
     @property
+    def owner(self) -> OwnerFunction | Nobody | None: ...
+    @property
+    def even_if_closed(self) -> bool: ...
+    @property
     def unique(self) -> UniquenessOptions | None: ...
     @property
     def parameters(self) -> JobParameters: ...
@@ -135,6 +140,8 @@ class BoundOptions(Generic[P, R]):
         merged = self._options.merged_with(options, self._target.unique)
         if options.keys() & _LITERAL_OPTIONS:
             _warn_of_parameter_names(self._target, merged)
+        if "owner" in options:
+            _refuse_parameter_name_as_owner(self._target, merged.owner)
         return BoundOptions(self._target, merged)
 
     @property
@@ -274,7 +281,31 @@ class BoundOptions(Generic[P, R]):
         """Build the job for a call, without storing it. Raises the errors of ``enqueue``.
 
         A ``delay`` counts from ``now``, the database's clock, because this machine's may be wrong.
+        Without ``include_carried_values``, the job takes nothing from the code around the call.
         """
+        job = self._build_job(args, kwargs, now=now, include_carried_values=include_carried_values)
+        job_type = self._target
+        options = self._options
+        if options.owner is None and job_type.owner is None and owner_scope.get() is None:
+            return job
+        even_if_closed = options.even_if_closed
+        if even_if_closed is None and job_type.even_if_closed:
+            even_if_closed = True
+        return add_owner(
+            job,
+            _compute_stated_owner(job_type, options, args, kwargs),
+            even_if_closed=even_if_closed,
+            may_inherit=include_carried_values,
+        )
+
+    def _build_job(
+        self,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        *,
+        now: Callable[[], datetime] | None,
+        include_carried_values: bool,
+    ) -> NewJob:
         job_type = self._target
         options = self._options
         wire_name = job_type.wire_name
@@ -349,6 +380,27 @@ def _warn_of_parameter_names(job_type: _EnqueueableJobType, options: Options) ->
         for name in meant:
             spelling = example.format(job=job_type.wire_name, name=name)
             warn_once(_PARAMETER_NAME_WARNING, job_type.wire_name, option, name, spelling)
+
+
+def _refuse_parameter_name_as_owner(job_type: _EnqueueableJobType, owner: object) -> None:
+    if isinstance(owner, str) and owner in job_type.parameters.names:
+        hint = f"names a parameter, but is taken as it is: pass a row, as in Customer(pk={owner})"
+        raise InvalidOption("owner", owner, hint)
+
+
+def _compute_stated_owner(
+    job_type: _EnqueueableJobType,
+    options: Options,
+    args: tuple[Any, ...],
+    kwargs: Mapping[str, Any],
+) -> object:
+    """Return the owner that the options or else the job type give a job, or ``None``."""
+    owner = options.owner() if callable(options.owner) else options.owner
+    if owner is not None:
+        return owner
+    if callable(job_type.owner):
+        return job_type.parameters.evaluate_key_source(job_type.owner, args, kwargs)
+    return job_type.owner
 
 
 def _warn_if_queue_is_unserved(wire_name: str, queue: str | None) -> None:

@@ -26,6 +26,7 @@ from backwave_django.core.lifecycle.job import (
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.validators import integer_validator
 from backwave_django.jobs.enqueue.about import AboutSubject, format_about_subject
+from backwave_django.jobs.enqueue.owners import Nobody, Owner, check_mark, check_owner_option
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.tags import TagValue, validate_tags
@@ -60,6 +61,8 @@ class OptionValues(TypedDict, total=False):
     after: JobHandle | UUID | Sequence[JobHandle | UUID] | None
     after_mode: EdgeMode | str | None
     about: AboutSubject | None
+    owner: Owner | Nobody | Callable[[], str | None] | None
+    even_if_closed: bool | None
 
 
 class UniquenessOptions(Struct, frozen=True):
@@ -88,6 +91,8 @@ class Options(Struct, frozen=True, kw_only=True):
     handles: Mapping[UUID, JobHandle] = {}
     after_mode: EdgeMode = EdgeMode.ON_SUCCESS
     about: str | None = None
+    owner: str | Nobody | Callable[[], str | None] | None = None
+    even_if_closed: bool | None = None
 
     def merged_with(self, options: OptionValues, rule: UniquenessOptions | None = None) -> Options:
         """Return a copy with ``options`` added or replaced. Raises ``InvalidOption``.
@@ -308,6 +313,8 @@ _FIELD_AND_CHECK_BY_OPTION: Final[dict[str, tuple[str, Callable[[Any], Any]]]] =
     "after": ("after", parse_parent_job_ids),
     "after_mode": ("after_mode", partial(check_enum_member, EdgeMode, option="after_mode")),
     "about": ("about", format_about_subject),
+    "owner": ("owner", check_owner_option),
+    "even_if_closed": ("even_if_closed", check_mark),
 }
 
 

@@ -127,7 +127,7 @@ class Signature(Generic[R_co]):
         """Raise ``InvalidOption`` for an option that no job of a schedule can have."""
         option = self.caller.one_off_option()
         if option is not None:
-            hint = "a schedule can only set the queue, priority, tags and about of its jobs"
+            hint = "a schedule can only set the queue, priority, tags, about and owner of its jobs"
             if option == "unique":
                 hint += ": remove unique=, and pass no_overlap=True to the schedule"
             raise InvalidOption("job", option, hint)
@@ -165,6 +165,8 @@ class Signature(Generic[R_co]):
             limit_key=job.limit_key,
             share=job.share,
             about=job.about,
+            job_owner="" if job.is_shared else job.owner,
+            even_if_closed=job.exemption is not None,
             catch_up=catch_up,
             no_overlap=no_overlap,
         )

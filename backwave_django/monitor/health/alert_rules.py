@@ -52,6 +52,7 @@ ALERT_RULES: Final = {
     "failing": AlertRule(_ERROR, ("job",), is_reported=True),
     "quarantined": AlertRule(_ERROR, ("job",), is_reported=True),
     "outage": AlertRule(_WARNING, ("limit",), is_reported=True),
+    "erasure": AlertRule(_WARNING, ("job",), is_reported=True),
     "undelivered": AlertRule(_WARNING, ()),
     "retrying": AlertRule(_WARNING, ("job",)),
     "dying": AlertRule(_CRITICAL, ("pump", "job")),

@@ -34,6 +34,7 @@ from backwave_django.monitor.formats import (
 )
 from backwave_django.monitor.health.alert_rules import ALERT_RULES, alert_sort_key, new_alert
 from backwave_django.monitor.health.environment import environment_mismatch_alerts
+from backwave_django.monitor.health.erasures import erasure_alerts
 from backwave_django.monitor.health.expired_lines import count_expired_in_line
 from backwave_django.monitor.health.failure_streaks import (
     FailureStreak,
@@ -152,6 +153,7 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         *_expired_lease_alerts(clock),
         *_schedule_alerts(inputs.schedules, inputs.pumps, clock),
         *hold_alerts(inputs.queues, clock),
+        *erasure_alerts(clock),
         *_failed_delivery_alerts(clock),
         *_stopped_group_alerts(inputs, clock),
     ]

@@ -46,6 +46,7 @@ from backwave_django.monitor.jobs.checkpoints import get_open_waits, read_positi
 from backwave_django.monitor.jobs.lines import read_line, read_line_labels
 from backwave_django.monitor.jobs.superseded import find_superseded_jobs
 from backwave_django.monitor.labels import describe_how_job_ended, describe_last_error
+from backwave_django.monitor.owners import explain_closed_owner
 from backwave_django.monitor.pumps import (
     ENDED_PUMP_STATES,
     PumpView,
@@ -144,7 +145,10 @@ def iter_job_state_reasons(
     state = JobState(job.state)
     if state in TERMINAL_JOB_STATES:
         yield from _explain_ended(job)
+        if job.cause == Cause.OPERATOR:
+            yield from explain_closed_owner(job)
         return
+    yield from explain_closed_owner(job)
     if state is JobState.AWAITING:
         yield from _explain_waiting_for_parents(
             job, context or JobStartConditions([job], clock=clock)

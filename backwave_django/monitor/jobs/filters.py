@@ -26,6 +26,7 @@ from backwave_django.models.queue import ParkedJob
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs.lines import stopped_by_condition
 from backwave_django.monitor.limits import has_limit_key_condition
+from backwave_django.monitor.owners import resolve_owner
 from backwave_django.store.reads.job_order import MAY_HAVE_FAILURE
 from backwave_django.store.reads.querysets import tag_value
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -183,6 +184,15 @@ FILTERS: Final = {
         condition=lambda text: Q(about=text),
         normalize=normalize_about_query,
         is_free_text=True,
+        is_indexed=True,
+        redact=lambda _text: "...",
+    ),
+    "owner": JobFilter(
+        "The owner of the jobs: shop.customer:42",
+        label=gettext_lazy("Owner"),
+        example="shop.customer:42",
+        condition=lambda text: Q(owner=text),
+        normalize=resolve_owner,
         is_indexed=True,
         redact=lambda _text: "...",
     ),

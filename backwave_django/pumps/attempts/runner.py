@@ -41,6 +41,7 @@ from backwave_django.jobs.declare.registry import (
     registry,
     resolve_stored_job,
 )
+from backwave_django.jobs.enqueue.owners import owner_scope, scope_of_job
 from backwave_django.jobs.runtime.carried import (
     NoEntry,
     aapply_carried_values,
@@ -504,6 +505,8 @@ class AttemptRunner:
         current_log.set(log)
         current_signals.set(assignment.signals)
         current_deferred_writes.set(self._deferred_writes)
+        if job.owner is not None:
+            owner_scope.set(scope_of_job(job, attempt=log))
         if OBSERVER_TAG_PREFIX in job.tags:
             causing_observers.set(get_causing_observer_names(job.wire_name, job.tags))
         try:

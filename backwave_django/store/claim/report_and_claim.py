@@ -50,9 +50,10 @@ def _try_report_and_claim_together(
     """Record outcomes and claim in one transaction, or return ``None`` if that is impossible."""
     # If a batch has two outcomes for one lease, only ``report`` can tell that the second is stale.
     has_unique_leases = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
-    # Unroutable and snoozed jobs, holds and next calls need statements of their own.
+    # Unroutable and snoozed jobs, holds, next calls and closed owners need statements of their own.
     are_simple = all(
         not (candidate.unroutable or candidate.holds or candidate.next_call)
+        and not candidate.is_owner_closed
         and candidate.kind is not OutcomeKind.SNOOZED
         for candidate in outcomes
     )

@@ -6,12 +6,18 @@ An enqueue *supersedes* the unfinished jobs with its unique key if it has
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Final
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, Cause, JobState
 from backwave_django.store.hints import announce_cancel_request
 from backwave_django.store.job_locks import LockedJob, lock_jobs
+from backwave_django.store.lease_locks import (
+    LOCK_LEASES,
+    TRY_LOCK_LEASES,
+    LockedLease,
+    request_cancel,
+)
 from backwave_django.store.line_gaps import PredecessorsBusy
 from backwave_django.store.report.dependents import (
     cancel_and_relink_successors,
@@ -20,39 +26,9 @@ from backwave_django.store.report.dependents import (
 )
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
 
-
-class _LeaseRow(NamedTuple):
-    id: UUID
-    job_id: UUID
-
-
-_SELECT_LEASES_SQL: Final = (
-    "SELECT l.id, l.job_id FROM {lease} l WHERE l.job_id {any:jobs} ORDER BY l.id"
-)
-
-
-def _build_lease_lock(lock_mode: str) -> Statement[_LeaseRow]:
-    """Return a statement that locks the leases of ``jobs``, with the placeholder ``lock_mode``."""
-    return Statement(
-        f"{_SELECT_LEASES_SQL} {{{lock_mode}:l}}",
-        _LeaseRow,
-        stepwise=chain_statements(
-            _SELECT_LEASES_SQL,
-            lock_by_ids_sql("lease", lock_mode=lock_mode, columns=", t.job_id"),
-            rows=_LeaseRow,
-        ),
-    )
-
-
-_LOCK_LEASES: Final = _build_lease_lock("lock")
-_TRY_LOCK_LEASES: Final = _build_lease_lock("skip_locked")
 _SELECT_CANCEL_REQUEST: Final = Statement(
     "SELECT l.id FROM {lease} l WHERE l.id = %(lease)s AND l.cancel_requested"
-)
-_SET_CANCEL_REQUESTED: Final = Statement(
-    "UPDATE {lease}{index:PRIMARY} SET cancel_requested = {true} WHERE id {any:leases}"
 )
 
 
@@ -68,7 +44,7 @@ def is_cancel_requested(session: Session, lease_id: UUID) -> bool:
 def lock_leases(session: Session, job_ids: Sequence[UUID]) -> None:
     """Lock the leases of those jobs that are running."""
     if job_ids:
-        session.executor.fetch(_LOCK_LEASES, {"jobs": list(job_ids)})
+        session.executor.fetch(LOCK_LEASES, {"jobs": list(job_ids)})
 
 
 def cancel_and_settle(
@@ -110,7 +86,7 @@ def _try_cancel_jobs(
 
     ``ahead`` has the jobs that earlier tries could not lock, and that are ahead of ours in a line.
     """
-    requested = _request_cancel_of_running_jobs(session, job_ids, _LOCK_LEASES)
+    requested = _request_cancel_of_running_jobs(session, job_ids, LOCK_LEASES)
 
     not_running = set(job_ids) - requested
     rows = lock_jobs(session, not_running | ahead)
@@ -119,7 +95,7 @@ def _try_cancel_jobs(
     # A pump may have claimed some of these between the two steps above. We hold jobs by now, so we
     # must not wait for their new leases.
     claimed = {job.id for job in locked.values() if job.state is JobState.LEASED}
-    requested |= _request_cancel_of_running_jobs(session, sorted(claimed), _TRY_LOCK_LEASES)
+    requested |= _request_cancel_of_running_jobs(session, sorted(claimed), TRY_LOCK_LEASES)
     has_missed_a_lease = not claimed.issubset(requested)
     if has_missed_a_lease and not last_try:
         raise _LockOutOfOrder
@@ -143,12 +119,12 @@ def _try_cancel_jobs(
 
 
 def _request_cancel_of_running_jobs(
-    session: Session, job_ids: Sequence[UUID], lock_statement: Statement[_LeaseRow]
+    session: Session, job_ids: Sequence[UUID], lock_statement: Statement[LockedLease]
 ) -> set[UUID]:
     """Ask the jobs whose leases ``lock_statement`` can lock to stop, and return their IDs."""
     if not job_ids:
         return set()
     locked = session.executor.fetch(lock_statement, {"jobs": list(job_ids)})
     if locked:
-        session.executor.execute(_SET_CANCEL_REQUESTED, {"leases": [lease.id for lease in locked]})
+        request_cancel(session, [lease.id for lease in locked])
     return {lease.job_id for lease in locked}

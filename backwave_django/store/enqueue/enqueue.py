@@ -12,6 +12,7 @@ from backwave_django.core.lifecycle.job import LINE_POLICIES, EnqueueResult, IfD
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_with_keys_and_parents
 from backwave_django.store.enqueue.lines import join_lines, read_last_jobs
+from backwave_django.store.enqueue.owned_keys import mark_holders
 from backwave_django.store.enqueue.supersede import enqueue_and_supersede
 from backwave_django.store.enqueue.unique_keys import UniqueKeyHoldersChanged
 from backwave_django.store.hints import announce_due_jobs
@@ -58,6 +59,8 @@ def enqueue_in_transaction(
             results = enqueue_with_keys_and_parents(session, jobs, last_try=last_try)
         else:
             results = _enqueue_simple_jobs(session, jobs)
+        if changed_keys := mark_holders(session, jobs, results):
+            raise UniqueKeyHoldersChanged(changed_keys)
         if finish is not None:
             finish(results)
         return results

@@ -22,9 +22,12 @@ from backwave_django.core.lifecycle.job import (
     LINE_POLICIES,
     EdgeMode,
     EnqueueResult,
+    IfDuplicate,
     NewJob,
 )
+from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.enqueue.owned_keys import check_holders_owner, take_over_mark
 from backwave_django.store.enqueue.unique_keys import (
     RELEASE_UNIQUE_KEYS,
     UniqueKeyHoldersChanged,
@@ -51,6 +54,8 @@ class LastJobWithKeyRow(NamedTuple):
     workflow: UUID | None
     created_at: datetime
     pending_parents: int
+    owner: str | None
+    exemption: Exemption | None
     read_at: datetime
 
     def can_be_overwritten_by(self, job: NewJob) -> bool:
@@ -60,7 +65,7 @@ class LastJobWithKeyRow(NamedTuple):
 
 
 _COLUMNS_SQL: Final = """t.unique_live, t.wire_name, t.state, t.run, t.workflow, t.created_at,
-  t.pending_parents, {clock} AS read_at"""
+  t.pending_parents, t.owner, t.exemption, {clock} AS read_at"""
 _SELECT_LAST_JOBS: Final = chunked_statement(
     f"SELECT t.id, {_COLUMNS_SQL} FROM {{job}} t{{index:backwave_job_live_key}}"  # noqa: S608 - names of columns
     " WHERE t.unique_live {any:keys}",
@@ -109,12 +114,15 @@ class _SameKeyEnqueuePlan(Struct):
         key = job.unique_key
         assert key is None or job.if_duplicate in LINE_POLICIES, "a batch has one policy"
         last = None if key is None else self.lasts.get(key)
+        if last is not None:
+            check_holders_owner(job, owner=last.owner, state=last.state)
+            if job.if_duplicate is IfDuplicate.SUPERSEDE:
+                job = take_over_mark(job, exemption=last.exemption)
         if last is not None and last.can_be_overwritten_by(job) and last.id not in self.closed:
             # The job to overwrite is either new in this batch, or already stored.
             jobs = self.jobs if last.id in self.jobs else self.overwritten
-            jobs[last.id] = replace(
-                self._with_debounced_due_time(job, first_enqueued_at=last.created_at), id=last.id
-            )
+            newer = self._with_debounced_due_time(job, first_enqueued_at=last.created_at)
+            jobs[last.id] = replace(newer, id=last.id, owner=last.owner, exemption=last.exemption)
             return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
         self.jobs[job.id] = self._with_debounced_due_time(job, first_enqueued_at=self.clock)
         state = JobState.SCHEDULED if last is None else JobState.AWAITING
@@ -132,6 +140,8 @@ class _SameKeyEnqueuePlan(Struct):
                 None,
                 self.clock,
                 int(last is not None),
+                job.owner,
+                job.exemption,
                 self.clock,
             )
         return EnqueueResult(job.id, created=True, state=state, created_at=self.clock)

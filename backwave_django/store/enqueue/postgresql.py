@@ -17,7 +17,9 @@ from uuid import UUID
 from django.db import ProgrammingError
 
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.enqueue.owned_keys import check_holders_owner
 from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import build_keyed_job_row, non_null_columns
 from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL, parameter_sql
@@ -43,13 +45,14 @@ class _ResultRow(NamedTuple):
     id: UUID
     state: JobState
     wire_name: str
+    owner: str | None
     created_at: datetime | None
 
 
 # The ended job that still blocks the key. IS TRUE keeps the planner off the indexes of states.
 _ENDED_HOLDER_SQL: Final = """
 SELECT * FROM (
-  SELECT j.id, j.state, j.wire_name FROM {job} j
+  SELECT j.id, j.state, j.wire_name, j.owner FROM {job} j
   WHERE j.unique_key {is_key:%(unique_key)s} AND CASE %(if_duplicate)s
     WHEN 'allow' THEN false
     WHEN 'allow_after_failure' THEN j.state = 'succeeded'
@@ -67,28 +70,28 @@ FROM COALESCE({instant:now}, {now}) began_at
 WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
   AND NOT EXISTS ({ended_holder})
 ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
-RETURNING id, state, wire_name, created_at;
+RETURNING id, state, wire_name, owner, created_at;
 
 -- A holder may have ended while the insert waited for it. Only a new statement can see that.
 WITH ended AS ({ended_holder}),
 unfinished AS (
-  SELECT j.id, j.state, j.wire_name,
+  SELECT j.id, j.state, j.wire_name, j.owner,
     j.id = %(id)s AND j.created_at = COALESCE({instant:now}, {now}) AS is_new
   FROM {job} j WHERE j.unique_live = %(unique_key)s),
 withdrawn AS (
   DELETE FROM {job} WHERE id = (SELECT u.id FROM unfinished u, ended WHERE u.is_new))
-SELECT id, state, wire_name, NULL AS created_at FROM ended
+SELECT id, state, wire_name, owner, NULL AS created_at FROM ended
 WHERE NOT EXISTS (SELECT FROM unfinished WHERE NOT is_new)
 UNION ALL
 -- A holder that was asked to stop may get a successor, which is left to the general path.
-SELECT id, state, wire_name, NULL FROM unfinished u
+SELECT id, state, wire_name, owner, NULL FROM unfinished u
 WHERE NOT is_new
   AND (state <> 'leased' OR (SELECT NOT l.cancel_requested FROM {lease} l WHERE l.job_id = u.id))
 """,
     ended_holder=_ENDED_HOLDER_SQL,
 )
 # The first statement inserts the job if its key is free. Otherwise the second overwrites the
-# holder, provided that it has the same type, has never run, and belongs to no workflow.
+# holder, provided that it has the same type and owner, has never run, and belongs to no workflow.
 _DEBOUNCE_SQL: Final = fill_sql(
     """
 INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
@@ -96,7 +99,7 @@ SELECT {values}, 0, 0, began_at, began_at + make_interval(secs => LEAST(%(quiet)
 FROM COALESCE({instant:now}, {now}) began_at
 WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
 ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
-RETURNING id, state, wire_name, created_at;
+RETURNING id, state, wire_name, owner, created_at;
 
 -- The subquery waits for the lock, so the quiet period begins after that wait.
 UPDATE {job} SET {overwritten_columns}, shelf = NULL, due_at = LEAST(
@@ -106,11 +109,12 @@ WHERE id = (
   SELECT j.id FROM {job} j
   WHERE j.unique_live = %(unique_key)s AND j.id <> %(id)s
     AND (j.run = 0 AND j.wire_name = %(wire_name)s AND j.workflow IS NULL) IS TRUE
+    AND j.owner IS NOT DISTINCT FROM %(owner)s::text
     -- A job past its max_wait is left to the general path, which keeps it from starving.
     AND (j.created_at + make_interval(secs => %(max_wait)s) <= COALESCE({instant:now}, {clock}))
       IS NOT TRUE
   FOR UPDATE)
-RETURNING id, state, wire_name, NULL AS created_at
+RETURNING id, state, wire_name, owner, NULL AS created_at
 """,
     overwritten_columns=OVERWRITE_COLUMNS_SQL,
 )
@@ -120,7 +124,8 @@ RETURNING id, state, wire_name, NULL AS created_at
 def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | None:
     """Enqueue a job that has a unique key, or return ``None`` if the general path must do so."""
     is_covered = not job.parents and (job.debounce or job.if_duplicate in _BLOCKING_POLICIES)
-    if not (is_covered and can_run_scripts(session.executor)):
+    may_mark_holder = job.exemption is Exemption.MARKED
+    if may_mark_holder or not (is_covered and can_run_scripts(session.executor)):
         return None
     values = build_keyed_job_row(job, now=None)
     script = _build_script(
@@ -143,12 +148,13 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
         return None
     if not rows:
         return None
-    job_id, state, wire_name, created_at = rows[-1]
+    job_id, state, wire_name, owner, created_at = rows[-1]
     # A row without ``created_at`` is a job that existed before this enqueue.
     if created_at is None and job_id == job.id:
         return None  # This very job was stored before, so it is not another's duplicate.
     if created_at is None and not job.debounce:
         check_holders_job_type(job, wire_name)
+        check_holders_owner(job, owner=owner, state=state)
     return EnqueueResult(job_id, created_at is not None, state, created_at)
 
 

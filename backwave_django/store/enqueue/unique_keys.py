@@ -26,8 +26,10 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
+from backwave_django.store.enqueue.owned_keys import check_holders_owner, take_over_mark
 from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import insert_with_keys_and_parents
 from backwave_django.store.line_gaps import SELECT_LINE_POSITIONS
@@ -49,6 +51,8 @@ class _UnfinishedHolderRow(NamedTuple):
     is_awaited: bool
     state: JobState
     wire_name: str
+    owner: str | None
+    exemption: Exemption | None
 
 
 class _EndedHolderRow(NamedTuple):
@@ -56,6 +60,7 @@ class _EndedHolderRow(NamedTuple):
     id: UUID
     state: JobState
     wire_name: str
+    owner: str | None
 
 
 _SELECT_UNFINISHED_HOLDERS: Final = chunked_statement(
@@ -64,7 +69,7 @@ SELECT j.unique_live, j.id, j.run,
   EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
   OR COALESCE(j.if_duplicate, '') <> 'replace'
     AND EXISTS (SELECT 1 FROM {dependency} d WHERE d.child_id = j.id AND d.kind = 'line')
-  AS is_awaited, j.state, j.wire_name
+  AS is_awaited, j.state, j.wire_name, j.owner, j.exemption
 FROM {job} j{index:backwave_job_live_key} WHERE j.unique_live {any:keys}
 """,
     _UnfinishedHolderRow,
@@ -72,7 +77,8 @@ FROM {job} j{index:backwave_job_live_key} WHERE j.unique_live {any:keys}
 # A success blocks each of ``keys``. The keys that are also in ``strict`` are blocked by any end.
 _SELECT_ENDED_HOLDERS: Final = chunked_statement(
     """
-SELECT j.unique_key, j.id, j.state, j.wire_name FROM {job} j{index:backwave_job_unique_last}
+SELECT j.unique_key, j.id, j.state, j.wire_name, j.owner
+FROM {job} j{index:backwave_job_unique_last}
 WHERE j.unique_key {any:keys} AND j.state IN {terminal}
   AND (j.state = 'succeeded' OR j.unique_key {any:strict})
 """,
@@ -80,7 +86,7 @@ WHERE j.unique_key {any:keys} AND j.state IN {terminal}
 )
 SELECT_LAST_ENDED_PER_KEY: Final = chunked_statement(
     """
-SELECT j.unique_key, j.id, j.state, j.wire_name FROM {texts:keys} JOIN {job} j ON j.id = (
+SELECT j.unique_key, j.id, j.state, j.wire_name, j.owner FROM {texts:keys} JOIN {job} j ON j.id = (
   SELECT n.id FROM {job} n{index:backwave_job_unique_last}
   WHERE n.unique_key {is_key:s.value} AND n.state IN {terminal}
   ORDER BY n.unique_key DESC, n.id DESC LIMIT 1)
@@ -149,6 +155,8 @@ class Holder(NamedTuple):
     id: UUID
     state: JobState | None
     wire_name: str
+    owner: str | None
+    exemption: Exemption | None = None
     is_replaceable: bool = False
 
 
@@ -216,13 +224,18 @@ def _deduplicate_and_insert(
     holders = {job: late.get(holder.id, holder) for job, holder in plan.duplicates.items()} | late
     for job in jobs:
         if job.id in late:
-            check_holders_job_type(job, late[job.id].wire_name)
+            _check_holder(job, late[job.id])
     return UniqueKeyResolution(
         holders={job: holder.id for job, holder in holders.items()},
         replaced=replaced,
         states={holder.id: holder.state for holder in holders.values() if holder.state},
         predecessors=predecessors,
     )
+
+
+def _check_holder(job: NewJob, holder: Holder) -> None:
+    check_holders_job_type(job, holder.wire_name)
+    check_holders_owner(job, owner=holder.owner, state=holder.state)
 
 
 def _plan_batch(
@@ -235,8 +248,8 @@ def _plan_batch(
 ) -> _Plan:
     """Decide about each job in turn. No job that one of the batch has ``awaited`` is replaced.
 
-    Raises ``KeyOfOtherJobType``, also for a stopping holder, whose success could still make the new
-    job a duplicate.
+    Raises ``KeyOfOtherJobType`` and ``KeyOfOtherOwner``, also for a stopping holder, whose success
+    could still make the new job a duplicate.
     """
     plan = _Plan([], {}, {}, set())
     protected = set(awaited)
@@ -245,16 +258,20 @@ def _plan_batch(
         policy = job.if_duplicate
         holder = plan.winners.get(key) or live.get(key)
         if met := holder or ended.get((key, policy)):
-            check_holders_job_type(job, met.wire_name)
+            _check_holder(job, met)
+        new = job
         # If the key is free, or a stopping job gives it up, only an ended job can still block it.
         if holder is None or (holder.id == stopping.get(key) and policy is not IfDuplicate.REJECT):
             holder = ended.get((key, policy))
         elif policy is IfDuplicate.REPLACE and holder.is_replaceable and holder.id not in protected:
             plan.replaced.add(holder.id)
+            new = take_over_mark(job, exemption=holder.exemption)
             holder = None
         if holder is None:
-            plan.winners[key] = Holder(job.id, None, job.wire_name, is_replaceable=True)
-            plan.to_insert.append(job)
+            plan.winners[key] = Holder(
+                new.id, None, new.wire_name, new.owner, new.exemption, is_replaceable=True
+            )
+            plan.to_insert.append(new)
         else:
             plan.duplicates[job.id] = holder
             if job.id in protected:
@@ -323,7 +340,12 @@ def _read_unfinished_holders(session: Session, jobs: Sequence[NewJob]) -> dict[s
     rows = session.executor.fetch(_SELECT_UNFINISHED_HOLDERS, {"keys": sorted_unique_keys(jobs)})
     return {
         row.unique_live: Holder(
-            row.id, row.state, row.wire_name, is_replaceable=row.run == 0 and not row.is_awaited
+            row.id,
+            row.state,
+            row.wire_name,
+            row.owner,
+            row.exemption,
+            is_replaceable=row.run == 0 and not row.is_awaited,
         )
         for row in rows
     }
@@ -345,8 +367,8 @@ def _read_ended_jobs_blocking_keys(
         # The strict keys come first, so that each part of the two lists has the same ones.
         parameters = {"keys": [*reject_keys, *allow_after_failure_keys], "strict": reject_keys}
         rows = session.executor.fetch(_SELECT_ENDED_HOLDERS, parameters)
-        for key, job_id, state, wire_name in rows:
-            holder = Holder(job_id, state, wire_name)
+        for key, job_id, state, wire_name, owner in rows:
+            holder = Holder(job_id, state, wire_name, owner)
             policies = [IfDuplicate.REJECT]
             if state is JobState.SUCCEEDED:
                 policies.append(IfDuplicate.ALLOW_AFTER_FAILURE)
@@ -359,9 +381,10 @@ def _read_ended_jobs_blocking_keys(
         rows = session.executor.fetch(
             SELECT_LAST_ENDED_PER_KEY, {"keys": reject_after_failure_keys}
         )
-        for key, job_id, state, wire_name in rows:
+        for key, job_id, state, wire_name, owner in rows:
             if state in FAILED_STATES:
-                blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = Holder(job_id, state, wire_name)
+                holder = Holder(job_id, state, wire_name, owner)
+                blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = holder
     return blockers
 
 

@@ -42,6 +42,7 @@ class PendingSweeps(NamedTuple):
     - ``late``: a scheduled job is past its deadline.
     - ``scheduled``: an active schedule exists that was not saved at run time.
     - ``first_run``: the earliest next time of the active schedules.
+    - ``first_visit``: when the next visit to a closed owner is due.
 
     While everything is paused, no schedule is active.
     """
@@ -55,6 +56,7 @@ class PendingSweeps(NamedTuple):
     late: bool
     scheduled: bool
     first_run: datetime | None
+    first_visit: datetime | None
     clock: datetime
 
     @property
@@ -83,6 +85,7 @@ SELECT EXISTS (SELECT 1 FROM {{leases}} l WHERE l.expires_at <= COALESCE({{insta
     AND {_MAY_START} ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
   (SELECT s.next_at FROM {{schedule}} s WHERE s.enabled = {{true}} AND s.retired_at IS NULL
     AND s.next_at IS NOT NULL AND {_MAY_START} ORDER BY s.next_at LIMIT 1) AS first_run,
+  (SELECT c.visit_at FROM {{closed_owner}} c ORDER BY c.visit_at LIMIT 1) AS first_visit,
   {{clock}} AS clock
 """,  # noqa: S608 - constants
     PendingSweeps,

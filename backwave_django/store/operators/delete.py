@@ -8,26 +8,14 @@ from uuid import UUID
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
-from backwave_django.store.job_deletion import EndedJob, delete_jobs
+from backwave_django.store.job_deletion import delete_jobs, find_deletable_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
-from backwave_django.store.maintenance.purging.candidates import (
-    CHILDREN_HAVE_ENDED,
-    find_unfinished_workflows,
-)
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import action_result_for_state, order_results_by_job
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
 
 _STILL_NEEDED_MESSAGE: Final = "unfinished jobs depend on it, or belong to its workflow"
-# This tests ``terminal_at``, because for a condition on the state, SQLite would read all ended
-# jobs.
-_SELECT_DELETABLE_JOBS: Final = Statement(
-    "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL AND "  # noqa: S608 - constants
-    + CHILDREN_HAVE_ENDED,
-    EndedJob,
-)
 
 
 @retry_after_deadlock
@@ -37,11 +25,7 @@ def delete(
     """Delete ended jobs; see ``Store.delete``."""
     with audited_transaction(session, actor, now) as audit:
         locked = lock_jobs(session, job_ids)
-        ended = (
-            session.executor.fetch(_SELECT_DELETABLE_JOBS, {"jobs": list(locked)}) if locked else []
-        )
-        unfinished = find_unfinished_workflows(session, (job.workflow for job in ended))
-        unneeded = [job for job in ended if job.workflow not in unfinished]
+        unneeded = find_deletable_jobs(session, list(locked))
         deletable_ids = {job.id for job in unneeded}
         results = {}
         for job_id in dict.fromkeys(job_ids):

@@ -14,19 +14,23 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chain_statements
 
 _ROWS_PER_WRITE: Final = 20
-_INSERT_SQL: Final = "INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES"
+_INSERT_SQL: Final = (
+    "INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at, owner) VALUES"
+)
 _UPDATE_UNLESS_FINAL_SQL: Final = """
 ON CONFLICT (name) DO UPDATE
-SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at
+SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at,
+  owner = excluded.owner
 WHERE NOT backwave_celeryvalue.is_final
 """
 UPSERT_CELERY_VALUE: Final = Statement(
-    f"{_INSERT_SQL} (%(name)s, %(value)s, %(is_final)s, %(expires_at)s){_UPDATE_UNLESS_FINAL_SQL}",
+    f"{_INSERT_SQL} (%(name)s, %(value)s, %(is_final)s, %(expires_at)s, %(owner)s)"
+    + _UPDATE_UNLESS_FINAL_SQL,
     stepwise=chain_statements(
-        _INSERT_SQL + " (%(name)s, '', {false}, NULL) {or_nothing:name}",
+        _INSERT_SQL + " (%(name)s, '', {false}, NULL, NULL) {or_nothing:name}",
         "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
         "UPDATE backwave_celeryvalue SET value = UNHEX(%(hex)s), is_final = %(is_final)s,"
-        " expires_at = %(expires_at)s WHERE name = %(name)s",
+        " expires_at = %(expires_at)s, owner = %(owner)s WHERE name = %(name)s",
     ),
 )
 
@@ -49,6 +53,7 @@ class CeleryTaskResult(NamedTuple):
     name: str
     value: bytes
     expires_at: datetime | None
+    owner: str | None = None
 
 
 def write_unlocked_celery_results(
@@ -94,9 +99,9 @@ def _try_write_results(session: Session, rows: Sequence[CeleryTaskResult]) -> bo
 
 def _write_results_in_one_statement(session: Session, rows: Sequence[CeleryTaskResult]) -> None:
     values = {
-        f"{key}{n}": value
+        f"{column}{n}": value
         for n, row in enumerate(rows)
-        for key, value in (("n", row.name), ("v", row.value), ("e", row.expires_at))
+        for column, value in row._asdict().items()
     }
     true_sql = "{true}" if session.database.has_one_writer else _TRUE_WITH_LOCK_TIMEOUT_SQL
     session.executor.execute(_build_bulk_upsert(len(rows), true_sql), values)
@@ -117,5 +122,8 @@ def _write_results_in_steps(session: Session, rows: Sequence[CeleryTaskResult]) 
 
 @cache
 def _build_bulk_upsert(row_count: int, true_sql: str) -> Statement[Any]:
-    values = ", ".join(f"(%(n{n})s, %(v{n})s, {true_sql}, %(e{n})s)" for n in range(row_count))
+    values = ", ".join(
+        f"(%(name{n})s, %(value{n})s, {true_sql}, %(expires_at{n})s, %(owner{n})s)"
+        for n in range(row_count)
+    )
     return Statement(f"{_INSERT_SQL} {values}{_UPDATE_UNLESS_FINAL_SQL}")

@@ -28,6 +28,7 @@ from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, Cause, Job
 from backwave_django.store.hints import announce_due_jobs, request_early_sweep
 from backwave_django.store.line_gaps import close_gaps, lock_predecessors, try_lock_predecessors
 from backwave_django.store.report.late_duplicates import finish_late_duplicates
+from backwave_django.store.report.lost_dependents import warn_of_lost_dependents
 from backwave_django.store.report.observers import enqueue_observers_for_jobs
 from backwave_django.store.report.waits import wake_jobs_whose_gather_ended
 from backwave_django.store.sql.executor import Executor
@@ -58,6 +59,7 @@ class _OpenEdgeRow(NamedTuple):
 class _ParentRow(NamedTuple):
     id: UUID
     state: JobState
+    owner: str | None
 
 
 class _ChildJobRow(NamedTuple):
@@ -109,7 +111,7 @@ ORDER BY o.place, d.child_id LIMIT %(limit)s
 """,
 )
 _TRY_LOCK_PARENTS: Final = Statement(
-    "SELECT j.id, j.state FROM {job} j{index:PRIMARY} WHERE j.id {any:parents}"
+    "SELECT j.id, j.state, j.owner FROM {job} j{index:PRIMARY} WHERE j.id {any:parents}"
     " ORDER BY j.id {skip_locked_no_key:j}",
     _ParentRow,
 )
@@ -209,11 +211,13 @@ def settle_dependents(
         )
         edges = open_edges[:bound]
         bound -= len(edges)
-        edges = _keep_edges_of_ended_parents(session, edges)
+        failed = _lock_failed_parents(session, edges)
+        edges = _keep_edges_of_ended_parents(edges, failed)
         locked = _lock_children(session, edges)
         # An edge can be settled if we have locked its child, or if the child was deleted.
         available = [edge for edge in edges if edge.child is None or edge.child in locked]
         settled = _mark_edges_settled(session, available)
+        warn_of_lost_dependents(session, _find_edges_broken_by_owners(settled, failed))
         if len(available) < len(open_edges):
             # Some parents have more edges than may be settled here, have a locked child, or are
             # being requeued.
@@ -245,24 +249,37 @@ def add_to_settle_queue(session: Session, parents: Sequence[UUID]) -> None:
         session.executor.execute(_QUEUE_PARENTS, {"parents": list(parents)})
 
 
-def _keep_edges_of_ended_parents(
-    session: Session, edges: Sequence[_OpenEdgeRow]
-) -> list[_OpenEdgeRow]:
-    """Return the edges whose parents have ended, and cannot be requeued before the commit.
+def _lock_failed_parents(session: Session, edges: Sequence[_OpenEdgeRow]) -> dict[UUID, _ParentRow]:
+    """Lock the parents that could be requeued, and return those that have not changed meanwhile.
 
     A requeue also restores the children that its job has cancelled. It must therefore wait for
     their cancellation, or else prevent it.
     """
+    states = {e.parent: e.parent_state for e in edges if e.parent_state in REQUEUEABLE_STATES}
+    if not states:
+        return {}
+    rows = session.executor.fetch(_TRY_LOCK_PARENTS, {"parents": sorted(states)})
+    return {parent.id: parent for parent in rows if parent.state is states[parent.id]}
+
+
+def _keep_edges_of_ended_parents(
+    edges: Sequence[_OpenEdgeRow], failed: Mapping[UUID, _ParentRow]
+) -> list[_OpenEdgeRow]:
+    """Return the edges whose parents have ended, and cannot be requeued before the commit."""
     ended = [edge for edge in edges if has_parent_ended(edge.parent_state)]
-    failed = {edge.parent for edge in ended if edge.parent_state in REQUEUEABLE_STATES}
-    if not failed:
-        return ended
-    locked = dict(session.executor.fetch(_TRY_LOCK_PARENTS, {"parents": sorted(failed)}))
     return [
         edge
         for edge in ended
-        if edge.parent not in failed or locked.get(edge.parent) is edge.parent_state
+        if edge.parent_state not in REQUEUEABLE_STATES or edge.parent in failed
     ]
+
+
+def _find_edges_broken_by_owners(
+    edges: Sequence[_OpenEdgeRow], failed: Mapping[UUID, _ParentRow]
+) -> list[int]:
+    """Return the edges that needed the success of a cancelled job with an owner."""
+    owned = {job.id for job in failed.values() if job.owner and job.state is JobState.CANCELLED}
+    return [edge.id for edge in edges if edge.parent in owned and edge.mode is EdgeMode.ON_SUCCESS]
 
 
 def _lock_children(session: Session, edges: Sequence[_OpenEdgeRow]) -> dict[UUID, _ChildJobRow]:

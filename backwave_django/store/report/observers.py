@@ -14,9 +14,11 @@ from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs
+from backwave_django.store.job_columns import IS_OWNER_CLOSED_SQL
 from backwave_django.store.report.sentry import report_to_sentry, states_reported_to_sentry
 from backwave_django.store.sql.rows import AppliedOutcome
 from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import fill_sql
 from backwave_django.store.sql.steps import chunked_statement
 
 
@@ -36,17 +38,23 @@ class _EndedJobRow(NamedTuple):
     at_most_once: bool
     interrupted: int | None
     blamed: int | None
+    owner: str | None
+    is_owner_closed: bool
     #: Empty for a success, which has no error that could quote a secret.
     payload: str
 
 
 _SELECT_ENDED_JOBS: Final = chunked_statement(
-    """
+    fill_sql(
+        """
 SELECT j.id, j.wire_name, j.queue, j.state, j.cause, j.spent, j.run, {text:j.tags} AS tags,
   j.about, j.trace, j.schedule, j.scheduled_for, j.at_most_once, j.interrupted, j.blamed,
+  j.owner, {is_owner_closed} AS is_owner_closed,
   CASE WHEN j.state = 'succeeded' THEN '' ELSE j.payload END AS payload
 FROM {job} j WHERE j.id {any:jobs}
 """,
+        is_owner_closed=IS_OWNER_CLOSED_SQL,
+    ),
     _EndedJobRow,
 )
 
@@ -112,6 +120,8 @@ def _build_ended_job(row: _EndedJobRow, finished_at: datetime) -> EndedJob:
         trace=row.trace,
         schedule=row.schedule,
         scheduled_for=row.scheduled_for,
+        owner=row.owner,
+        is_owner_closed=row.is_owner_closed,
         is_interrupted_too_often=was_interrupted_too_often(
             cause=row.cause,
             at_most_once=row.at_most_once,

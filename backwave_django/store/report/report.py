@@ -11,8 +11,8 @@ A batch passes through these functions, each of which calls the next:
    through ``_record_without_output_tags_log``.
 3. ``record_and_update_dependents`` settles the jobs' children afterwards. An atomic job's report
    begins here.
-4. ``_record_outcomes_and_follow_ups`` adds the holds, next calls, observers and waits, in the same
-   transaction.
+4. ``_record_outcomes_and_follow_ups`` adds the holds, next calls, observers and waits, and cancels
+   the jobs of closed owners, in the same transaction.
 5. The database's ``apply_outcomes`` writes the jobs and their history, and deletes the leases.
 """
 
@@ -32,6 +32,7 @@ from backwave_django.core.lifecycle.outcomes import (
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.strings import make_storable, to_ascii
 from backwave_django.logs import SafeLogger
+from backwave_django.store.report.closed_jobs import stop_jobs
 from backwave_django.store.report.dependents import delete_settle_queue_rows, settle_dependents
 from backwave_django.store.report.failure_groups import record_failure_groups
 from backwave_django.store.report.holds import save_holds
@@ -154,7 +155,7 @@ def _record_outcomes_and_follow_ups(
     snoozed = [item.job_id for item in outcomes if item.kind is OutcomeKind.SNOOZED]
     has_follow_ups = (
         snoozed
-        or any(item.holds or item.next_call for item in outcomes)
+        or any(item.holds or item.next_call or item.is_owner_closed for item in outcomes)
         or may_trigger_observers(session, outcomes)
     )
     if not has_follow_ups:
@@ -170,6 +171,7 @@ def _record_outcomes_and_follow_ups(
         # This comes first, because an observer's event is masked by the job's present payload.
         enqueue_observers_for_outcomes(session, outcomes, results)
         save_next_calls(session, applied, now=now)
+        stop_jobs(session, [item.job_id for item in applied if item.is_owner_closed], now=now)
         if snoozed:
             rescheduled = {
                 item.job_id for item in results if item.reported.state is JobState.SCHEDULED

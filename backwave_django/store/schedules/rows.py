@@ -33,6 +33,8 @@ class _StoredSchedule(NamedTuple):
     limit_key: str | None
     share: str
     about: str | None
+    job_owner: str | None
+    even_if_closed: bool
     catch_up: str
     no_overlap: bool
     created_at: datetime

@@ -27,6 +27,7 @@ from backwave_django.core.schedules.schedule import (
 )
 from backwave_django.jobs.schedule_options import recompute_schedule_job_options
 from backwave_django.logs import SafeLogger
+from backwave_django.store.closed_owners import read_closed_owners
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs
 from backwave_django.store.maintenance.due import query_pending_sweeps
@@ -125,6 +126,9 @@ def enqueue_runs(
             session, [name for name, row in rows.items() if row.spec.no_overlap]
         )
         taken = _find_enqueued_runs(session, decisions)
+        closed = read_closed_owners(
+            session, {row.spec.job_owner or "" for row in rows.values()} - {""}
+        )
         results = []
         updated = []
         jobs = []
@@ -134,6 +138,7 @@ def enqueue_runs(
                 decision,
                 overlaps=decision.name in overlapping,
                 taken=(decision.name, decision.scheduled_time) in taken,
+                closed_owners=closed,
             )
             job_id = None
             if row is not None and result is ScheduledRunStatus.ENQUEUED:
@@ -151,7 +156,7 @@ def enqueue_runs(
 
 
 def _log_skipped_runs(decision: ScheduleDecision, result: ScheduledRunStatus) -> None:
-    if decision.skipped and result is not ScheduledRunStatus.STALE:
+    if decision.skipped and result not in {ScheduledRunStatus.STALE, ScheduledRunStatus.CLOSED}:
         consequence = (
             "enqueued a later run" if result is ScheduledRunStatus.ENQUEUED else "enqueued no job"
         )

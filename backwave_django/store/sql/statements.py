@@ -49,6 +49,7 @@ from backwave_django.models import (
 )
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
 from backwave_django.models.environment import Environment
+from backwave_django.models.owner import ClosedOwner
 from backwave_django.models.queue import (
     Counter,
     Hold,
@@ -86,6 +87,7 @@ _MODELS_BY_PLACEHOLDER: Final[dict[str, type[models.Model]]] = {
     "reservation": Reservation,
     "action": OperatorAction,
     "schedule": Schedule,
+    "closed_owner": ClosedOwner,
     "attempt_count": AttemptCount,
 }
 _TABLE_NAMES: Final[dict[str, object]] = {

@@ -45,7 +45,7 @@ claimed AS (
   RETURNING ((SELECT lpad(to_hex(pg_current_xact_id()::text::bigint), 20, '0'))
     || right(gen_random_uuid()::text, 12))::uuid AS lease_id, j.id,
     ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
-    j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost, j.crashed, j.at_most_once, j.interrupted, j.blamed, j.retrying_since, j.progress, j.unique_key, j.max_attempts || ltrim(
+    j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost, j.crashed, j.at_most_once, j.interrupted, j.blamed, j.retrying_since, j.progress, j.owner, j.exemption, j.unique_key, j.max_attempts || ltrim(
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4,5})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
     ) AS retry),
 leased AS (
@@ -53,5 +53,5 @@ leased AS (
     cancel_requested, retry)
   SELECT c.lease_id, c.id, c.queue, c.limit_key, %(pump)s, c.run, %(now)s, %(expires)s, false,
     c.retry FROM claimed c)
-SELECT j.lease_id, j.id AS job_id, j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags::text AS tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.retry, j.created_at, j.own_timeout_seconds, %(expires)s::timestamptz AS expires_at, j.priority, j.lost, j.crashed, j.at_most_once, COALESCE(j.interrupted, 0) AS interrupted, COALESCE(j.blamed, 0) AS blamed, j.retrying_since, false AS has_progressed, (j.unique_key IS NOT NULL OR j.schedule IS NOT NULL AND (SELECT s.no_overlap FROM "backwave_schedule" s WHERE s.name = j.schedule) IS TRUE) AS is_exclusive, j.progress, j.ord, clock_timestamp() AS clock
+SELECT j.lease_id, j.id AS job_id, j.wire_name, j.queue, j.run, j.spent, j.payload, j.payload_version, j.tags::text AS tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule, j.scheduled_for, j.workflow, j.trace, j.retry, j.created_at, j.own_timeout_seconds, %(expires)s::timestamptz AS expires_at, j.priority, j.lost, j.crashed, j.at_most_once, COALESCE(j.interrupted, 0) AS interrupted, COALESCE(j.blamed, 0) AS blamed, j.retrying_since, false AS has_progressed, (j.unique_key IS NOT NULL OR j.schedule IS NOT NULL AND (SELECT s.no_overlap FROM "backwave_schedule" s WHERE s.name = j.schedule) IS TRUE) AS is_exclusive, j.progress, j.owner, j.exemption, (j.owner IS NOT NULL AND j.exemption IS NULL AND (SELECT c.name FROM "backwave_closedowner" c WHERE c.name = j.owner) IS NOT NULL) AS is_owner_closed, j.ord, clock_timestamp() AS clock
 FROM claimed j ORDER BY j.ord, j.due_at, j.id;

@@ -328,10 +328,10 @@ def _lease_job(tables: Tables, job: JobRow, request: ClaimRequest, *, now: datet
         retry=policy.encode(),
     )
     tables.add_lease(lease)
-    return _build_leased_job(job, lease)._replace(is_exclusive=tables.runs_alone(job))
+    return _build_leased_job(tables, job, lease)._replace(is_exclusive=tables.runs_alone(job))
 
 
-def _build_leased_job(job: JobRow, lease: LeaseRow) -> LeasedJob:
+def _build_leased_job(tables: Tables, job: JobRow, lease: LeaseRow) -> LeasedJob:
     return LeasedJob(
         lease_id=lease.id,
         job_id=job.id,
@@ -362,4 +362,7 @@ def _build_leased_job(job: JobRow, lease: LeaseRow) -> LeasedJob:
         retrying_since=job.retrying_since,
         progress=job.progress,
         at_most_once=job.at_most_once,
+        owner=job.new.owner,
+        exemption=job.new.exemption,
+        is_owner_closed=tables.is_owner_closed(job),
     )

@@ -22,6 +22,7 @@ from tests.support.memory_store.lines import (
     open_line_edges,
     release_key,
 )
+from tests.support.memory_store.owned_keys import check_owners, find_marked_keys, pass_on_marks
 from tests.support.memory_store.rows import EdgeRow, JobRow
 from tests.support.memory_store.superseding import enqueue_and_supersede
 
@@ -55,6 +56,15 @@ class _UniqueKeyPlan:
 
 def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
     """Insert ``jobs``; see the contract."""
+    _raise_if_parents_unknown(tables, {job.id: job for job in jobs})
+    check_owners(tables, jobs, _find_blocking_ended_job)
+    marked_keys = find_marked_keys(tables, jobs)
+    results = _insert_jobs(tables, jobs)
+    pass_on_marks(tables, jobs, results, marked_keys)
+    return results
+
+
+def _insert_jobs(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
     batch = {job.id: job for job in jobs}
     assert len(batch) == len(jobs), "a job id comes twice"
     assert tables.jobs.keys().isdisjoint(batch), "a job id is taken"
@@ -63,7 +73,6 @@ def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]
     if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
         now = tables.clock()
         return tuple(enqueue_in_key_order(tables, job, at=now) for job in jobs)
-    _raise_if_parents_unknown(tables, batch)
     keys = _plan_unique_keys(tables, jobs)
     edges = {
         job.id: resolve_parent_dependencies(job, holders=keys.holders, batch=batch)[0]

@@ -13,7 +13,8 @@ def enqueue_in_key_order(tables, job, *, at):
     last = tables.jobs.get(tables.live_keys.get(job.unique_key))
     if last is not None and _can_overwrite_debounced(tables, last, job, at=at):
         policy = {"if_duplicate": last.new.if_duplicate, "debounce": last.new.debounce}
-        last.new, last.tags, last.shelf = replace(job, id=last.id, **policy), job.tags, None
+        kept = {"id": last.id, "owner": last.new.owner, "exemption": last.new.exemption}
+        last.new, last.tags, last.shelf = replace(job, **kept, **policy), job.tags, None
         last.due_at = job.debounce.due_at(first=last.created_at, last=at)
         return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
     due_at = job.debounce.due_at(first=at, last=at) if job.debounce else job.due_at or at

@@ -39,6 +39,8 @@ def _build_ended_job(tables: Tables, row: OutcomeRow) -> EndedJob:
         tags=job.tags,
         about=job.new.about,
         trace=job.new.trace,
+        owner=job.new.owner,
+        is_owner_closed=tables.is_owner_closed(job),
         is_interrupted_too_often=was_interrupted_too_often(
             cause=row.cause,
             at_most_once=job.at_most_once,

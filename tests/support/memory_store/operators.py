@@ -35,6 +35,7 @@ from backwave_django.core.limits.keys import (
     parse_queue_key,
 )
 from backwave_django.core.limits.windows import Window
+from tests.support.memory_store import owners
 from tests.support.memory_store.lease_endings import settle_dependents
 from tests.support.memory_store.lines import (
     has_wait_policy,
@@ -212,6 +213,24 @@ class OperatorActions:
             replace(answers[job_id], state=None) if job_id in done else answers[job_id]
             for job_id in job_ids
         )
+
+    def close_owner(self, name: str, *, erase_at: datetime | None) -> None:
+        """Close an owner, and perhaps plan its erasure."""
+        was_closed = owners.close_owner(self._tables, name, erase_at=erase_at, now=self._now)
+        before, after = {"closed": was_closed}, {"closed": True}
+        if erase_at is None:
+            result = ActionResult.REFUSED if was_closed else ActionResult.DONE
+            self._audit("close", ("owner", name), before, after, result)
+        else:
+            self._audit(
+                "erase", ("owner", name), before, after | {"erase_at": erase_at.isoformat()}
+            )
+
+    def reopen_owner(self, name: str) -> None:
+        """Let an owner's jobs run again."""
+        was_closed = self._tables.closed_owners.pop(name, None) is not None
+        result = ActionResult.DONE if was_closed else ActionResult.REFUSED
+        self._audit("reopen", ("owner", name), {"closed": was_closed}, {"closed": False}, result)
 
     def pause(self, queue: str, *, until: datetime | None) -> None:
         """Stop claims from a queue."""

@@ -25,6 +25,7 @@ from tests.support.memory_store.lease_endings import (
     end_lease,
     settle_dependents,
 )
+from tests.support.memory_store.owners import stop_jobs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,6 +41,12 @@ def report(tables: Tables, outcomes: Sequence[Outcome], *, now: datetime) -> Rep
     """Record ``outcomes``, then update their jobs' dependents; see the contract."""
     ended: list[UUID] = []
     rows = tuple(_record_outcome(tables, outcome, ended, now=now) for outcome in outcomes)
+    released = [
+        outcome.job_id
+        for outcome, row in zip(outcomes, rows, strict=True)
+        if outcome.is_owner_closed and row.verdict is ReportStatus.APPLIED
+    ]
+    stop_jobs(tables, released, now=now)
     settle_dependents(tables, ended, now=now)
     return ReportResult(rows=rows, clock=tables.clock())
 

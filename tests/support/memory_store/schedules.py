@@ -227,6 +227,7 @@ def _apply_decision(
         decision,
         overlaps=_has_unfinished_job(tables, name),
         taken=_is_run_enqueued(tables, name, decision.scheduled_time),
+        closed_owners=tables.closed_owners,
     )
     if updated is None:
         return ScheduledRunResult(name, result)

@@ -66,6 +66,8 @@ def _job_columns(job: JobRow) -> Mapping[str, object]:
         "own_attempts": new.own_attempts,
         "own_timeout_seconds": new.own_timeout_seconds,
         "about": new.about,
+        "owner": new.owner,
+        "exemption": new.exemption,
         "created_at": job.created_at,
         "due_at": job.due_at,
         "deadline": job.deadline,

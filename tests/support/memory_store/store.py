@@ -17,6 +17,7 @@ from tests.support.memory_store import (
     checkpoints,
     claims,
     enqueueing,
+    owners,
     registry,
     reports,
     schedules,
@@ -266,7 +267,7 @@ class MemoryStore:
     @enqueues_observers
     def settle(self, *, limit: int, now: datetime) -> SweepResult:
         """See ``Store.settle``."""
-        return sweeps.settle_queue(self.tables, limit=limit, now=now)
+        return owners.settle_and_visit(self.tables, limit=limit, now=now)
 
     def purge(self, *, limit: int, now: datetime) -> SweepResult:
         """See ``Store.purge``."""
@@ -334,6 +335,14 @@ class MemoryStore:
     ) -> WorkflowAnswer:
         """See ``Store.restart_workflow``."""
         return self._workflow_actions(workflow_id, actor, now).restart(new_id)
+
+    def close_owner(self, name, *, erase_at, actor, now):
+        """See ``Store.close_owner``."""
+        self._operator_actions(actor, now).close_owner(name, erase_at=erase_at)
+
+    def reopen_owner(self, name, *, actor, now):
+        """See ``Store.reopen_owner``."""
+        self._operator_actions(actor, now).reopen_owner(name)
 
     def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
         """See ``Store.pause``."""

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.claim.tuning import ClaimTuning
+    from backwave_django.core.lifecycle.owners import ClosedOwner
     from backwave_django.core.lifecycle.states import Cause
     from backwave_django.core.limits.buckets import RateBucket
     from backwave_django.core.limits.capacity import Reservation
@@ -92,6 +93,7 @@ class Tables:
     actions: list[ActionRow] = field(default_factory=list)
     schedules: dict[str, ScheduleRow] = field(default_factory=dict)
     workflows: dict[UUID, WorkflowRow] = field(default_factory=dict)
+    closed_owners: dict[str, ClosedOwner] = field(default_factory=dict)
     unobserved_outcomes: list[OutcomeRow] = field(default_factory=list)
     held: set[UUID] = field(default_factory=set)
     claim_cache: ClaimCache = field(default_factory=ClaimCache)
@@ -229,6 +231,10 @@ class Tables:
         """Return whether a job has a unique key, or a schedule with ``no_overlap``."""
         schedule = self.schedules.get(job.new.schedule)
         return job.new.unique_key is not None or bool(schedule and schedule.spec.no_overlap)
+
+    def is_owner_closed(self, job: JobRow) -> bool:
+        """Return whether a job must not run, because its owner is closed."""
+        return job.new.owner in self.closed_owners and job.new.exemption is None
 
     def change_workflow(self, workflow_id, **values) -> None:
         """Set columns of a workflow's row."""

@@ -45,6 +45,8 @@ _JOB_COLUMNS = (
     ),
     *("pending_parents", "terminal_at", "own_retry", "own_attempts", "own_timeout_seconds"),
     "about",
+    "owner",
+    "exemption",
 )
 _LEASE_COLUMNS = (
     *("queue", "limit_key", "pump_id", "run", "acquired_at", "expires_at", "retry"),
@@ -61,7 +63,7 @@ _PUMP_COLUMNS = (
 )
 _SCHEDULE_SPEC_COLUMNS = (
     *("name", "wire_name", "queue", "priority", "payload", "payload_version", "limit_key"),
-    *("share", "about", "catch_up", "no_overlap"),
+    *("share", "about", "job_owner", "even_if_closed", "catch_up", "no_overlap"),
 )
 _SCHEDULE_COLUMNS = (
     *("owner", "enabled", "retired_at", "cursor", "next_at", "skipped"),

@@ -1,6 +1,7 @@
 """Each public function and class has an example in its docstring, and the example is right."""
 
 import doctest
+import enum
 import inspect
 import re
 from importlib import import_module
@@ -33,6 +34,8 @@ def public():
 def needs_example(value):
     """The models are all read like ``Job``, and the pages are all registered by ``register``."""
     is_model = inspect.isclass(value) and issubclass(value, models.Model)
+    if isinstance(value, enum.Enum):
+        return True
     name = value.__name__
     return name == "Job" or not (is_model or name.endswith("Admin") or name in CALLED_BY_OTHERS)
 

@@ -7,6 +7,7 @@ import pytest
 from django.core.management import call_command
 from django.db import connection
 
+from backwave_django import UsageError, operations
 from backwave_django.models import Job, Outcome, Pump
 from tests.support.paths import ROOT
 from tests.system.processes.faults.servers import fetch
@@ -94,8 +95,11 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
     assert [sender.wait() for sender in senders] == [0, 0]
     total = sum(int(sender.log) for sender in senders)
     runner.until(lambda: succeeded() == total)
+    with pytest.raises(UsageError, match="upgrade every process first"):
+        operations.erase_owner("acme", actor="ada")
     pump.terminate()
     assert (pump.wait(), "halted" in pump.log) == (0, False)
+    assert operations.close_owner("acme", actor="ada") == "closed"
     assert not Job.objects.exclude(spent=0).exists()
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
 

@@ -24,7 +24,7 @@ PACKAGE = str(Path(backwave.__file__).parent)
 CALLS = 57
 #: The lines of Backwave's modules after ``django.setup()``, with the admin. This counts lines and
 #: not modules, so that splitting a module is free. It leaves about 5 % of room.
-LINES = 29_000
+LINES = 30_500
 #: Only pumps, commands and pages load these.
 NOT_AT_SETUP = (
     "backwave_django.core.contract",

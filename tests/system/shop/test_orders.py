@@ -4,11 +4,13 @@ import pytest
 from django.core import mail
 from django.core.management import CommandError, call_command
 from django.db import IntegrityError
+from django.urls import reverse
 
 import backwave_django as backwave
 from backwave_django.models import Job
+from backwave_django.testing import Harness
 from testproject.shop.generate_orders import CSV_PATH
-from testproject.shop.jobs import charge, send_receipt
+from testproject.shop.jobs import charge, send_receipt, write_report
 from testproject.shop.models import Invoice, Order, Payment
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
@@ -138,3 +140,20 @@ def test_declined_card_gives_up():
     declined = Order.objects.get(number="W-00015")
     with pytest.raises(backwave.GiveUp, match="card declined"):
         charge(declined.pk)
+
+
+def test_staff_close_and_erase_a_customer(admin_client):
+    def act(action):
+        data = {"action": action, "_selected_action": customer.pk}
+        admin_client.post(reverse("admin:shop_customer_changelist"), data)
+        harness.advance(minutes=1)
+        return admin_client.get(reverse("admin:shop_customer_change", args=[customer.pk])).text
+
+    with Harness() as harness:
+        customer = take_in(read_orders(CSV_PATH)[0]).customer
+        write_report.enqueue(customer.pk, 1)
+        assert ">closed " in act("close")
+        assert list(Job.objects.values_list("state", flat=True)) == ["cancelled"] * 4
+        assert ">erased " in act("erase")
+        assert not Job.objects.exists()
+        assert ">open " in act("reopen")

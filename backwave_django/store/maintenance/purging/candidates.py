@@ -1,6 +1,6 @@
 """Chooses the oldest jobs for a batch of the purge, and remembers where the next one starts."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from itertools import chain
 from typing import Final, NamedTuple
@@ -9,6 +9,7 @@ from uuid import UUID
 from msgspec import Struct, field
 
 from backwave_django.core.bounds import PURGE_INTERVAL
+from backwave_django.store.job_deletion import CHILDREN_HAVE_ENDED, find_unfinished_workflows
 from backwave_django.store.maintenance.purging.targets import PurgeTarget
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
@@ -21,10 +22,6 @@ class _PurgeCandidateRow(NamedTuple):
     schedule: str | None
 
 
-#: All jobs that depend on the job ``j`` have ended. The subqueries force lookups by key.
-CHILDREN_HAVE_ENDED: Final = """(SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id
-  AND (SELECT c.state FROM {job} c WHERE c.id = d.child_id) NOT IN {terminal} LIMIT 1) IS NULL
-"""
 _PURGE_CANDIDATES_SQL: Final = (
     """
 SELECT j.terminal_at, j.id, j.workflow, j.schedule
@@ -42,11 +39,6 @@ SELECT_PURGE_CANDIDATES: Final = Statement(
 )
 _SELECT_MORE_PURGE_CANDIDATES: Final = Statement(
     _PURGE_CANDIDATES_SQL + _AFTER_LAST_ROW_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow
-)
-_SELECT_UNFINISHED_WORKFLOWS: Final = Statement(
-    "SELECT DISTINCT w.workflow AS id FROM {job} w{index:backwave_job_workflow}"
-    " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
-    IdRow,
 )
 # Schedules with a shape come from ``save_schedule``. There may be millions, whose jobs would stay
 # at the head of the index of retention. IS TRUE keeps the planner off the indexes of ended jobs.
@@ -188,15 +180,3 @@ def _find_last_successes(
     if target.kind != "succeeded" or is_retention_zero or not names:
         return set()
     return {row.id for row in session.executor.fetch(SELECT_LAST_SUCCESSES, {"names": names})}
-
-
-def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]) -> set[UUID]:
-    """Return the ``workflows`` with a job that has not ended.
-
-    This reads each workflow once. As a condition on jobs, it would do so for each of its jobs.
-    """
-    workflow_ids = sorted({workflow for workflow in workflows if workflow is not None})
-    if not workflow_ids:
-        return set()
-    rows = session.executor.fetch(_SELECT_UNFINISHED_WORKFLOWS, {"flows": workflow_ids})
-    return {row.id for row in rows}

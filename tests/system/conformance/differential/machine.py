@@ -31,6 +31,7 @@ from backwave_django.core.lifecycle.states import Cause
 from backwave_django.core.limits.keys import DeclaredLimits, LimitChange, LimitSpec, LimitTable
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.store_settings import StoreSettings
+from backwave_django.models.owner import ClosedOwner
 from backwave_django.store.sql.executor import Executor
 from tests.support import builders as b
 from tests.system.conformance.differential.store_pair import (
@@ -110,7 +111,7 @@ def clear_tables() -> None:
     for model in (
         *(models.Job, models.Lease, models.Outcome, models.Dependency, models.SettleQueue),
         *(models.Queue, models.Limit, models.Bucket, models.Pump, models.OperatorAction),
-        *(models.Schedule, models.Checkpoint),
+        *(models.Schedule, models.Checkpoint, ClosedOwner),
     ):
         model._default_manager.all()._raw_delete(connection.alias)
 

@@ -16,6 +16,7 @@ from backwave_django.store.sql.executor import Executor
 from tests.support.builders import MINUTE
 from tests.support.scale import IS_SCALED, SCALE
 from tests.system.conformance.differential.machine import DifferentialMachine, JobMachine
+from tests.system.conformance.differential.owner_machine import OwnerMachine
 from tests.system.conformance.differential.schedule_machine import ScheduleMachine
 from tests.system.conformance.differential.wait_machine import WaitMachine
 from tests.system.conformance.differential.workflow_machine import WorkflowMachine
@@ -43,7 +44,9 @@ def own_connection() -> Executor:
     ],
     ids=["django", "pump"],
 )
-@pytest.mark.parametrize("machine", [JobMachine, ScheduleMachine, WorkflowMachine, WaitMachine])
+@pytest.mark.parametrize(
+    "machine", [JobMachine, ScheduleMachine, WorkflowMachine, WaitMachine, OwnerMachine]
+)
 def test_store_cannot_be_told_from_the_reference(
     machine: type[DifferentialMachine], make_executor: Callable[[], Executor]
 ) -> None:

@@ -101,38 +101,3 @@ def test_rerun_from_a_step_does_not_charge_again(project, harness):
     job.rerun(from_step="render", actor="ada")
     harness.run_until_idle()
     assert calls == ["charge", "render", "render"]
-
-
-def test_erasure_snoozes_until_nothing_is_left(project, harness):
-    erase_jobs = project.run(GUIDE.block("def erase_jobs")).erase_jobs
-
-    @backwave.job("shop.export")
-    def export(): ...
-
-    needed = export.options(about="shop.customer:42").enqueue().wait(1)
-    export.options(about="shop.customer:42", delay=5).enqueue()
-    other = export.options(after=needed, delay=15).enqueue()
-    erasure = erase_jobs.enqueue(42).wait(60)
-    assert [each.kind for each in erasure.history().attempts] == ["snoozed", "snoozed", "succeeded"]
-    assert set(Job.objects.values_list("pk", flat=True)) == {other.id, erasure.id}
-
-
-@pytest.mark.parametrize("days_before_erasure", [0, 2])
-def test_erasure_leaves_no_mail_and_no_job_that_would_send_one(
-    project, harness, settings, days_before_erasure
-):
-    ours = "backwave_django.mail.EmailBackend"
-    memory = "django.core.mail.backends.locmem.EmailBackend"
-    if hasattr(settings, "MAILERS"):
-        default = {"BACKEND": ours, "OPTIONS": {"using": "memory"}}
-        settings.MAILERS = {"default": default, "memory": {"BACKEND": memory}}
-    else:
-        settings.EMAIL_BACKEND, settings.BACKWAVE = ours, {"MAIL": {"BACKEND": memory}}
-    project.run(GUIDE.block("def erase_jobs"))
-    jobs = project.run(GUIDE.block("def ask_for_review"))
-    jobs.ask_for_review.options(delay="1 day").enqueue(42, "ada@example.com")
-    harness.advance(days=days_before_erasure)
-    assert len(backwave.find_jobs(type="backwave.send_mail")) == bool(days_before_erasure)
-    jobs.erase_jobs.enqueue(42)
-    harness.advance(days=2)
-    assert [job.wire_name for job in Job.objects.all()] == ["accounts.erase_jobs"]

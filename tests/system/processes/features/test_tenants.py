@@ -232,3 +232,13 @@ def test_observer_reaches_only_the_jobs_of_the_observed_tenant(child_environ):
 @pytest.mark.not_on_pool("starts no worker")
 def test_success_in_one_tenant_leaves_out_no_job_of_another(child_environ):
     assert tried(child_environ, "recovering") == [["globex"], ["globex"]]
+
+
+def test_only_the_owners_of_tenant_apps_differ_by_schema(child_environ):
+    seen, log = told(child_environ, "closing_owners")
+    assert seen == {
+        "names": ["acme/auth.user:1", "globex/auth.user:1", "tenants.tenant:1", "tenants.tenant:1"],
+        "acme": [],
+        "globex": ["for user", "for user child"],
+        "found": 0,
+    }, log

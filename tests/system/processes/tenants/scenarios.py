@@ -462,3 +462,21 @@ def browsing(tenants):
         each for url in backwave_urls for each in (client.get(url), client.post(url, action))
     )
     return {**observed, "statuses": sorted({each.status_code for each in answers})}
+
+
+def closing_owners(tenants):
+    owners = {"for user": User(pk=1), "for tenant": Tenant(pk=1)}
+    names = []
+    for (text, owner), schema in product(owners.items(), ("acme", "globex")):
+        with schema_context(schema), backwave.owned_by(owner):
+            KINDS["plain"].enqueue(text)
+            names.append(backwave.current_owner())
+    backwave.operations.close_owner(Tenant(pk=1), actor="ada")
+    with schema_context("acme"):
+        backwave.operations.erase_owner(User(pk=1), actor="ada")
+    drain()
+    seen = {"names": names, "found": len(backwave.find_jobs(owner="acme/auth.user:1"))}
+    for schema in ("acme", "globex"):
+        with schema_context(schema):
+            seen[schema] = sorted(Group.objects.values_list("name", flat=True))
+    return seen

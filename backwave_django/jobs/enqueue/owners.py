@@ -1,0 +1,260 @@
+"""The ``owner`` option: how owners are spelt, and which owner a new job gets.
+
+Code runs in a *scope*, which has the owner that its jobs inherit. A running job opens one, and so
+does ``owned_by``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from difflib import get_close_matches
+from enum import Enum
+from typing import Final, NamedTuple, Protocol, TypeAlias
+
+from django.apps import apps
+from django.db.models import Model
+from msgspec.structs import replace
+
+from backwave_django.core.bounds import MAX_JOB_OWNER_CHARS
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.job import EdgeMode, LeasedJob, NewJob
+from backwave_django.core.lifecycle.owners import Exemption
+from backwave_django.core.strings import strip_invisible
+from backwave_django.jobs.enqueue.about import format_row, unwrap_enum_member
+from backwave_django.jobs.runtime.carried import current_tenant_schema, import_tenants_module
+from backwave_django.jobs.validators import check_key
+
+
+class Nobody(Enum):
+    """As the ``owner`` of a job, ``NOBODY`` marks shared work, which no closing stops.
+
+    >>> with backwave.owned_by("acme"):
+    ...     handle = add.options(owner=backwave.NOBODY).enqueue(1, 2)
+    >>> backwave.find_jobs(owner="acme")
+    []
+    """
+
+    NOBODY = "NOBODY"
+
+    def __repr__(self) -> str:
+        return "backwave.NOBODY"
+
+
+NOBODY: Final = Nobody.NOBODY
+
+#: A row, which needs nothing but its key: ``Customer(pk=42)``. Or a string.
+Owner: TypeAlias = "Model | str"
+#: Returns the owner of a job from its arguments, or ``None`` to let it inherit one.
+OwnerFunction: TypeAlias = "Callable[..., Owner | Nobody | None]"
+
+#: ``shop.customer:42``, or with the schema of a tenant, ``acme/shop.customer:42``.
+_ROW_PATTERN: Final = re.compile(
+    r"(?:(?P<schema>[^/:]+)/)?(?P<label>\w+\.\w+)\s*:\s*(?P<pk>.*)", re.DOTALL
+)
+
+
+class UnknownOwnerModel(InvalidOption):
+    """An owner's name looks like that of a row, but its model does not exist."""
+
+
+class _Attempt(Protocol):
+    has_ended: bool
+
+
+class _Scope(NamedTuple):
+    """The owner that new jobs inherit, and the owners whose new jobs are ``marked``.
+
+    A job's scope ends with its ``attempt``, because a copy of its context can outlive it, as in an
+    event loop that a module keeps. Later jobs must not work for that owner there.
+    """
+
+    owner: str | None = None
+    marked: frozenset[str] = frozenset()
+    attempt: _Attempt | None = None
+
+
+_NO_SCOPE: Final = _Scope()
+owner_scope: Final[ContextVar[_Scope | None]] = ContextVar("backwave_owner", default=None)
+
+
+def _get_scope() -> _Scope:
+    scope = owner_scope.get()
+    if scope is None or (scope.attempt is not None and scope.attempt.has_ended):
+        return _NO_SCOPE
+    return scope
+
+
+def scope_of_job(job: LeasedJob, *, attempt: _Attempt | None = None) -> _Scope | None:
+    """Return the value of ``owner_scope`` for the code of a job."""
+    if job.owner is None:
+        return None
+    marked = [job.owner] if job.exemption is Exemption.MARKED else []
+    return _Scope(job.owner, frozenset(marked), attempt)
+
+
+@contextmanager
+def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> Iterator[None]:
+    """Make ``owner`` the owner of the work that the block starts, unless that work names its own.
+
+    ``owner`` is a model instance, a string or ``NOBODY``. With ``None``, the owner stays as it is.
+    With ``even_if_closed=True``, the owner's new work runs even if the owner is closed.
+
+    Raises ``InvalidOption``.
+
+    >>> with backwave.owned_by("acme"):
+    ...     handle = add.enqueue(1, 2)
+    >>> backwave.find_jobs(owner="acme") == [handle]
+    True
+    """
+    scope = _get_scope()
+    if owner is NOBODY:
+        scope = scope._replace(owner=None)
+    elif owner is not None:
+        scope = scope._replace(owner=format_owner(owner))
+    if check_mark(even_if_closed) and scope.owner is not None:
+        scope = scope._replace(marked=scope.marked | {scope.owner})
+    token = owner_scope.set(scope)
+    try:
+        yield
+    finally:
+        owner_scope.reset(token)
+
+
+def current_owner() -> str | None:
+    """Return the owner that a job would inherit here, or ``None``.
+
+    That is the owner of the innermost ``owned_by`` block, or else of the running job. A job type
+    with a unique key inherits its owner only if you pass this function as its ``owner``.
+
+    >>> with backwave.owned_by("acme"):
+    ...     backwave.current_owner()
+    'acme'
+    """
+    return _get_scope().owner
+
+
+def is_in_unmarked_scope_of(owner: str) -> bool:
+    """Return whether closing ``owner`` would cancel the work that the caller starts."""
+    scope = _get_scope()
+    return scope.owner == owner and owner not in scope.marked
+
+
+def check_mark(even_if_closed: object) -> bool:
+    """Return a valid value of ``even_if_closed``. Raises ``InvalidOption``."""
+    if not isinstance(even_if_closed, bool):
+        raise InvalidOption("even_if_closed", even_if_closed, "must be True or False")
+    return even_if_closed
+
+
+def check_owner_option(owner: object) -> str | Nobody | Callable[[], str | None]:
+    """Return the ``owner`` of ``options()``, with a row as a string. Raises ``InvalidOption``."""
+    if owner is NOBODY:
+        return NOBODY
+    if owner is current_owner:
+        return current_owner
+    return format_owner(owner)
+
+
+def format_owner(owner: object) -> str:
+    """Return the stored name of an owner, such as ``shop.customer:42``. Raises ``InvalidOption``.
+
+    A row has the same name whether it is given as an instance or as a string.
+    """
+    if isinstance(owner, Model):
+        name = _add_schema(format_row(owner, option="owner"), schema=None)
+    elif not isinstance(owner, str):
+        hint = "must be a model instance, such as Customer(pk=42), or a string"
+        raise InvalidOption("owner", owner, hint)
+    elif owner == current_owner():  # It may name a row of another schema than the current one.
+        return str(owner)
+    else:
+        name = _normalize_name(strip_invisible(str(unwrap_enum_member(owner))))
+    return check_key("owner", name, max_chars=MAX_JOB_OWNER_CHARS)
+
+
+def _normalize_name(text: str) -> str:
+    match = _ROW_PATTERN.fullmatch(text)
+    model = None if match is None else _find_model(match["label"], text=text)
+    if match is None or model is None:
+        return text
+    if not match["pk"]:
+        raise InvalidOption("owner", text, "must end in a primary key, as in shop.customer:42")
+    return _add_schema(format_row(model(pk=match["pk"]), option="owner"), schema=match["schema"])
+
+
+def _find_model(label: str, *, text: str) -> type[Model] | None:
+    """Return the model with a label, or ``None`` if the label resembles none, as a host name does.
+
+    A misspelt model is an error, because closing that owner would silently stop nothing.
+    """
+    try:
+        return apps.get_model(label)
+    except LookupError:
+        models = {model._meta.label_lower.lower(): model for model in apps.get_models()}  # noqa: SLF001 - documented
+    label = label.lower()
+    if label in models:
+        return models[label]
+    app, _dot, name = label.partition(".")
+    meant = get_close_matches(label, models, n=1, cutoff=0.85)
+    meant += [each for each in models if each.endswith(f".{name}")]
+    if meant or any(each.startswith(f"{app}.") for each in models):
+        advice = f"did you mean {meant[0]}?" if meant else "check the model's name"
+        raise UnknownOwnerModel("owner", text, f"no model has the label {label}: {advice}")
+    return None
+
+
+def _add_schema(row: str, *, schema: str | None) -> str:
+    """Put the tenant's schema before the name of a row, if each tenant has its own such rows."""
+    tenants = import_tenants_module()
+    if tenants is None or not tenants.is_per_tenant_model(row):
+        if schema is not None:
+            raise InvalidOption("owner", f"{schema}/{row}", f"belongs to no tenant: write {row}")
+        return row
+    current = current_tenant_schema()
+    if current is not None and schema not in {None, current}:
+        hint = "belongs to another tenant: use that tenant's schema or the public one"
+        raise InvalidOption("owner", f"{schema}/{row}", hint)
+    schema = schema or current
+    if schema is not None:
+        return f"{schema}/{row}"
+    if not tenants.is_shared_model(row):
+        hint = f"each tenant has its own such row: activate the tenant, or write SCHEMA/{row}"
+        raise InvalidOption("owner", row, hint)
+    return row
+
+
+def add_owner(
+    job: NewJob, stated: object, *, even_if_closed: bool | None, may_inherit: bool
+) -> NewJob:
+    """Return ``job`` with its owner and its exemption. Raises ``InvalidOption``.
+
+    ``stated`` is the owner from the options or from the job type's function, or ``None``. With
+    ``even_if_closed=None``, the job is marked if its scope says so.
+    """
+    if stated is NOBODY:
+        return replace(job, is_shared=True)
+    scope = _get_scope() if may_inherit else _NO_SCOPE
+    owner = scope.owner if stated is None else format_owner(stated)
+    if owner is None:
+        return job
+    if stated is None and job.unique_key is not None:
+        hint = (
+            f"{job.wire_name} has a unique key, so its job may serve several owners, and inherits "
+            "none: pass owner=backwave.current_owner to inherit it anyway, or owner=backwave.NOBODY"
+        )
+        raise InvalidOption("owner", None, hint)
+    is_marked = owner in scope.marked if even_if_closed is None else even_if_closed
+    owned = replace(job, owner=owner, exemption=Exemption.MARKED if is_marked else None)
+    return exempt_if_cleanup(owned)
+
+
+def exempt_if_cleanup(job: NewJob) -> NewJob:
+    """Return ``job``, with an exemption if it is meant to run however its parents end."""
+    if job.owner is None or job.exemption is not None:
+        return job
+    if any(mode is EdgeMode.ON_ANY for _parent, mode in job.parents):
+        return replace(job, exemption=Exemption.CLEANUP)
+    return job

@@ -1,0 +1,123 @@
+"""The status of owners, and what holds up their erasure."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from django.utils.functional import Promise
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.owners import Obstacle
+from backwave_django.jobs.enqueue.owners import UnknownOwnerModel, format_owner
+from backwave_django.jobs.records import OwnerStatus, Reason
+from backwave_django.models import Job, Schedule
+from backwave_django.models.owner import ClosedOwner
+from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.formats import format_instant
+
+_OBSTACLE_TEXTS: Final[dict[str, Promise]] = {
+    Obstacle.UNFINISHED_JOB: gettext_lazy(
+        "Job %(job)s has not finished. Wait for it, or cancel it."
+    ),
+    Obstacle.FAILED_JOB: gettext_lazy(
+        "Job %(job)s is marked even_if_closed, and has failed. Requeue or delete it."
+    ),
+    Obstacle.SHARED_WORK: gettext_lazy(
+        "Job %(job)s belongs to a workflow that has not finished, or other jobs depend on it. "
+        "Wait for those jobs, or cancel them."
+    ),
+    Obstacle.FOREIGN_KEY: gettext_lazy(
+        "A foreign key of your project refers to job %(job)s. Delete or change that row."
+    ),
+    Obstacle.LOCKED_ROW: gettext_lazy(
+        "Another transaction has locked one of its rows. Wait for that transaction, or end it."
+    ),
+}
+
+
+def resolve_owner(owner: object) -> str:
+    """Return the stored name of an owner that an operator names. Raises ``InvalidOption``.
+
+    A stored name stays valid when its model is renamed or removed.
+    """
+    try:
+        return format_owner(owner)
+    except UnknownOwnerModel:
+        if isinstance(owner, str) and is_known_owner(owner):
+            return owner
+        raise
+
+
+def is_known_owner(name: str) -> bool:
+    """Return whether the owner is closed, or has a job or a schedule."""
+    using = get_config().database
+    return (
+        ClosedOwner.objects.using(using).filter(pk=name).exists()
+        or Job.objects.using(using).filter(owner=name).exists()
+        or Schedule.objects.using(using).filter(job_owner=name).exists()
+    )
+
+
+def read_owner_status(name: str) -> OwnerStatus:
+    """Return the status of the owner with a stored name."""
+    using = get_config().database
+    row = ClosedOwner.objects.using(using).filter(pk=name).first()
+    if row is None:
+        return OwnerStatus(owner=name, state="open")
+    if row.erase_at is None:
+        return OwnerStatus(owner=name, state="closed", closed_at=row.closed_at)
+    # Jobs that have come since the erasure stay until the next daily visit.
+    is_erased = (
+        row.erased_at is not None and not Job.objects.using(using).filter(owner=name).exists()
+    )
+    return OwnerStatus(
+        owner=name,
+        state="erased" if is_erased else "erasing",
+        closed_at=row.closed_at,
+        erase_at=row.erase_at,
+        erased_at=row.erased_at if is_erased else None,
+        obstacle=describe_obstacle(row),
+    )
+
+
+def explain_closed_owner(job: Job) -> Iterator[Reason]:
+    """Yield a reason if the job cannot run, because its owner is closed."""
+    if job.owner is None or job.exemption is not None:
+        return
+    if not ClosedOwner.objects.using(get_config().database).filter(pk=job.owner).exists():
+        return
+    if job.terminal_at is None:
+        text = _("Its owner, %(owner)s, is closed, so a worker will cancel the job.")
+    else:
+        text = _("Its owner, %(owner)s, is closed. Reopen the owner before you requeue the job.")
+    yield Reason("owner", text % {"owner": job.owner}, blocks=job.terminal_at is None)
+
+
+def describe_obstacle(row: ClosedOwner) -> str:
+    """Return what holds up an owner's erasure, with the remedy, or an empty string."""
+    if row.obstacle is None:
+        return ""
+    return str(_OBSTACLE_TEXTS[row.obstacle]) % {"job": row.obstacle_job}
+
+
+def describe_owner_status(status: OwnerStatus) -> str:
+    """Return an owner's status in sentences."""
+    now = database_clock()
+    if status.closed_at is None:
+        text = _("%(owner)s is open.")
+        at = now
+    elif status.erase_at is None:
+        text = _("%(owner)s was closed %(at)s.")
+        at = status.closed_at
+    elif status.erased_at is not None:
+        text = _("%(owner)s was erased %(at)s.")
+        at = status.erased_at
+    elif status.erase_at > now:
+        text = _("%(owner)s is closed, and will be erased %(at)s.")
+        at = status.erase_at
+    else:
+        text = _("%(owner)s is closed, and workers are erasing it.")
+        at = now
+    sentence = text % {"owner": status.owner, "at": format_instant(at, now=now)}
+    return f"{sentence} {status.obstacle}".strip()

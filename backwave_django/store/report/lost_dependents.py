@@ -1,0 +1,46 @@
+"""Warns when closing an owner cancels work that was not meant to stop with it."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.logs import warn_of_mistake
+from backwave_django.store.job_columns import IS_OWNER_CLOSED_SQL
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement, fill_sql
+
+_WARNING: Final = (
+    "%s job %s is cancelled, because it needs the success of a job whose owner is closed: if it "
+    'should run anyway, enqueue it with after_mode="on_any"'
+)
+
+
+class _ChildRow(NamedTuple):
+    wire_name: str
+    id: UUID
+
+
+_SELECT_LOST_CHILDREN: Final = Statement(
+    fill_sql(
+        """
+SELECT k.wire_name, k.id FROM {dependency} d{index:PRIMARY}
+{join_in_order} {job} j{index:PRIMARY} ON j.id = d.parent_id
+{join_in_order} {job} k{index:PRIMARY} ON k.id = d.child_id
+WHERE d.id {any:edges} AND {is_owner_closed} AND (k.state = 'awaiting') IS TRUE
+  AND (COALESCE(k.owner, '') <> j.owner OR k.exemption = 'marked')
+""",
+        is_owner_closed=IS_OWNER_CLOSED_SQL,
+    ),
+    _ChildRow,
+)
+
+
+def warn_of_lost_dependents(session: Session, edge_ids: Sequence[int]) -> None:
+    """Warn of the children that are marked, or have another owner than their closed parent.
+
+    The edges are those that needed the success of a cancelled job with an owner.
+    """
+    if not edge_ids:
+        return
+    for wire_name, job_id in session.executor.fetch(_SELECT_LOST_CHILDREN, {"edges": edge_ids}):
+        warn_of_mistake(_WARNING, wire_name, job_id)

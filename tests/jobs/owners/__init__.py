@@ -1,0 +1,1 @@
+"""Tests of owners, as a project meets them."""

@@ -1,0 +1,213 @@
+"""Which owner a new job gets."""
+
+import asyncio
+from contextvars import copy_context
+
+import pytest
+from django.contrib.auth.models import Group, User
+
+import backwave_django as backwave
+from backwave_django import NOBODY, current_owner, operations, owned_by
+from backwave_django.models import Job, Schedule
+from tests.jobs.owners.conftest import owner_of, state_of
+
+
+def owners():
+    return set(Job.objects.values_list("owner", flat=True))
+
+
+@pytest.mark.parametrize(
+    ("option", "declared", "block", "expected"),
+    [
+        ("option", "declared", "block", "option"),
+        (None, "declared", "block", "declared"),
+        (None, None, "block", "block"),
+        (None, None, None, "running"),
+        (NOBODY, "declared", "block", None),
+        (None, NOBODY, "block", None),
+        (None, None, NOBODY, None),
+        (current_owner, "declared", "block", "block"),
+    ],
+)
+def test_first_owner_that_is_given_wins(harness, option, declared, block, expected):
+    child = backwave.job("owners.child", owner=lambda: declared)(lambda: None)
+
+    @backwave.job("owners.parent")
+    def parent():
+        with owned_by(block):
+            child.options(owner=option).enqueue()
+
+    parent.options(owner="running").enqueue()
+    harness.run_until_idle()
+    assert Job.objects.get(wire_name="owners.child").owner == expected
+
+
+def test_every_way_to_start_work_inherits(harness, note):
+    @backwave.job("owners.from_loop")
+    async def from_loop():
+        await asyncio.gather(note.aenqueue(), note.aenqueue_many([()]))
+
+    @backwave.job("owners.start")
+    def start(ctx=backwave.context()):
+        ctx.gather("parts", [note.s(), note.s()])
+        note.enqueue_many([(), ()])
+        note.on_commit()
+        backwave.enqueue("owners.note")
+        backwave.chain(note.s(), backwave.parallel(note.s(), note.s())).enqueue()
+        from_loop.enqueue()
+        backwave.save_schedule("report", job=note.s(), every="1 hour")
+
+    with owned_by("acme"):
+        handle = start.enqueue()
+    harness.advance(hours=1)
+    assert state_of(handle) == ["succeeded"]
+    assert Job.objects.filter(schedule="report").exists()
+    assert (Job.objects.count(), owners()) == (14, {"acme"})
+
+
+def test_observer_and_rerun_take_the_owner_of_their_job(harness, note):
+    @backwave.on_outcome("succeeded", jobs=note)
+    @backwave.job("owners.observer")
+    def observer(event):
+        pass
+
+    handle = note.options(owner="acme").enqueue()
+    with owned_by("globex"):
+        harness.run_until_idle()
+        handle.rerun(actor="ada")
+        harness.run_until_idle()
+    assert (Job.objects.count(), owners()) == (4, {"acme"})
+
+
+def test_job_without_an_owner_gets_none_from_the_code_that_runs_it(harness, note):
+    parent = backwave.job("owners.parent")(lambda: note.enqueue() and None)
+    parent.enqueue()
+    with owned_by("acme"):
+        harness.run_until_idle()
+    assert (Job.objects.count(), owners()) == (2, {None})
+
+
+def test_context_that_outlives_a_job_loses_its_owner(harness):
+    kept = []
+    keep = backwave.job("owners.keep")(lambda: kept.append(copy_context()))
+    keep.options(owner="acme").enqueue()
+    harness.run_until_idle()
+    assert kept[0].run(current_owner) is None
+
+
+def test_saving_a_schedule_without_an_owner_keeps_the_old_one(note):
+    def save(owner, every):
+        with owned_by(owner):
+            backwave.save_schedule("report", job=note.s(), every=every)
+        return Schedule.objects.get(name="report").job_owner
+
+    assert [save("acme", 60), save(None, 120), save("globex", 120)] == ["acme", "acme", "globex"]
+    backwave.save_schedule("report", job=note.options(owner=NOBODY).s(), every=120)
+    assert not Schedule.objects.get(name="report").job_owner
+
+
+def test_setting_marks_a_job_type_as_shared(note, settings):
+    settings.BACKWAVE = settings.BACKWAVE | {"JOB_OPTIONS": {"owners.note": {"owner": NOBODY}}}
+    with owned_by("acme"):
+        assert owner_of(note.enqueue()) is None
+
+
+@pytest.mark.parametrize(
+    "owner", [User(pk=42), User(pk="42"), "auth.user:42", " auth.User: 042\u200b", "AUTH.USER:42"]
+)
+def test_row_has_one_name_however_it_is_spelt(note, owner):
+    handle = note.options(owner=owner).enqueue()
+    note.options(owner=Group(pk=42)).enqueue()
+    assert owner_of(handle) == "auth.user:42"
+    assert backwave.find_jobs(owner=owner) == [handle]
+
+
+@pytest.mark.parametrize(
+    ("owner", "message"),
+    [
+        (42, "must be a model instance"),
+        (User(), "has no primary key yet"),
+        (User, "must be a model instance"),
+        ("", "owner"),
+        ("x" * 201, "200"),
+        ("auth.usr:42", "did you mean auth.user"),
+        ("accounts.user:42", "did you mean auth.user"),
+        ("auth.user:forty", "is not a primary key"),
+        ("auth.user:", "must end in a primary key"),
+        ("acme/auth.user:42", "belongs to no tenant"),
+    ],
+)
+def test_invalid_owner_is_refused_everywhere(note, owner, message):
+    for use in (
+        lambda: note.options(owner=owner),
+        lambda: owned_by(owner).__enter__(),
+        lambda: operations.close_owner(owner, actor="ada"),
+        lambda: operations.erase_owner(owner, actor="ada"),
+        lambda: operations.owner_status(owner),
+    ):
+        with pytest.raises(backwave.InvalidOption, match=message):
+            use()
+
+
+def test_name_of_a_parameter_is_no_owner(note):
+    with pytest.raises(backwave.InvalidOption, match="customer 42 from user 42"):
+        backwave.job("owners.named", owner="customer_id")(lambda customer_id: customer_id)
+    with pytest.raises(backwave.InvalidOption, match="names a parameter"):
+        note.options(owner="text")
+
+
+def test_job_with_a_unique_key_must_state_its_owner(note):
+    keyed = note.options(unique="rates", if_duplicate="allow")
+    with owned_by("acme"):
+        with pytest.raises(backwave.InvalidOption, match=r"owner=backwave\.current_owner"):
+            keyed.enqueue()
+        assert not Job.objects.exists()
+        assert owner_of(keyed.options(owner=NOBODY).enqueue()) is None
+        assert owner_of(keyed.options(unique="own", owner=current_owner).enqueue()) == "acme"
+
+
+def test_job_type_with_a_key_inherits_through_current_owner(harness):
+    @backwave.job("owners.sync", unique=lambda n: f"{n}", if_duplicate="allow", owner=current_owner)
+    def sync(n):
+        pass
+
+    with owned_by("acme"):
+        assert owner_of(sync.enqueue(1)) == "acme"
+    assert owner_of(sync.enqueue(2)) is None
+
+
+POLICIES = [
+    *({"if_duplicate": name} for name in ("allow", "reject", "replace", "wait", "supersede")),
+    {"debounce": 5},
+]
+
+
+def declare_keyed(ran, policy):
+    @backwave.job("owners.keyed", unique="rates", **policy)
+    def keyed():
+        ran.append("keyed")
+
+    return keyed
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("policy", POLICIES, ids=str)
+@pytest.mark.parametrize("other", ["globex", NOBODY])
+def test_key_of_another_owner_is_refused(harness, ran, policy, other):
+    keyed = declare_keyed(ran, policy)
+    first = keyed.options(owner="acme").enqueue()
+    with pytest.raises(backwave.InvalidOption, match=r"owner=backwave\.NOBODY"):
+        keyed.options(owner=other).enqueue()
+    assert list(Job.objects.values_list("id", "state")) == [(first.id, "scheduled")]
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("policy", POLICIES, ids=str)
+@pytest.mark.parametrize("marks", [(False, True), (True, False)])
+def test_marked_work_survives_its_merger_with_a_duplicate(harness, ran, policy, marks):
+    keyed = declare_keyed(ran, policy)
+    for is_marked in marks:
+        keyed.options(owner="acme", even_if_closed=is_marked).enqueue()
+    operations.close_owner("acme", actor="ada")
+    harness.advance(minutes=1)
+    assert ran == ["keyed"]
