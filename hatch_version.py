@@ -42,7 +42,7 @@ def _history() -> list[str]:
     command.append("--encoding=UTF-8")
     try:
         log = subprocess.run(command, cwd=ROOT, capture_output=True, encoding="utf-8", check=True)  # noqa: S603  # a fixed command
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return []
     return log.stdout.splitlines()
 

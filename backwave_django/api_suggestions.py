@@ -12,10 +12,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from difflib import get_close_matches
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
-SuggestionTable: TypeAlias = Mapping[str, str]
-C = TypeVar("C", bound=type)
+type SuggestionTable = Mapping[str, str]
 
 _ATTEMPT_OPTION_NAMES: Final = "max_attempts retries max_retries"
 _COMMON_OPTION_SUGGESTIONS: Final[SuggestionTable] = {
@@ -303,7 +302,7 @@ def append_flag_suggestions(message: str) -> str:
     return "\n".join([message, *(f"{flag}: {advice}" for advice, flag in flag_by_advice.items())])
 
 
-def suggest_on_attribute_error(suggestions: SuggestionTable) -> Callable[[C], C]:
+def suggest_on_attribute_error[C: type](suggestions: SuggestionTable) -> Callable[[C], C]:
     """Return a class decorator whose ``AttributeError`` says what replaces other queues' names.
 
     ``suggestions`` maps those names to the advice.

@@ -267,7 +267,7 @@ def is_shared_model(subject: str) -> bool:
 def _is_model_of_apps(subject: str, app_names: list[str]) -> bool:
     try:
         app_label = apps.get_model(subject.partition(":")[0])._meta.app_label  # noqa: SLF001 - documented
-    except (LookupError, ValueError):  # Any string may be a subject.
+    except LookupError, ValueError:  # Any string may be a subject.
         return False
     return bool(TenantSyncRouter().app_in_list(app_label, app_names))
 

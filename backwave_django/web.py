@@ -13,7 +13,7 @@ import threading
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextvars import copy_context
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from asgiref.sync import sync_to_async
 from django.db import Error as DatabaseError
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     Message = MutableMapping[str, Any]
 
 logger = SafeLogger("backwave.pump")
-A = TypeVar("A", bound="Callable[..., Any]")
 
 _THREAD_JOIN_MARGIN_SECONDS: Final = 5.0
 _SERVER_CHECK_SECONDS: Final = 0.1
@@ -52,7 +51,9 @@ _DATABASE_RETRY_SECONDS: Final = 2.0
 _RESTART_DELAY_SECONDS: Final = 60.0
 
 
-def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
+def with_pumps[A: "Callable[..., Any]"](
+    application: A, *, groups: tuple[str, ...] = ("default",)
+) -> A:
     """Return a WSGI or ASGI application that also runs the pumps of ``groups``.
 
     The pumps start with the first request that a process serves, so they start after the server

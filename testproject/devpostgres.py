@@ -64,7 +64,7 @@ class _Account:
     gid: int | None
 
     @classmethod
-    def current(cls) -> "_Account":
+    def current(cls) -> _Account:
         if os.name != "posix":
             raise PostgresUnavailable("The private PostgreSQL needs Linux or macOS. Use SQLite.")
         if os.geteuid() != 0:

@@ -171,7 +171,7 @@ def coerce_json_arguments(
         )
         try:
             return None if value is None and may_be_none else _convert_argument(value, annotation)
-        except (forms.ValidationError, InvalidOption):
+        except forms.ValidationError, InvalidOption:
             message = _("The argument %(name)s must be of type %(kind)s.")
             params = {"name": name, "kind": inspect.formatannotation(annotation)}
             raise forms.ValidationError(message, params=params) from None
@@ -292,4 +292,5 @@ def _build_argument_field(
         return _FIELD_CLASS_BY_TYPE[annotation](**options)
     options["help_text"] = _('JSON: "text", 42, [1, 2] or {"name": "value"}')
     widget = forms.Textarea(attrs={"rows": 3, "cols": 60})
-    return JsonField(widget=widget, **{**options, "initial": None})
+    options["initial"] = None
+    return JsonField(widget=widget, **options)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from django import forms
 from django.http import HttpRequest
@@ -40,7 +40,7 @@ from backwave_django.core.limits.rates import is_strict, parse_stored_rate
 from backwave_django.models import Limit
 
 #: A limit, or a queue, which has one.
-LimitTarget: TypeAlias = "monitor.LimitView | monitor.QueueView"
+type LimitTarget = monitor.LimitView | monitor.QueueView
 
 
 class LimitForm(ActionForm):

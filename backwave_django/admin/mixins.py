@@ -161,7 +161,7 @@ def related_object_admin_url(site: admin.AdminSite, request: HttpRequest, refere
         return ""
     try:
         model = apps.get_model(label)
-    except (LookupError, ValueError):  # any text may be a subject
+    except LookupError, ValueError:  # any text may be a subject
         return ""
     if not site.is_registered(model) or not site.get_model_admin(model).has_view_permission(
         request

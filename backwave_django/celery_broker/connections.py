@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db import Error as DatabaseError
 from django.db import connections
@@ -18,8 +18,6 @@ from backwave_django.jobs.runtime.context import current, is_event_loop_running
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.pooled import wrap_to_release_connection
 from backwave_django.store.sql.faults import close_lost_django_connection, is_transient
-
-T = TypeVar("T")
 
 _RETRY_SECONDS: Final = 0.5
 _MISSING_TABLES_MESSAGE: Final = (
@@ -59,7 +57,7 @@ def is_test_harness_active() -> bool:
     return ports.get_ports().advance is not None
 
 
-def call_outside_event_loop(call: Callable[[], T]) -> T:
+def call_outside_event_loop[T](call: Callable[[], T]) -> T:
     """Return ``call()``, run on this thread, or on another if this one runs an event loop.
 
     If the call takes a connection from Django's pool, it returns it.
@@ -73,7 +71,7 @@ def call_outside_event_loop(call: Callable[[], T]) -> T:
         raise
 
 
-def call_with_reconnect(call: Callable[[], T]) -> T:
+def call_with_reconnect[T](call: Callable[[], T]) -> T:
     """Run the database call ``call`` and return its result. Repeat it if the connection was lost.
 
     A job keeps trying for as long as its lease lasts, so that a restart of the database fails no
@@ -104,7 +102,7 @@ def call_with_reconnect(call: Callable[[], T]) -> T:
         has_tried = True
 
 
-def call_outside_transaction(call: Callable[[], T]) -> T:
+def call_outside_transaction[T](call: Callable[[], T]) -> T:
     """Run ``call`` outside the caller's transaction.
 
     On SQLite and in a test ``Harness``, it runs inside the transaction instead.
@@ -145,7 +143,7 @@ def _get_second_connection() -> BaseDatabaseWrapper | None:
     return others[0] if others else connections.create_connection(first.alias)
 
 
-def _call_on_new_thread(call: Callable[[], T]) -> T:
+def _call_on_new_thread[T](call: Callable[[], T]) -> T:
     def call_and_close() -> T:
         try:
             return call()

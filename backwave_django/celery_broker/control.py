@@ -146,7 +146,7 @@ def _pumps_by_worker_name(command: dict[str, Any]) -> dict[str, list[PumpView]]:
 
 
 def _revoke_task_ids(
-    task_id: Any, *, terminate: bool = False, signal: Any = None, **_: object
+    *, task_id: Any, terminate: bool = False, signal: Any = None, **_: object
 ) -> str:
     """Cancel the jobs of these Celery task IDs.
 
@@ -179,7 +179,7 @@ def _revoke_task_ids(
 
 
 def _revoke_by_stamped_headers(
-    headers: Any, *, terminate: bool = False, signal: Any = None, **_: object
+    *, headers: Any, terminate: bool = False, signal: Any = None, **_: object
 ) -> str:
     if isinstance(headers, list):
         headers = dict(pair.split("=", 1) for pair in headers)

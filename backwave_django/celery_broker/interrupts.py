@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 from uuid import UUID
 
 from celery.exceptions import SoftTimeLimitExceeded
@@ -25,13 +25,11 @@ from backwave_django.pumps.attempts.leaked_locks import release_leaked_locks
 from backwave_django.pumps.joblog import interruption_errors
 from backwave_django.store import celery_results as tables
 
-T = TypeVar("T")
-
 # Tell the job log that this error may be raised into a task from outside, at any point.
 interruption_errors.add(SoftTimeLimitExceeded)
 
 
-def run_interruptible_by_revoke(call: Callable[[], T], ctx: JobContext) -> T:
+def run_interruptible_by_revoke[T](call: Callable[[], T], ctx: JobContext) -> T:
     """Return the result of ``call``, but interrupt it if the job of ``ctx`` is cancelled."""
     signals = ctx.signals
     terminator = _TaskTerminator(ctx.job_id)
@@ -114,7 +112,7 @@ def _has_project_signal_handler(number: int) -> bool:
     return callable(handler) and not str(getattr(handler, "__module__", "")).startswith("backwave_")
 
 
-def run_with_soft_time_limit(
+def run_with_soft_time_limit[T](
     call: Callable[[], T], seconds: float, announce: Callable[[], object]
 ) -> T:
     """Run ``call``. After ``seconds``, call ``announce`` and raise ``SoftTimeLimitExceeded`` in it.
@@ -147,7 +145,7 @@ def _announce_and_interrupt(
         connections.close_all()
 
 
-def _run_with_sigusr1_soft_limit(
+def _run_with_sigusr1_soft_limit[T](
     call: Callable[[], T], seconds: float, announce: Callable[[], object]
 ) -> T:
     """Enforce a soft limit with SIGUSR1, as Celery does, because tasks may use SIGALRM."""

@@ -225,7 +225,7 @@ def _store_state_and_report_progress(
 def _to_int_or_none(value: Any) -> int | None:
     try:
         return int(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None
 
 

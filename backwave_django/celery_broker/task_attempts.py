@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from celery import maybe_signature, states
@@ -40,8 +40,6 @@ from backwave_django.jobs.runtime.carried import switch_to_public_schema
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tags import RERUN_OF_TAG
 from backwave_django.store import celery_results as tables
-
-T = TypeVar("T")
 
 _FOLLOW_UP_KEYS: Final = ("chain", "chord", "callbacks")
 _DJANGO_RESULTS_APP: Final = "django_celery_results"
@@ -146,7 +144,7 @@ class TaskAttempt:
             raise TransactionManagementError(_UNCOMMITTED_TASKS_MESSAGE)
         return value
 
-    def trace_then_run_deferred_calls(self, trace: Callable[[], T]) -> T:
+    def trace_then_run_deferred_calls[T](self, trace: Callable[[], T]) -> T:
         """Run a task with Celery's tracer, then make the result backend calls that were delayed.
 
         A hook may begin a transaction that a later hook rolls back. That must not undo the task's

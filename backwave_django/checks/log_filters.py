@@ -69,6 +69,6 @@ def _is_logger_of_project(logger: logging.Logger) -> bool:
         return True
     try:
         spec = find_spec(package)
-    except (ImportError, ValueError):  # A logger can have any name.
+    except ImportError, ValueError:  # A logger can have any name.
         return True
     return spec is None or not is_library_file(spec.origin or "")

@@ -6,7 +6,6 @@ import json
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeAlias
 
 from django.apps import apps
 from django.conf import settings
@@ -25,7 +24,7 @@ from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import find_greenlet_patcher
 
 CHECK_TAG = "backwave"
-CheckMessages: TypeAlias = Iterator[checks.CheckMessage]
+type CheckMessages = Iterator[checks.CheckMessage]
 
 
 def register_check(find: Callable[[], CheckMessages]) -> Callable[..., list[checks.CheckMessage]]:

@@ -113,7 +113,7 @@ def _parse_absent_workers(value: object, name: str) -> bool | tuple[str, ...]:
         raise invalid_value_error(name, value, "True, False or a list of worker groups") from None
 
 
-def _absent_workers_problem(config: "Config") -> str:
+def _absent_workers_problem(config: Config) -> str:
     """Describe the valid values if an unknown group is named. Otherwise, return ``""``."""
     groups = config.workers_may_be_absent
     if isinstance(groups, tuple) and not config.groups.keys() >= set(groups):

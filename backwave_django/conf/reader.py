@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from backwave_django.core.settings.fields import (
     get_declared_settings,
     get_inheritable_values,
 )
-
-S = TypeVar("S", bound=SettingsSection)
 
 #: Users sometimes set a database's URL or settings instead of its alias.
 _MAY_CONTAIN_PASSWORD: Final = re.compile(r"://|@|password", re.IGNORECASE)
@@ -64,7 +62,7 @@ class SettingsParser:
         self._root_section = root_section
         self.problems: list[SettingProblem] = []
 
-    def parse_section(
+    def parse_section[S: SettingsSection](
         self,
         section: type[S],
         raw_values: object,

@@ -115,16 +115,11 @@ class ActionAnswer:
     # releases ignore the ones that they have no field for.
     accepted: bool = field(default=False, compare=False, repr=False)
 
-
-def _restore_pickled_answer(answer: ActionAnswer, values: list[object]) -> None:
-    """Fill an unpickled answer. The fields that an earlier release lacked get their defaults."""
-    for position, each in enumerate(fields(answer)):
-        value = values[position] if position < len(values) else each.default
-        object.__setattr__(answer, each.name, value)
-
-
-# Before Python 3.11.4, the decorator would replace a method that the class itself defines.
-ActionAnswer.__setstate__ = _restore_pickled_answer  # type: ignore[attr-defined]  # for pickle
+    def __setstate__(self, values: list[object]) -> None:
+        """Fill an unpickled answer. The fields that an earlier release lacked get defaults."""
+        for position, each in enumerate(fields(self)):
+            value = values[position] if position < len(values) else each.default
+            object.__setattr__(self, each.name, value)
 
 
 class ScheduleActionResult(Struct, frozen=True, kw_only=True):

@@ -320,7 +320,7 @@ def load_timezone(name: str) -> tzinfo:
     try:
         if not _NON_ZONE_PATTERN.match(name):
             return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         pass  # not there, not a name, or a directory
     raise InvalidOption(
         "timezone",

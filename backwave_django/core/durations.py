@@ -6,13 +6,13 @@ Settings, options, commands and forms all read them here, so the same values wor
 import re
 from datetime import timedelta
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.strings import strip_invisible
 
 #: The types that callers may pass; an ``int`` counts as a ``float`` for type checkers.
-Duration: TypeAlias = timedelta | float | str
+type Duration = timedelta | float | str
 
 ZERO: Final = timedelta(0)
 #: The minimum for a duration that must not be zero.
@@ -132,7 +132,7 @@ def _coerce_to_timedelta(value: object) -> timedelta | None:
             return _parse_duration_string(strip_invisible(value))
         if isinstance(value, int | float) and not isinstance(value, bool):
             return timedelta(seconds=value)
-    except (OverflowError, ValueError):  # ValueError: not a number
+    except OverflowError, ValueError:  # ValueError: not a number
         pass
     return None
 

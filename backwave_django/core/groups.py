@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from types import MappingProxyType
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -30,7 +30,7 @@ from backwave_django.core.settings.validators import (
 )
 
 #: The names of queues in strict order, or the weight of each.
-QueueOrder: TypeAlias = tuple[str, ...] | Mapping[str, int]
+type QueueOrder = tuple[str, ...] | Mapping[str, int]
 
 SECOND: Final = timedelta(seconds=1)
 _validate_queue_name: Final = string_validator(maximum=MAX_QUEUE_CHARS)

@@ -18,12 +18,10 @@ The alerts are opaque here. ``monitor.health.incidents`` says which incident eac
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
-
-AlertT = TypeVar("AlertT")
 
 QUIET_PERIOD: Final = timedelta(minutes=15)
 UPDATE_INTERVAL: Final = timedelta(hours=1)
@@ -42,7 +40,7 @@ class Fact(NamedTuple):
     is_severe: bool = False
 
 
-class Problem(Struct, Generic[AlertT], frozen=True):
+class Problem[AlertT](Struct, frozen=True):
     """An alert that a check has seen."""
 
     fact: Fact
@@ -68,7 +66,7 @@ class ReportedFact(Struct, frozen=True):
     absent_since: datetime | None = None
 
 
-class Incident(Struct, Generic[AlertT], frozen=True):
+class Incident[AlertT](Struct, frozen=True):
     """An open incident. ``problems`` are those that were last reported, at ``reported_at``."""
 
     key: str
@@ -84,7 +82,7 @@ class Incident(Struct, Generic[AlertT], frozen=True):
         return any(reported.fact.is_severe for reported in self.facts)
 
 
-class Report(Struct, Generic[AlertT], frozen=True):
+class Report[AlertT](Struct, frozen=True):
     """The news that a problem exists, or that its incident is over."""
 
     fact: Fact
@@ -94,7 +92,7 @@ class Report(Struct, Generic[AlertT], frozen=True):
     job_types: tuple[str, ...] = ()
 
 
-class AlertState(Struct, Generic[AlertT], frozen=True):
+class AlertState[AlertT](Struct, frozen=True):
     """What one check leaves for the next. It is stored as JSON, so keep the fields' names."""
 
     last_seen: frozenset[Fact] = frozenset()
@@ -106,7 +104,7 @@ class AlertState(Struct, Generic[AlertT], frozen=True):
     refused: tuple[Fact, ...] = ()
 
 
-def apply_check(
+def apply_check[AlertT](
     state: AlertState[AlertT],
     problems: Sequence[Problem[AlertT]],
     *,
@@ -163,7 +161,7 @@ def apply_check(
     )
 
 
-def mark_delivered(
+def mark_delivered[AlertT](
     state: AlertState[AlertT], reports: Iterable[Report[AlertT]]
 ) -> AlertState[AlertT]:
     """Return the state without ``reports`` in its outbox."""
@@ -174,13 +172,13 @@ def mark_delivered(
     return replace(state, outbox=outbox, refused=refused, has_delivery_failed=bool(refused))
 
 
-def mark_refused(state: AlertState[AlertT], fact: Fact) -> AlertState[AlertT]:
+def mark_refused[AlertT](state: AlertState[AlertT], fact: Fact) -> AlertState[AlertT]:
     """Return the state after a report about ``fact`` could not be delivered on its own."""
     others = (each for each in state.refused if each != fact)
     return replace(state, refused=(*others, fact), has_delivery_failed=True)
 
 
-def list_reports_to_try_singly(state: AlertState[AlertT]) -> list[Report[AlertT]]:
+def list_reports_to_try_singly[AlertT](state: AlertState[AlertT]) -> list[Report[AlertT]]:
     """Return the newest reports first and the refused ones last, so that each gets its turn.
 
     The end of an incident waits until its problems have been delivered.
@@ -195,7 +193,9 @@ def list_reports_to_try_singly(state: AlertState[AlertT]) -> list[Report[AlertT]
     return sorted(ready, key=lambda report: turns.get(report.fact, -1))
 
 
-def merge_states(state: AlertState[AlertT], other: AlertState[AlertT]) -> AlertState[AlertT]:
+def merge_states[AlertT](
+    state: AlertState[AlertT], other: AlertState[AlertT]
+) -> AlertState[AlertT]:
     """Return ``state`` with the incidents and the outbox of ``other``.
 
     An incident that both have is not reported a second time.
@@ -208,14 +208,16 @@ def merge_states(state: AlertState[AlertT], other: AlertState[AlertT]) -> AlertS
     )
 
 
-def _group_by_incident(problems: Iterable[Problem[AlertT]]) -> dict[str, list[Problem[AlertT]]]:
+def _group_by_incident[AlertT](
+    problems: Iterable[Problem[AlertT]],
+) -> dict[str, list[Problem[AlertT]]]:
     groups = defaultdict(list)
     for problem in problems:
         groups[problem.fact.incident].append(problem)
     return groups
 
 
-def _forget_absent_facts(
+def _forget_absent_facts[AlertT](
     incident: Incident[AlertT], present: Collection[Fact], now: datetime
 ) -> Incident[AlertT]:
     facts = []
@@ -226,7 +228,7 @@ def _forget_absent_facts(
     return replace(incident, facts=tuple(facts))
 
 
-def _is_report_due(
+def _is_report_due[AlertT](
     incident: Incident[AlertT] | None, problems: Sequence[Problem[AlertT]], now: datetime
 ) -> bool:
     if incident is None or not incident.facts:
@@ -240,20 +242,20 @@ def _is_report_due(
     return has_news and now - incident.reported_at >= UPDATE_INTERVAL
 
 
-def _has_happened_again(problem: Problem[AlertT], reported: ReportedFact) -> bool:
+def _has_happened_again[AlertT](problem: Problem[AlertT], reported: ReportedFact) -> bool:
     before = reported.happened_at
     latest = problem.happened_at
     return before is not None and latest is not None and latest > before
 
 
-def _keep_unreported(
+def _keep_unreported[AlertT](
     incident: Incident[AlertT], problems: Sequence[Problem[AlertT]]
 ) -> Incident[AlertT]:
     known = {reported.fact for reported in incident.facts}
     return replace(incident, unreported=tuple(each for each in problems if each.fact not in known))
 
 
-def _record_report(
+def _record_report[AlertT](
     incident: Incident[AlertT] | None, problems: Sequence[Problem[AlertT]], now: datetime
 ) -> Incident[AlertT]:
     facts = {reported.fact: reported for reported in incident.facts} if incident else {}
@@ -263,7 +265,7 @@ def _record_report(
     return Incident(problems[0].fact.incident, tuple(facts.values()), tuple(problems), now)
 
 
-def _add_to_outbox(
+def _add_to_outbox[AlertT](
     outbox: Sequence[Report[AlertT]], reports: Sequence[Report[AlertT]]
 ) -> tuple[Report[AlertT], ...]:
     """Append ``reports``, and drop what they outdate, so that the outbox cannot grow forever."""

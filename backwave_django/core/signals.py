@@ -4,7 +4,7 @@ import re
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from backwave_django.core.durations import (
     GROUPED_DIGITS_PATTERN,
@@ -18,7 +18,7 @@ from backwave_django.core.lifecycle.outcomes import NextCall
 from backwave_django.core.strings import strip_invisible
 
 #: A duration, an instant, or the value of a ``Retry-After`` header, which may be missing.
-Delay: TypeAlias = Duration | datetime | None
+type Delay = Duration | datetime | None
 
 _DELAY_WITHOUT_HEADER: Final = timedelta(seconds=60)
 #: HTTP clients join repeated headers with commas. A date has one of its own, after the weekday.
@@ -223,7 +223,7 @@ def _parse_header_value(text: str) -> float | datetime | None:
         return float(text)
     try:
         instant = parsedate_to_datetime(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return instant if instant.tzinfo else instant.replace(tzinfo=UTC)  # HTTP dates are in GMT.
 

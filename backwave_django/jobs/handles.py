@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, overload
+from typing import TYPE_CHECKING, Any, Final, Self, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
     from datetime import datetime
 
-    from typing_extensions import TypeVar
-
     from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
     from backwave_django.core.durations import Duration
     from backwave_django.core.lifecycle.job import EnqueueResult
@@ -56,14 +54,6 @@ if TYPE_CHECKING:
         Reason,
         WorkflowRecord,
     )
-
-    T = TypeVar("T")
-    # A bare ``JobHandle`` is one of any output.
-    R_co = TypeVar("R_co", covariant=True, default=Any)
-else:
-    from typing import TypeVar
-
-    R_co = TypeVar("R_co", covariant=True)
 
 logger = SafeLogger("backwave.job")
 
@@ -98,9 +88,11 @@ class OutputDescriptor:
     @overload
     def __get__(self, handle: JobHandle[_UntypedOutputMarker], owner: type[Any]) -> Any: ...
     @overload
-    def __get__(self, handle: JobHandle[Coroutine[Any, Any, T]], owner: type[Any]) -> T | None: ...
+    def __get__[T](
+        self, handle: JobHandle[Coroutine[Any, Any, T]], owner: type[Any]
+    ) -> T | None: ...
     @overload
-    def __get__(self, handle: JobHandle[R_co], owner: type[Any]) -> R_co | None: ...
+    def __get__[R](self, handle: JobHandle[R], owner: type[Any]) -> R | None: ...
     def __get__(self, handle: JobHandle[Any] | None, owner: type[Any]) -> Any:
         """Return the job's output as last read, or ``None``.
 
@@ -114,7 +106,7 @@ class OutputDescriptor:
 
 
 @api_suggestions.suggest_on_attribute_error(api_suggestions.HANDLE_ATTRIBUTE_SUGGESTIONS)
-class JobHandle(Generic[R_co]):
+class JobHandle[R = Any]:
     """A job's ID, with the state and output that were last read from the database.
 
     ``enqueue`` returns a handle. To check on a job later, create one from its ID. ``created`` is
@@ -802,7 +794,7 @@ def _describe_unfinished(handle: JobHandle | WorkflowHandle) -> str:
         return app_ports.monitor.describe_unfinished_workflow(handle.id, clock=app_ports.now())
     # Test runners raise the last two if a test may not use the database. Any other exception may be
     # that of a signal handler, such as a request's time limit, which must reach the caller.
-    except (Error, BackwaveError, AssertionError, RuntimeError):
+    except Error, BackwaveError, AssertionError, RuntimeError:
         logger.debug("could not read why %s has not finished", handle.id, exc_info=True)
         return ""
 

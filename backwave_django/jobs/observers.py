@@ -10,10 +10,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    ParamSpec,
     Protocol,
-    TypeAlias,
-    TypeVar,
     overload,
 )
 
@@ -37,10 +34,8 @@ from backwave_django.jobs.validators import is_task
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
 
-    Observed: TypeAlias = str | JobType[..., Any] | Task[..., Any]
+    type Observed = str | JobType[..., Any] | Task[..., Any]
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _MAX_MESSAGE_CHARS: Final = 1_000
 
@@ -178,11 +173,11 @@ class ObserverDecorator(Protocol):
     """
 
     @overload
-    def __call__(self, observer: JobType[P, R], /) -> JobType[P, R]: ...
+    def __call__[**P, R](self, observer: JobType[P, R], /) -> JobType[P, R]: ...
     @overload
-    def __call__(self, observer: Task[P, R], /) -> Task[P, R]: ...
+    def __call__[**P, R](self, observer: Task[P, R], /) -> Task[P, R]: ...
     @overload
-    def __call__(self, observer: Callable[P, R], /) -> JobType[P, R]: ...
+    def __call__[**P, R](self, observer: Callable[P, R], /) -> JobType[P, R]: ...
 
 
 def on_outcome(

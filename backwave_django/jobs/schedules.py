@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from contextvars import copy_context
 from datetime import tzinfo
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
 from django.conf import settings
@@ -48,7 +48,6 @@ from backwave_django.logs import SafeLogger
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
 
-    JobOrTask = TypeVar("JobOrTask", bound=JobType[..., Any] | Task[..., Any])
 
 logger = SafeLogger("backwave")
 
@@ -139,7 +138,7 @@ class ScheduleRegistry:
 schedules: Final = ScheduleRegistry()
 
 
-def schedule(
+def schedule[JobOrTask: JobType[..., Any] | Task[..., Any]](
     cron: str | None = None,
     *,
     every: Duration | None = None,

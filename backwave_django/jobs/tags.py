@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from django.db.models import Choices
 
@@ -15,9 +15,9 @@ from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.payload.codec import encode
 
-TagValue: TypeAlias = str | int | float | bool
-TagsFunction: TypeAlias = Callable[..., Mapping[str, TagValue] | None]
-InsertJobs: TypeAlias = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
+type TagValue = str | int | float | bool
+type TagsFunction = Callable[..., Mapping[str, TagValue] | None]
+type InsertJobs = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
 
 NO_TAGS: Final = "{}"
 #: The beginning of the tags that hold the values of ``BACKWAVE["CARRY"]``.

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from enum import Enum, StrEnum
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.apps import apps
@@ -28,11 +28,10 @@ from backwave_django.core.settings.validators import integer_validator
 from backwave_django.core.strings import is_storable, strip_invisible
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeIs
+    from typing import TypeIs
 
     from backwave_django.jobs.framework import Task
 
-Word = TypeVar("Word", bound=StrEnum)
 
 _VALID_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)
 #: The modules of an app that every process imports to find jobs.
@@ -165,7 +164,7 @@ def task_name_and_aliases(task: Task[..., Any]) -> tuple[str, ...]:
     return (check_wire_name(task.module_path) if declared_name is None else declared_name, *aliases)
 
 
-def check_enum_member(enum_class: type[Word], value: object, option: str) -> Word:
+def check_enum_member[Word: StrEnum](enum_class: type[Word], value: object, option: str) -> Word:
     """Return the member of the enum ``enum_class`` with this value. Raises ``InvalidOption``."""
     if isinstance(value, str) and value in set(enum_class):
         return enum_class(value)

@@ -14,11 +14,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    ParamSpec,
     Protocol,
     Self,
-    TypeAlias,
-    TypeVar,
     overload,
 )
 from uuid import UUID
@@ -47,22 +44,19 @@ from backwave_django.jobs.validators import check_enum_member, check_key
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
 
-    After: TypeAlias = "JobHandle | UUID | Sequence[JobHandle | UUID]"
-    Part: TypeAlias = "Signature | Graph"
-    Handles: TypeAlias = "tuple[JobHandle, ...]"
+    type After = JobHandle | UUID | Sequence[JobHandle | UUID]
+    type Part = Signature | Graph
+    type Handles = tuple[JobHandle, ...]
 
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 
 _STEP_HINT = "pass a job type, its options, or a call: flow.add(charge.s(42), after=ok)"
 _PART_HINT: Final = "pass calls, chains and groups: chain(fetch.s(1), parse.s())"
 
 
-class WorkflowStepJobType(Protocol[P, R_co]):
+class WorkflowStepJobType[**P, R](Protocol):
     """A job type, with or without ``options()``, as ``Workflow.add`` takes it."""
 
-    def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R_co]:
+    def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
         """Return this job with its arguments, to enqueue later."""
 
 
@@ -164,7 +158,7 @@ class Workflow:
         return dict(self._named_steps)
 
     @overload
-    def add(
+    def add[R](
         self,
         step: Signature[R],
         /,
@@ -174,11 +168,11 @@ class Workflow:
         name: str | None = None,
     ) -> JobHandle[R]: ...
     @overload
-    def add(
+    def add[**P, R](
         self, step: WorkflowStepJobType[P, R] | Task[P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> JobHandle[R]: ...
     @overload
-    def add(
+    def add[R](
         self,
         step: WorkflowStepJobType[..., R] | Task[..., R],
         /,
@@ -216,7 +210,7 @@ class Workflow:
             raise InvalidOption("after_mode", kwargs["after_mode"], hint)
         return self._add_signature(call, after=after)
 
-    def _add_signature(
+    def _add_signature[R](
         self,
         call: Signature[R],
         *,

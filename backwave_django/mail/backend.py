@@ -112,7 +112,7 @@ class EmailBackend(BaseEmailBackend):
                 providers.validate_anymail_payload(delivery_backend, message)
         try:
             wrap_to_release_connection(self._enqueue_all, using=get_config().database)(messages)
-        except (StoreError, DatabaseError):
+        except StoreError, DatabaseError:
             if not self.fail_silently:
                 raise
             logger.warning("could not enqueue %d emails", len(messages), exc_info=True)

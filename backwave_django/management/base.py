@@ -69,7 +69,7 @@ def actor_from_options(options: dict[str, Any]) -> Actor:
 def _get_os_username() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError, ImportError):
+    except KeyError, OSError, ImportError:
         return "unknown"  # a container's user may have no name
 
 

@@ -8,13 +8,12 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django.pumps.node.repeated_signals import is_same_request
 
-T = TypeVar("T")
 _INTERRUPT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 _ERASE_LINE: Final = "\r\x1b[K"
 
@@ -52,7 +51,7 @@ class InterruptibleProgress:
             message = "Interrupted. To continue, repeat the command."
             raise CommandError(message, returncode=128 + self._received_signal)
 
-    def until_interrupted(self, items: Iterable[T]) -> Iterator[T]:
+    def until_interrupted[T](self, items: Iterable[T]) -> Iterator[T]:
         """Yield the items, but fetch no more after a signal."""
         iterator = iter(items)
         with suppress(StopIteration):

@@ -21,7 +21,7 @@ class UnescapedString(str):
 
 
 class _EscapingOutputWrapper(OutputWrapper):
-    def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:
+    def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:  # type: ignore[override]  # as in Django
         text = msg if isinstance(msg, UnescapedString) else escape_control_chars(msg)
         encoding = getattr(self, "encoding", None) or "utf-8"
         super().write(text.encode(encoding, "backslashreplace").decode(encoding), *args, **kwargs)

@@ -8,7 +8,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager
 from contextvars import copy_context
 from datetime import datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.db import Error as DatabaseError
 from django.db import connections
@@ -18,8 +18,6 @@ from backwave_django.store import default_store, load_database_backend
 from backwave_django.store.opening import connection
 from backwave_django.store.pooled import releases_pooled_connection
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-T = TypeVar("T")
 
 #: The errors of a database that is down or too slow.
 DATABASE_UNAVAILABLE_ERRORS: Final = (DatabaseError, StoreError, StatementTimeout)
@@ -41,7 +39,7 @@ def statement_timeout(seconds: float | None = None) -> Iterator[None]:
         yield
 
 
-def read_with_timeout(read: Callable[[datetime], T]) -> T:
+def read_with_timeout[T](read: Callable[[datetime], T]) -> T:
     """Return ``read(database_clock())``. Raises ``StatementTimeout`` if the server hangs.
 
     A frozen or unreachable server cannot cancel a statement, so ``read`` runs on another thread.
@@ -64,7 +62,7 @@ def read_with_timeout(read: Callable[[datetime], T]) -> T:
     raise StatementTimeout(TIMEOUT_SECONDS)
 
 
-def read_while_server_responds(read: Callable[[], T]) -> T:
+def read_while_server_responds[T](read: Callable[[], T]) -> T:
     """Return ``read()``, however long it takes. Raises ``StatementTimeout`` if the server hangs.
 
     While ``read`` runs on another thread, the server is probed every ``TIMEOUT_SECONDS``.
@@ -84,7 +82,7 @@ def _needs_current_connection() -> bool:
     return connection().in_atomic_block or connection().vendor == "sqlite"
 
 
-def _start_on_new_connection(read: Callable[[], T]) -> Future[T]:
+def _start_on_new_connection[T](read: Callable[[], T]) -> Future[T]:
     """Call ``read`` on a thread that does not keep the process from exiting."""
     result: Future[T] = Future()
 

@@ -87,7 +87,7 @@ def parse_datetime_or_age(text: str, *, option: str, now: datetime, zone: tzinfo
         return _attach_time_zone(parsed, parsed.tzinfo or zone, option=option)
     try:
         return now - parse_duration(re.sub(r"(?i)\sago$", "", strip_invisible(text)), option=option)
-    except (InvalidOption, OverflowError):
+    except InvalidOption, OverflowError:
         hint = "use how long ago, 30m, 4h or 1d, or a date and time, 2027-03-01T14:30"
         raise InvalidOption(option, text, hint) from None
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.db.models import QuerySet
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
 
-
-T = TypeVar("T")
 
 logger = SafeLogger("backwave.job")
 
@@ -159,7 +157,7 @@ def put_lines_in_order(job_ids: Iterable[UUID]) -> Iterator[UUID]:
     yield from sorted(in_line)
 
 
-def run_in_write_transaction(function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+def run_in_write_transaction[T](function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
     """Call ``function`` in a transaction that may write after it has read, also on SQLite.
 
     After a deadlock, the transaction is rolled back and ``function`` is called again.

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
 from msgspec import Struct, field
@@ -17,7 +17,7 @@ from backwave_django.operations.arguments import create_audit_log_entry, run_in_
 from backwave_django.store import default_store
 from backwave_django.store.sql.write_lock import yield_to_other_writers
 
-BatchAction: TypeAlias = Callable[..., tuple[ActionAnswer, ...]]
+type BatchAction = Callable[..., tuple[ActionAnswer, ...]]
 
 
 class SideEffects(Struct):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from backwave_django.core.actions import (
@@ -37,9 +37,7 @@ _UNFINISHED_WARNING: Final = (
 )
 
 #: One job or several, each as a handle, a history or an ID.
-Jobs: TypeAlias = (
-    "JobHandle | JobHistory | UUID | str | Iterable[JobHandle | JobHistory | UUID | str]"
-)
+type Jobs = "JobHandle | JobHistory | UUID | str | Iterable[JobHandle | JobHistory | UUID | str]"
 
 
 @releases_pooled_connection

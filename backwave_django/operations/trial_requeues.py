@@ -84,7 +84,7 @@ def start_trial_requeue(
     }
 
     def requeue_first_jobs() -> tuple[tuple[ActionAnswer, ...], int]:
-        trial_options = options | {"repeat_succeeded": repeat_succeeded}
+        trial_options: dict[str, Any] = options | {"repeat_succeeded": repeat_succeeded}
         answers = tuple(on_jobs("requeue", trial_ids, actor=actor, now=now, **trial_options))
         requeued_ids = [answer.job_id for answer in answers if answer.result.changed]
         if not (requeued_ids and remaining_ids):

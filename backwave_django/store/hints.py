@@ -91,7 +91,7 @@ def decode_hint(payload: str) -> Hint:
     """
     try:
         fields = json.loads(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ANY_QUEUE_HINT
     if not isinstance(fields, dict):
         return ANY_QUEUE_HINT

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -18,7 +18,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from backwave_django.conf import Config, get_config
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.observers import observers
-from backwave_django.store.sql.executor import Executor, R
+from backwave_django.store.sql.executor import Executor
 
 if TYPE_CHECKING:
     from backwave_django.store.backends.base import Database
@@ -55,7 +55,9 @@ class DjangoExecutor(Executor):
                     self.execute(self.database.read_committed, {})
             yield
 
-    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+    def fetch[R: tuple[Any, ...]](
+        self, statement: Statement[R], parameters: Mapping[str, object]
+    ) -> list[R]:
         """Run one statement and return its rows."""
         if statement.steps is not None and self.database.is_stepwise:
             return statement.steps(self, parameters)
@@ -171,7 +173,7 @@ def _with_write_lock(executor: Executor, block: AbstractContextManager[None]) ->
 
 
 #: A store on a pump's own connection; ``close`` ends it, ``drop`` forgets a broken connection.
-PumpStore: TypeAlias = "DatabaseStore"
+type PumpStore = DatabaseStore
 
 
 def connection() -> BaseDatabaseWrapper:

@@ -10,14 +10,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
 from inspect import isgeneratorfunction, isroutine
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from django.db import connections
 
 from backwave_django.conf import get_config
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def has_pool(using: str) -> bool:
@@ -25,7 +22,7 @@ def has_pool(using: str) -> bool:
     return bool(connections.settings.get(using, {}).get("OPTIONS", {}).get("pool"))
 
 
-def wrap_to_release_connection(call: Callable[P, T], *, using: str) -> Callable[P, T]:
+def wrap_to_release_connection[**P, T](call: Callable[P, T], *, using: str) -> Callable[P, T]:
     """Wrap ``call``, so that it returns the connection if it took one from the pool of ``using``.
 
     A connection that the thread already had stays open, and so does one with a transaction.
@@ -46,7 +43,7 @@ def wrap_to_release_connection(call: Callable[P, T], *, using: str) -> Callable[
     return generator if isgeneratorfunction(call) else function
 
 
-def releases_pooled_connection(call: Callable[P, T]) -> Callable[P, T]:
+def releases_pooled_connection[**P, T](call: Callable[P, T]) -> Callable[P, T]:
     """Decorate a public function with ``wrap_to_release_connection``, for the jobs' database."""
 
     @wraps(call)

@@ -12,12 +12,12 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
 
-Insert: TypeAlias = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
+type Insert = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
 
 _OTEL_PROVIDER_GETTERS: Final = (
     ("opentelemetry.trace", "get_tracer_provider"),

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import sentry_sdk
 from msgspec.structs import replace
@@ -21,7 +21,7 @@ from backwave_django.telemetry.contexts import decode_sentry_headers, encode_tra
 
 logger = SafeLogger("backwave.job")
 
-Attributes: TypeAlias = Mapping[str, str | int | float]
+type Attributes = Mapping[str, str | int | float]
 
 _SPAN_ORIGIN: Final = "auto.queue.backwave"
 #: A made-up trace ID and span ID, followed by the flag for "not sampled".

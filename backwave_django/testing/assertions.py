@@ -146,5 +146,7 @@ def _arguments_match(expected: Any, actual: Any) -> bool:
             _arguments_match(by_string_key[k], actual[k]) for k in actual
         )
     if isinstance(expected, list | tuple) and isinstance(actual, list | tuple):
-        return len(expected) == len(actual) and all(map(_arguments_match, expected, actual))
+        return len(expected) == len(actual) and all(
+            map(_arguments_match, expected, actual, strict=False)
+        )
     return bool(expected == actual)

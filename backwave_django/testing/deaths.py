@@ -6,7 +6,7 @@ after a real death, it is claimed again under its limits, and has not used up an
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
@@ -16,8 +16,6 @@ from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.testing.outbox import collect_queued_mail, remove_from_outbox
-
-End = TypeVar("End", bound=e.AttemptEnded)
 
 #: Backwave's own jobs that send something. A project cannot make them idempotent.
 _SPARED_TYPES: Final = frozenset({MAIL_TYPE, CELERY_BEAT_JOB_TYPE})
@@ -34,7 +32,9 @@ class WorkerDeaths:
         self.is_enabled = False
         self._victims: set[UUID] = set()
 
-    def lose_first_success(self, job: LeasedJob, ended: End) -> End | e.AttemptReleased:
+    def lose_first_success[End: e.AttemptEnded](
+        self, job: LeasedJob, ended: End
+    ) -> End | e.AttemptReleased:
         """Return a release in place of a job's first success, and any other end as it is."""
         is_spared = not self.is_enabled or job.at_most_once or job.wire_name in _SPARED_TYPES
         if is_spared or job.job_id in self._victims or not isinstance(ended, e.AttemptSucceeded):

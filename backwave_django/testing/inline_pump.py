@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec import structs
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
 
-AttemptFunction: TypeAlias = "Callable[[LeasedJob, UUID], tuple[e.Event, ...] | None]"
-_PendingItem: TypeAlias = "c.Command | ReportAndClaim | e.Event"
+type AttemptFunction = Callable[[LeasedJob, UUID], tuple[e.Event, ...] | None]
+type _PendingItem = c.Command | ReportAndClaim | e.Event
 
 #: More attempts than this without virtual time moving mean that a job enqueues itself forever.
 MAX_ATTEMPTS_PER_INSTANT = 10_000

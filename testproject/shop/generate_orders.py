@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import Path
-from typing import TypeVar
 
 CSV_PATH = Path(__file__).resolve().parent / "data" / "orders.csv"
 LINES = 2_000
@@ -58,15 +57,13 @@ PRODUCTS = (
 )
 _UMLAUTS = str.maketrans({"ä": "ae", "ë": "e", "ö": "oe", "ü": "ue"})
 
-T = TypeVar("T")
-
 
 def number(key: str, below: int) -> int:
     """A number from 0 to ``below`` - 1 that only ``key`` decides."""
     return int.from_bytes(sha256(key.encode()).digest()[:8]) % below
 
 
-def choice(key: str, among: Sequence[T]) -> T:
+def choice[T](key: str, among: Sequence[T]) -> T:
     """One of ``among`` that only ``key`` decides."""
     return among[number(key, len(among))]
 

@@ -164,7 +164,7 @@ def test_invalid_schedule_is_refused_at_declaration(declaration, option, hint):
     ],
 )
 def test_options_for_one_job_only_are_refused(option):
-    with pytest.raises(InvalidOption, match="queue, priority, tags and about"):
+    with pytest.raises(InvalidOption, match="queue, priority, tags, about and owner"):
         backwave.add_schedule("s", every=QUARTER, job=nightly.options(**option).s())
 
 

@@ -2,18 +2,16 @@
 
 import threading
 from collections.abc import Callable
-from typing import Literal, TypeVar
+from typing import Literal
 
 from backwave_django.pumps.clock import SystemClock
-
-T = TypeVar("T")
 
 PATIENCE_SECONDS = 60.0
 #: Most conditions are queries, so frequent polls would take the CPU from what they wait for.
 _FIRST_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.01, 0.06
 
 
-def until(
+def until[T](
     fact: Callable[[], T | Literal[False]], *, seconds: float = PATIENCE_SECONDS, what: str = ""
 ) -> T:
     """Poll until ``fact()`` is true, and return its value. Fail after ``seconds``."""

@@ -11,7 +11,7 @@ import json
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
 
 from django import forms
@@ -48,9 +48,8 @@ if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
 
 
-Target = TypeVar("Target")
 #: Returns the translated text for a number. ``ngettext_lazy`` would define two classes at import.
-PluralText: TypeAlias = "Callable[[int], str]"
+type PluralText = Callable[[int], str]
 
 
 class ActionMessage(Struct, frozen=True):
@@ -145,7 +144,7 @@ class ActionForm(forms.Form):
         self.add_error(field if field in self.fields else None, f"{capfirst(text)}.")
 
 
-class Action(Struct, Generic[Target], frozen=True, kw_only=True):
+class Action[Target](Struct, frozen=True, kw_only=True):
     """An admin action, such as pausing a queue, with its permission, form and function.
 
     ``run(target, values, actor=..., now=...)`` acts with the values of the form and returns an

@@ -94,7 +94,7 @@ def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
     try:
         with statement_timeout():
             number = operations.count_dependents(target.job_ids)
-    except (StatementTimeout, StoreUnavailable):  # The store calls a timeout unavailable.
+    except StatementTimeout, StoreUnavailable:  # The store calls a timeout unavailable.
         yield _("Dependent jobs that were cancelled as a result are requeued too.")
         return
     if number:
@@ -119,7 +119,7 @@ def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
     try:
         with statement_timeout():
             number = count_waiting_dependents(job_ids)
-    except (StatementTimeout, StoreUnavailable):  # The store calls a timeout unavailable.
+    except StatementTimeout, StoreUnavailable:  # The store calls a timeout unavailable.
         yield _("Dependent jobs that wait for these are cancelled too.")
         return
     if number:

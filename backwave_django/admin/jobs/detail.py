@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from django.http import HttpRequest
@@ -43,7 +43,7 @@ from backwave_django.monitor.jobs.lines import read_line_labels
 from backwave_django.monitor.jobs.superseded import read_cause_labels
 from backwave_django.monitor.workflows import read_last_errors
 
-LabelledValue: TypeAlias = "tuple[str, object]"
+type LabelledValue = tuple[str, object]
 
 #: Matches a string without its last word, or all of it if that word has over 200 characters.
 _BEFORE_LAST_WORD: Final = re.compile(r'(?s).*[\s"](?=[^\s"]{0,200}\Z)|.*')

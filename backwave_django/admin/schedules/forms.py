@@ -220,7 +220,7 @@ def _format_local_time(instant: datetime | None, zone: str) -> str:
         return ""
     try:
         local = instant.astimezone(load_timezone(zone))
-    except (InvalidOption, OverflowError):  # a zone, or a date in it, that this machine lacks
+    except InvalidOption, OverflowError:  # a zone, or a date in it, that this machine lacks
         return instant.isoformat(" ")
     # ``fold`` marks the second occurrence of a local time, after the clocks were set back.
     return (local if local.fold else local.replace(tzinfo=None)).isoformat(" ")

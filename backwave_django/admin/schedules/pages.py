@@ -180,6 +180,6 @@ def _format_in_schedule_and_user_zones(moment: datetime, zone: str) -> tuple[str
     """Return an instant in the schedule's time zone, and in the user's."""
     try:
         in_schedule_zone = moment.astimezone(load_timezone(zone))
-    except (InvalidOption, OverflowError):  # a zone, or a date in it, that this machine lacks
+    except InvalidOption, OverflowError:  # a zone, or a date in it, that this machine lacks
         in_schedule_zone = moment
     return f"{in_schedule_zone:%Y-%m-%d %H:%M:%S %Z}", cells.format_exact_time(moment)

@@ -27,17 +27,17 @@ def find_mistakes(job_type: AnyJobType, function: FunctionType) -> Iterator[Mist
     """Yield the mistakes in a job type's function, or none if its source is not available."""
     try:
         tree = parse_source(function.__code__)
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         return
     for node in ast.walk(tree):
         if isinstance(node, Definition) and node.name == function.__code__.co_name:
-            yield from check_source(
+            yield from find_mistakes_in_source(
                 FunctionSource(node, read_namespace(function), _list_contexts(job_type))
             )
             return
 
 
-def check_source(source: FunctionSource) -> Iterator[Mistake]:
+def find_mistakes_in_source(source: FunctionSource) -> Iterator[Mistake]:
     """Yield the mistakes that all the rules find."""
     yield from find_repeated_effects(source)
     yield from find_lost_totals(source)

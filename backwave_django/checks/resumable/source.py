@@ -9,14 +9,14 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from types import FunctionType, ModuleType
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from django.db import transaction
 from django.db.models.base import ModelBase
 
 from backwave_django.jobs.runtime.context import current
 
-Definition: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
+Definition = ast.FunctionDef | ast.AsyncFunctionDef
 
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda)
 

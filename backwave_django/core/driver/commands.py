@@ -9,7 +9,6 @@ The other commands are local and have no result. Nothing runs after ``Exit`` or 
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import TypeAlias
 from uuid import UUID
 
 from msgspec import Struct, field
@@ -222,7 +221,7 @@ class Exit(Struct, frozen=True, kw_only=True):
     unrecorded: int
 
 
-Sweep: TypeAlias = (
+Sweep = (
     ReleaseUnknownLeases
     | ExpireDeadPumpLeases
     | ReleaseKilledPumpLeases
@@ -230,8 +229,8 @@ Sweep: TypeAlias = (
     | SettleJobs
     | Purge
 )
-ScheduleCommand: TypeAlias = LoadSchedules | LoadDueSchedules | EnqueueRuns
-MaintenanceCommand: TypeAlias = (
+ScheduleCommand = LoadSchedules | LoadDueSchedules | EnqueueRuns
+MaintenanceCommand = (
     ExpireDeadPumpLeases
     | ReleaseKilledPumpLeases
     | ExpireLeases
@@ -239,7 +238,7 @@ MaintenanceCommand: TypeAlias = (
     | Purge
     | ScheduleCommand
 )
-StoreCommand: TypeAlias = (
+StoreCommand = (
     Claim
     | RequestPermits
     | StartTrials
@@ -250,8 +249,8 @@ StoreCommand: TypeAlias = (
     | MaintenanceCommand
 )
 #: The commands about job functions that are running.
-AttemptCommand: TypeAlias = (
+AttemptCommand = (
     AnswerPermit | SignalStopping | SignalCancel | AbandonAttempt | ReplaceSlot | WarnOfOverlap
 )
-LocalCommand: TypeAlias = Execute | AttemptCommand | Halt | Exit
-Command: TypeAlias = StoreCommand | LocalCommand
+LocalCommand = Execute | AttemptCommand | Halt | Exit
+Command = StoreCommand | LocalCommand

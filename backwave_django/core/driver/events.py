@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from msgspec import Struct
@@ -340,7 +340,7 @@ class FinishRequested(Struct, frozen=True, kw_only=True):
 
 
 #: Ends whose outcome the driver must report.
-ReportableAttemptEnd: TypeAlias = (
+ReportableAttemptEnd = (
     AttemptSucceeded
     | AttemptFailed
     | AttemptOutputRefused
@@ -354,8 +354,8 @@ ReportableAttemptEnd: TypeAlias = (
 )
 #: For ``isinstance``, which would otherwise build a union for each attempt.
 SUCCESS_EVENTS: Final = (AttemptSucceeded, AttemptCommitted)
-AttemptEnded: TypeAlias = ReportableAttemptEnd | AttemptCommitted
-StoreResultEvent: TypeAlias = (
+AttemptEnded = ReportableAttemptEnd | AttemptCommitted
+StoreResultEvent = (
     Claimed
     | PermitsReturned
     | TrialsReturned
@@ -366,7 +366,7 @@ StoreResultEvent: TypeAlias = (
     | RunsEnqueued
     | StoreFaulted
 )
-Event: TypeAlias = (
+Event = (
     AttemptEnded
     | AttemptsEnded
     | StoreResultEvent

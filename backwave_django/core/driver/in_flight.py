@@ -1,11 +1,8 @@
 """Store commands that were issued and not yet answered."""
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from backwave_django.core.driver.commands import Claim, Command, StoreCommand
-
-_C = TypeVar("_C", bound="StoreCommand")
 
 
 class InFlightCommands:
@@ -33,7 +30,7 @@ class InFlightCommands:
         """Return whether a command of this kind still awaits the database's result."""
         return any(isinstance(command, kind) for command in self._commands)
 
-    def pop_completed(self, *kinds: type[_C]) -> _C:
+    def pop_completed[C: StoreCommand](self, *kinds: type[C]) -> C:
         """Remove and return the oldest pending command of these kinds.
 
         Call this when its result has arrived.

@@ -1,7 +1,6 @@
 """The outcome of a job for each way in which its attempt can end."""
 
 from datetime import datetime, timedelta
-from typing import TypeAlias
 
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY, MIN_SNOOZE, MIN_UNROUTABLE_DELAY
 from backwave_django.core.driver import events as e
@@ -23,9 +22,7 @@ from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKin
 from backwave_django.core.lifecycle.retries import Retry, RetryPlan, plan_retry
 from backwave_django.core.lifecycle.states import Cause, JobState
 
-_EarlyEndEvent: TypeAlias = (
-    e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased
-)
+type _EarlyEndEvent = e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased
 
 
 def decide_outcome(

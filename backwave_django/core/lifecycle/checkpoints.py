@@ -130,7 +130,7 @@ class Wait(Struct, frozen=True):
         try:
             kind, name, until = json.loads(text)
             return cls(WaitKind(kind), str(name), until and datetime.fromisoformat(until))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return None
 
 
@@ -253,7 +253,7 @@ def decode_wait_deadline(text: str) -> datetime | None:
     """
     try:
         return datetime.fromisoformat(json.loads(text))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
 
 

@@ -5,7 +5,7 @@ Payloads, outputs and tags are JSON strings here: the core never looks inside th
 
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -54,7 +54,7 @@ NEWEST_WINS_POLICIES: Final = ("debounce", "replace", "supersede")
 
 
 #: The values of ``IfDuplicate``, so that type checkers reject a misspelt one.
-IfDuplicateName: TypeAlias = Literal[
+type IfDuplicateName = Literal[
     "allow_after_failure", "reject_after_failure", "reject", "allow", "replace", "wait", "supersede"
 ]
 

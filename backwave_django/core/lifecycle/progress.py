@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from functools import cache
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
@@ -11,7 +11,7 @@ from backwave_django.core.lifecycle.workflows import FAILED_STATES
 #: Parts that are nested more deeply than this don't move the percentage.
 MAX_PART_DEPTH: Final = 20
 
-OverallState: TypeAlias = Literal["waiting", "running", "succeeded", "failed", "cancelled", "gone"]
+type OverallState = Literal["waiting", "running", "succeeded", "failed", "cancelled", "gone"]
 
 
 class JobReport(NamedTuple):

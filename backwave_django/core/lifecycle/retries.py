@@ -179,7 +179,7 @@ class Retry(SettingsSection):
                 jitter=float(jitter),
                 max_age=timedelta(seconds=float(rest[0])) if rest and rest[0] else None,
             )
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return instead or Retry()
 
 

@@ -337,5 +337,5 @@ def decode_starts(text: str | None) -> tuple[StartCounter, ...]:
             StartCounter(_EPOCH + int(microseconds) * _MICROSECOND, int(number))
             for microseconds, number in pairs
         )
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return ()

@@ -1,9 +1,9 @@
 """Subqueues: the scheduled jobs that have the same limits and take their turn together."""
 
 from datetime import UTC, datetime
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
-QueueAndKey: TypeAlias = tuple[str, str]
+type QueueAndKey = tuple[str, str]
 
 
 class Subqueue(NamedTuple):
@@ -25,7 +25,7 @@ class JobPosition(NamedTuple):
     id: int = 0
 
     @property
-    def just_before(self) -> "JobPosition":
+    def just_before(self) -> JobPosition:
         """The position after which a read must begin to include this one."""
         return JobPosition(self.due_at, max(self.id - 1, 0))
 

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from functools import lru_cache
-from typing import Self, TypeAlias
+from typing import Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ _MIN_YEAR = 1900
 _END_OF_DAY = time(23, 59, 59)
 
 #: A start or an end: a datetime, a date, or either as a string in ISO 8601 format.
-ScheduleDate: TypeAlias = datetime | date | str
+type ScheduleDate = datetime | date | str
 
 
 class Interval(Struct, frozen=True):
@@ -107,7 +107,7 @@ class BoundedTimetable(Struct, frozen=True):
         return until if self.end_at is None else min(until, self.end_at)
 
 
-Timetable: TypeAlias = Cron | Interval | BoundedTimetable
+type Timetable = Cron | Interval | BoundedTimetable
 
 
 class ScheduleRule(Struct, frozen=True, kw_only=True):

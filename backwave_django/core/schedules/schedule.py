@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Literal, TypeAlias
+from typing import Literal
 from uuid import UUID
 
 from msgspec import Struct
@@ -44,7 +44,7 @@ class CatchUp(StrEnum):
 
 
 #: The values of ``CatchUp``, so that type checkers reject a misspelt one.
-CatchUpName: TypeAlias = Literal["skip", "coalesce"]
+type CatchUpName = Literal["skip", "coalesce"]
 
 
 class SkipReason(StrEnum):

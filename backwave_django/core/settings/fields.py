@@ -12,7 +12,7 @@ from dataclasses import field, fields
 from datetime import timedelta
 from functools import cache
 from types import MappingProxyType
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -23,9 +23,6 @@ from backwave_django.core.settings.validators import (
     invalid_value_error,
     validate_dict_keys,
 )
-
-T = TypeVar("T")
-S = TypeVar("S", bound="SettingsSection")
 
 _METADATA_KEY: Final = "setting"
 
@@ -71,7 +68,7 @@ class Setting(Struct, frozen=True, kw_only=True):
         return isinstance(self.default, DerivedDefault)
 
 
-def setting(
+def setting[T](
     read: Validator[T],
     default: object,
     *,
@@ -148,7 +145,7 @@ class SettingsSection:
         return value if isinstance(value, cls) else None
 
 
-class NestedSection(Generic[S]):
+class NestedSection[S: "SettingsSection"]:
     """A validator for a setting that is itself a group of settings, such as ``RETRY``."""
 
     def __init__(self, section: type[S]) -> None:
@@ -165,7 +162,7 @@ class NestedSection(Generic[S]):
         return section
 
 
-class NestedSectionsByName(Generic[S]):
+class NestedSectionsByName[S: "SettingsSection"]:
     """A validator for a setting that maps names to groups of settings, such as ``GROUPS``.
 
     If one of these groups omits a setting, it inherits the value from the enclosing level.

@@ -14,14 +14,13 @@ from contextlib import suppress
 from datetime import timedelta
 from math import isfinite
 from types import MappingProxyType
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from backwave_django.core.durations import GROUPED_DIGITS_PATTERN, ZERO, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.strings import match_ignoring_case, strip_invisible
 
-T = TypeVar("T")
-Validator: TypeAlias = Callable[[object, str], T]
+type Validator[T] = Callable[[object, str], T]
 
 _NUMBER_PATTERN: Final = re.compile(rf"[-+]?{GROUPED_DIGITS_PATTERN}(\.\d+)?")
 _TRUE_WORDS: Final = ("true", "yes", "on", "1")
@@ -129,7 +128,7 @@ def validate_dotted_paths(value: object, name: str) -> tuple[DottedPath, ...]:
     )
 
 
-def allow_none(read: Validator[T]) -> Validator[T | None]:
+def allow_none[T](read: Validator[T]) -> Validator[T | None]:
     """Return a validator that accepts ``None``, and whatever the validator ``read`` accepts."""
 
     def validate_optional(value: object, name: str) -> T | None:
@@ -145,7 +144,7 @@ def allow_none(read: Validator[T]) -> Validator[T | None]:
     return validate_optional
 
 
-def dict_validator(
+def dict_validator[T](
     read: Validator[T], *, named: Validator[str], example: str
 ) -> Validator[Mapping[str, T]]:
     """Return a validator for a dict.

@@ -1,22 +1,18 @@
 """The ``@backwave.job`` decorator."""
 
 from collections.abc import Callable
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import Any, Protocol, Unpack, overload
 
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.options import JobOptions, build_declaration
 from backwave_django.jobs.declare.registry import registry
 
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 
-
-class Runnable(Protocol[P, R_co]):
+class Runnable[**P, R](Protocol):
     """An instance of a job class: any object with a ``run`` method."""
 
-    def run(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
+    def run(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the job function."""
 
 
@@ -24,15 +20,15 @@ class JobDecorator(Protocol):
     """The decorator that ``@backwave.job(...)`` returns."""
 
     @overload
-    def __call__(self, body: type[Runnable[P, R]], /) -> JobType[P, R]: ...
+    def __call__[**P, R](self, body: type[Runnable[P, R]], /) -> JobType[P, R]: ...
     @overload
-    def __call__(self, body: Callable[P, R], /) -> JobType[P, R]: ...
+    def __call__[**P, R](self, body: Callable[P, R], /) -> JobType[P, R]: ...
 
 
 @overload
-def job(body: type[Runnable[P, R]], /) -> JobType[P, R]: ...
+def job[**P, R](body: type[Runnable[P, R]], /) -> JobType[P, R]: ...
 @overload
-def job(body: Callable[P, R], /) -> JobType[P, R]: ...
+def job[**P, R](body: Callable[P, R], /) -> JobType[P, R]: ...
 @overload
 def job(wire_name: str | None = None, /, **options: Unpack[JobOptions]) -> JobDecorator: ...
 def job(name_or_body: Any = None, /, **options: Any) -> Any:

@@ -16,11 +16,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    Generic,
-    ParamSpec,
     Protocol,
-    TypeAlias,
-    TypeVar,
     Unpack,
     cast,
 )
@@ -66,14 +62,11 @@ from backwave_django.jobs.validators import derive_wire_name
 if TYPE_CHECKING:
     from backwave_django.jobs.payload.typed.arguments import TypedArguments
 
-P = ParamSpec("P")
-R = TypeVar("R")
-F = TypeVar("F")
-Upcaster: TypeAlias = Callable[[dict[str, Any]], dict[str, Any]]
+type Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 
 #: Computes the wait after a failure, from the number of the attempt (1 is the first) and the
 #: exception. ``None`` leaves it to the retry policy.
-RetryDelay: TypeAlias = "Callable[[int, BaseException], Duration | None]"
+type RetryDelay = Callable[[int, BaseException], Duration | None]
 
 
 class AttemptListener(Protocol):
@@ -144,7 +137,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
 
 
 @api_suggestions.suggest_on_attribute_error(api_suggestions.JOB_ATTRIBUTE_SUGGESTIONS)
-class JobType(Generic[P, R]):
+class JobType[**P, R]:
     """A function or class that can run as a job. ``@job`` returns one.
 
     Call it to run the function immediately, as plain Python. Use ``enqueue`` to run it in the
@@ -411,7 +404,7 @@ class JobType(Generic[P, R]):
                 position = upcaster(position)
         return position
 
-    def _build_upcaster_decorator(
+    def _build_upcaster_decorator[F](
         self, upcasters: dict[int, F], from_version: int
     ) -> Callable[[F], F]:
         if type(from_version) is not int or from_version < 1:

@@ -8,7 +8,7 @@ import inspect
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Set
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.settings.validators import integer_validator, invalid_value_error
@@ -16,7 +16,7 @@ from backwave_django.jobs.declare.job_type import JobType, get_typed_arguments
 from backwave_django.jobs.payload.documents import read_json
 
 #: The entry of one job name: queue, version, aliases, parameters and their classes.
-ManifestEntry: TypeAlias = "dict[str, Any]"
+type ManifestEntry = dict[str, Any]
 
 _HAS_DEFAULT_SUFFIX: Final = " = ..."
 _VARIADIC_PREFIXES: Final[dict[object, str]] = {

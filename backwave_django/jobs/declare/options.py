@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pkgutil import resolve_name
-from typing import Any, Final, NamedTuple, TypeAlias, TypedDict
+from typing import Any, Final, NamedTuple, TypedDict
 
 from backwave_django import api_suggestions
 from backwave_django.core.durations import Duration
@@ -33,9 +33,9 @@ from backwave_django.jobs.validators import (
     check_wire_name,
 )
 
-ExceptionClasses: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
+type ExceptionClasses = type[BaseException] | Sequence[type[BaseException]]
 #: Takes an option's value and name, and returns the validated value for the ``Declaration``.
-OptionValidator: TypeAlias = Callable[[Any, str], object]
+type OptionValidator = Callable[[Any, str], object]
 
 
 class TaskOptions(TypedDict, total=False):

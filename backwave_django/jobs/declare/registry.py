@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
-from typing import Any, Final, Literal, Protocol, TypeAlias
+from typing import Any, Final, Literal, Protocol
 
 from django.apps import apps
 from msgspec import Struct
@@ -34,11 +34,11 @@ from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave")
 
-AnyJobType: TypeAlias = JobType[Any, Any]
+type AnyJobType = JobType[Any, Any]
 #: Looks up a name that is not declared, and may import a module for that.
-JobTypeFinder: TypeAlias = Callable[[str], AnyJobType | None]
+type JobTypeFinder = Callable[[str], AnyJobType | None]
 #: Announces that a shutdown has begun. Further calls do nothing.
-ShutdownNotifier: TypeAlias = "Callable[[], object]"
+type ShutdownNotifier = Callable[[], object]
 #: Backwave's job type for mail, which a process declares when it first needs it.
 MAIL_TYPE: Final = "backwave.send_mail"
 

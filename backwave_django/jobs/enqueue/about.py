@@ -5,7 +5,6 @@ People can search for the job by that subject.
 
 from collections.abc import Callable
 from enum import Enum
-from typing import TypeAlias
 
 from django.apps import apps
 from django.core.exceptions import ValidationError
@@ -17,9 +16,9 @@ from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.validators import check_key
 
 #: A row, which needs nothing but its key: ``Order(pk=42)``. Or any other string.
-AboutSubject: TypeAlias = "Model | str"
+type AboutSubject = Model | str
 #: Returns the subject of a job from its arguments, or ``None`` if it has none.
-AboutFunction: TypeAlias = "Callable[..., AboutSubject | None]"
+type AboutFunction = Callable[..., AboutSubject | None]
 
 
 def format_about_subject(subject: object) -> str:
@@ -72,5 +71,5 @@ def normalize_about_query(text: str) -> str:
     try:
         model = apps.get_model(match_ignoring_case(app, app_labels) or app, model_name)
         return format_about_subject(model(pk=primary_key)) if primary_key else strip_invisible(text)
-    except (LookupError, ValueError, TypeError):  # any text may be a subject
+    except LookupError, ValueError, TypeError:  # any text may be a subject
         return strip_invisible(text)

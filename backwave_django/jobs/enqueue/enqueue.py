@@ -8,7 +8,7 @@ from contextlib import suppress
 from copy import deepcopy
 from datetime import datetime
 from functools import cache
-from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, Unpack
+from typing import Any, Final, Protocol, Unpack
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
@@ -55,8 +55,6 @@ from backwave_django.logs import SafeLogger, warn_once
 
 logger = SafeLogger("backwave.job")
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 #: This is not an error, because the pumps may have other settings than this process.
 _UNSERVED_QUEUE_WARNING: Final = (
@@ -116,7 +114,7 @@ class _EnqueueableJobType(Protocol):
 
 
 @api_suggestions.suggest_on_attribute_error(api_suggestions.BOUND_OPTIONS_ATTRIBUTE_SUGGESTIONS)
-class BoundOptions(Generic[P, R]):
+class BoundOptions[**P, R]:
     """A job type with options for the jobs that you enqueue. ``JobType.options`` returns one.
 
     You can keep it and enqueue with it many times. A ``delay`` counts from each enqueue.

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from difflib import get_close_matches
 from enum import Enum
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 from django.apps import apps
 from django.db.models import Model
@@ -46,9 +46,9 @@ class Nobody(Enum):
 NOBODY: Final = Nobody.NOBODY
 
 #: A row, which needs nothing but its key: ``Customer(pk=42)``. Or a string.
-Owner: TypeAlias = "Model | str"
+type Owner = Model | str
 #: Returns the owner of a job from its arguments, or ``None`` to let it inherit one.
-OwnerFunction: TypeAlias = "Callable[..., Owner | Nobody | None]"
+type OwnerFunction = Callable[..., Owner | Nobody | None]
 
 #: ``shop.customer:42``, or with the schema of a tenant, ``acme/shop.customer:42``.
 _ROW_PATTERN: Final = re.compile(

@@ -4,7 +4,7 @@ It groups a queue's jobs, for example by tenant, so that the groups take turns.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_SHARE_CHARS
@@ -12,7 +12,7 @@ from backwave_django.jobs.runtime.parameters import JobParameters
 from backwave_django.jobs.validators import check_key, key_value_to_string
 
 #: A parameter whose value is the share, or a function that returns it.
-Share: TypeAlias = "str | Callable[..., str | int | UUID | None]"
+type Share = str | Callable[..., str | int | UUID | None]
 
 
 def compute_share(

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from inspect import currentframe
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from backwave_django import api_suggestions
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LINE_POLICIES, NewJob
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
-from backwave_django.jobs.handles import JobHandle, R_co
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime.context import is_event_loop_running
 from backwave_django.jobs.tags import carry_hooks
@@ -62,7 +62,7 @@ def is_called_during_import() -> bool:
 
 @api_suggestions.suggest_on_attribute_error(api_suggestions.SIGNATURE_ATTRIBUTE_SUGGESTIONS)
 @dataclass(frozen=True, slots=True)
-class Signature(Generic[R_co]):
+class Signature[R = Any]:
     """A job type with arguments, such as ``cleanup.s(30)``, that you can enqueue many times.
 
     >>> call = add.s(1, 2)
@@ -77,7 +77,7 @@ class Signature(Generic[R_co]):
         default_factory=_get_owning_tenant, init=False, repr=False, compare=False
     )
 
-    def enqueue(self) -> JobHandle[R_co]:
+    def enqueue(self) -> JobHandle[R]:
         """Enqueue one job with these arguments. See ``BoundOptions.enqueue``."""
         self._check_same_tenant()
         return self.caller.enqueue(*self.args, **self.kwargs)

@@ -252,7 +252,7 @@ def _is_ordinary(text: str) -> bool:
 def _decrypt_if_possible(value: object) -> object:
     try:
         return decrypt(value, tagged_decoder=MASKING_DECODER)
-    except (NoDecryptionKey, UndecodablePayload):
+    except NoDecryptionKey, UndecodablePayload:
         return None
 
 

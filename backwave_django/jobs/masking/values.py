@@ -194,7 +194,7 @@ def get_celery_kwargsrepr(call: Any) -> str | None:
         if call["args"] or call["kwargs"] or "body" not in message or "masks" in message:
             return None
         kwargsrepr = str(message["headers"].get("kwargsrepr") or "{}")
-    except (LookupError, TypeError, ValueError, AttributeError):  # This is not a task of Celery.
+    except LookupError, TypeError, ValueError, AttributeError:  # This is not a task of Celery.
         return None
     if kwargsrepr == "{}" or any(map(is_secret, re.split("['\"=,]", kwargsrepr))):
         return ""

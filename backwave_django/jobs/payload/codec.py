@@ -28,7 +28,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 from uuid import UUID
 
 from django.db.models import Choices
@@ -69,7 +69,7 @@ EXTRA_PAYLOAD_KEYS: Final = frozenset(
 
 _EMPTY_OBJECT: Final = tags.StoredObject("")
 
-_JsonWriter: TypeAlias = Callable[[Any, int, int], str]
+type _JsonWriter = Callable[[Any, int, int], str]
 
 _quote_json_string = json.JSONEncoder(ensure_ascii=False).encode
 

@@ -25,7 +25,7 @@ def are_encoded_values_equal(first: str, second: str) -> bool:
             decode(first, tagged_decoder=OBJECT_DECODER),
             decode(second, tagged_decoder=OBJECT_DECODER),
         )
-    except (UndecodablePayload, ArithmeticError):  # Comparing Decimal("sNaN") raises.
+    except UndecodablePayload, ArithmeticError:  # Comparing Decimal("sNaN") raises.
         return False
 
 
@@ -39,7 +39,7 @@ def _are_equal(first: Any, second: Any) -> bool:
             return False
         return all(_are_equal(item, second[key]) for key, item in first.items())
     if isinstance(first, list | tuple):
-        return len(first) == len(second) and all(map(_are_equal, first, second))
+        return len(first) == len(second) and all(map(_are_equal, first, second, strict=False))
     return bool(first == second)
 
 

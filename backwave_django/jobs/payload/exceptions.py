@@ -20,7 +20,7 @@ from importlib import import_module
 from io import BytesIO
 from pathlib import Path
 from types import MemberDescriptorType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.error import HTTPError
 
 from django.core.exceptions import ValidationError
@@ -35,8 +35,6 @@ from backwave_django.jobs.payload.codec import OBJECT_DECODER, decode, encode, e
 from backwave_django.jobs.payload.encryption import decrypt, encrypt
 from backwave_django.jobs.payload.extended_types import MASK, Secret
 from backwave_django.jobs.payload.values import restore_objects
-
-T = TypeVar("T")
 
 #: The limit for each argument and attribute, and how many of them are kept.
 _MAX_VALUE_BYTES: Final = 16 * 1024
@@ -62,7 +60,7 @@ def encode_exception(error: Exception, *, mask_secrets: Callable[[str], str] = s
     serialized = _serialize_exception(error, iter(range(_MAX_NESTED_VALUES)))
     try:
         text = encode(serialized, where="exception")
-    except (PayloadTooLarge, UnserializableValue):  # a large group
+    except PayloadTooLarge, UnserializableValue:  # a large group
         lost = [
             *serialized["lost"],
             *(str(index_or_name) for index_or_name, _ in serialized["packed"]),
@@ -285,7 +283,7 @@ _DESERIALIZERS_BY_KIND: Final[dict[str, Callable[[Any], object]]] = {
 def _can_encode(value: object, *, limit: int = _MAX_VALUE_BYTES) -> bool:
     try:
         encode_with_fallback(value, lambda _unsupported: None, where="exception", limit=limit)
-    except (PayloadTooLarge, UnserializableValue):
+    except PayloadTooLarge, UnserializableValue:
         return False
     return True
 
@@ -340,7 +338,7 @@ def _restore_args_and_attributes(
         values = args if isinstance(index_or_name, int) else serialized["attributes"]
         try:
             values[index_or_name] = _deserialize_nested_value(packed, error, lost)
-        except (UndecodablePayload, TypeError, ValueError):  # A deploy has changed its class.
+        except UndecodablePayload, TypeError, ValueError:  # A deploy has changed its class.
             lost.append(str(index_or_name))
     error.args = tuple(args)
     for name, value in serialized["attributes"].items():
@@ -351,7 +349,7 @@ def _restore_args_and_attributes(
             lost += [name] if getattr(error, name, None) != value else []
 
 
-def _find_subclass_by_name(base: type[T], module: str, name: str) -> type[T]:
+def _find_subclass_by_name[T](base: type[T], module: str, name: str) -> type[T]:
     """Return the newest subclass of ``base`` with this module and name.
 
     This also finds classes that are defined inside a function.

@@ -27,7 +27,7 @@ from copy import copy
 from dataclasses import fields
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Any, Final, Self, TypeAlias, TypeVar
+from typing import Any, Final, Self
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -46,10 +46,9 @@ _EVENT_FIELDS: Final = tuple(field.name for field in fields(OutcomeEvent))
 
 _SUBSECOND_UTC_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
 
-_DatetimeOrTime = TypeVar("_DatetimeOrTime", datetime, time)
 
 #: Gets each value or zone that the codec would simplify or refuse. It may return the value's text.
-FallbackWriter: TypeAlias = Callable[[object], str | None]
+type FallbackWriter = Callable[[object], str | None]
 fallback_writer: Final[ContextVar[FallbackWriter | None]] = ContextVar(
     "backwave_write_odd", default=None
 )
@@ -310,7 +309,7 @@ def decode_tagged_object(pairs: list[tuple[str, Any]]) -> object:
             return _restore_time_zone(_restore_fold_and_zone_name(value, pairs[0][1]), pairs[0][1])
         if len(pairs) > 1 and isinstance(value, time):
             return _restore_fold_and_zone_name(value, pairs[0][1])
-    except (ArithmeticError, LookupError, TypeError, ValueError):
+    except ArithmeticError, LookupError, TypeError, ValueError:
         # The content is left out, because payloads may hold secrets that must not be logged.
         raise UndecodablePayload(f"the content of a tag {key} does not fit it") from None
     return value
@@ -354,7 +353,9 @@ def _get_zone_metadata(value: datetime | time) -> dict[str, Any]:
     return note
 
 
-def _restore_fold_and_zone_name(value: _DatetimeOrTime, note: dict[str, Any]) -> _DatetimeOrTime:
+def _restore_fold_and_zone_name[DatetimeOrTime: (datetime, time)](
+    value: DatetimeOrTime, note: dict[str, Any]
+) -> DatetimeOrTime:
     if "name" in note and (offset := value.utcoffset()) is not None:
         value = value.replace(tzinfo=timezone(offset, note["name"]))
     return value.replace(fold=int("fold" in note))
@@ -393,7 +394,9 @@ def _read_decimal(content: object) -> Decimal:
     return value
 
 
-def _read_datetime_or_time(cls: type[_DatetimeOrTime], content: object) -> _DatetimeOrTime:
+def _read_datetime_or_time[DatetimeOrTime: (datetime, time)](
+    cls: type[DatetimeOrTime], content: object
+) -> DatetimeOrTime:
     value = cls.fromisoformat(text := _require_string(content))
     # ``fromisoformat`` takes an offset of less than a second for UTC.
     if (offset_match := _SUBSECOND_UTC_OFFSET.search(text)) is not None:
@@ -416,10 +419,9 @@ def _read_event(content: object) -> OutcomeEvent:
         raise TypeError
     # A newer release may write more of an event than this one knows.
     known_fields = {name: value for name, value in content.items() if name in _EVENT_FIELDS}
-    return OutcomeEvent(
-        **known_fields
-        | {"state": JobState(known_fields["state"]), "cause": Cause(known_fields["cause"])}
-    )
+    known_fields["state"] = JobState(known_fields["state"])
+    known_fields["cause"] = Cause(known_fields["cause"])
+    return OutcomeEvent(**known_fields)
 
 
 def _read_tuple(content: object) -> tuple[object, ...]:

@@ -96,7 +96,7 @@ def load_validation_error(fields: dict[str, Any], unpack: Callable[[Any], object
     def has_standard_message(line: dict[str, Any], mode: str) -> bool:
         try:
             return bool(build("", [line], mode).errors()[0]["msg"] == line["msg"])
-        except (KeyError, TypeError):  # The project has defined this type of error.
+        except KeyError, TypeError:  # The project has defined this type of error.
             return False
 
     lines = [

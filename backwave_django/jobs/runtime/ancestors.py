@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
 from backwave_django.core.errors import NotAnAncestor
@@ -18,17 +18,16 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave.job")
 
-R_co = TypeVar("R_co", covariant=True)
 
 #: The ways in which a job function can name an ancestor.
-Ancestor: TypeAlias = "JobHandle | JobTypeWithOutput[Any] | Task[..., Any] | UUID | str"
+type Ancestor = JobHandle | JobTypeWithOutput[Any] | Task[..., Any] | UUID | str
 
 _NOT_AN_ANCESTOR_HINT = (
     "only a job that it waits for is guaranteed to have finished: name it with after=..."
 )
 
 
-class JobTypeWithOutput(Protocol[R_co]):
+class JobTypeWithOutput[R](Protocol):
     """A job type, as ``ctx.output_of`` takes it.
 
     This protocol tells type checkers the type of the output.
@@ -42,7 +41,7 @@ class JobTypeWithOutput(Protocol[R_co]):
     def aliases(self) -> tuple[str, ...]:
         """Earlier names of the job type, under which jobs may still be stored."""
 
-    def __call__(self, *args: Any, **kwargs: Any) -> R_co:
+    def __call__(self, *args: Any, **kwargs: Any) -> R:
         """Run the job function."""
 
 

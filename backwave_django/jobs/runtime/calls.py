@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from inspect import iscoroutine
 from time import perf_counter
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from django.db import transaction
 from msgspec import Struct
@@ -58,8 +58,6 @@ from backwave_django.jobs.runtime.saved_codec import (
 from backwave_django.jobs.validators import check_key
 from backwave_django.logs import warn_in_job as warn
 
-T = TypeVar("T")
-
 #: The name of the remembered call that the running code belongs to.
 current_remembered_call: Final[ContextVar[str | None]] = ContextVar(
     "backwave_running_call", default=None
@@ -69,7 +67,7 @@ is_in_atomic_step: Final = ContextVar("backwave_in_atomic_step", default=False)
 #: How many names a warning lists.
 _MAX_NAMES_IN_WARNING: Final = 5
 #: Where a call is made: the ID of its asyncio task or 0, and the lines of its stack from the top.
-CallSite: TypeAlias = tuple[int, ...]
+type CallSite = tuple[int, ...]
 
 
 class CallCancelled(Exception):
@@ -252,7 +250,7 @@ class RememberedCalls:
                 warn_about_unsaved_result(name)
         self._finish_call(name, encoded)
 
-    def run_atomically(self, call: RememberedCall, make_call: Callable[[], T]) -> T:
+    def run_atomically[T](self, call: RememberedCall, make_call: Callable[[], T]) -> T:
         """Make a call, and commit its writes together with its result.
 
         Unlike ``save_result``, this never saves the result again after a reconnect or a lost lease.

@@ -8,11 +8,9 @@ import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from backwave_django.core.signals import CancelReason
-
-T = TypeVar("T")
 
 #: Most job functions never wait, so each gets its ``Condition`` only at its first wait.
 _condition_creation_lock: Final = threading.Lock()
@@ -111,7 +109,7 @@ class AttemptSignals:
             self._async_wakers = tuple(waker for waker in self._async_wakers if waker is not wake)
         return reason
 
-    async def shield(self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
+    async def shield[T](self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
         """Await ``call``, which would be costly to repeat, and protect it from some cancellations.
 
         If the caller is cancelled during a shutdown, or while ``is_ending()`` is true, ``call``

@@ -11,7 +11,7 @@ with bookkeeping for replays, which is queued and then written with the next sav
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from itertools import chain
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import transaction
@@ -45,9 +45,6 @@ from backwave_django.jobs.runtime.saved_codec import (
     decode_checkpoint_value,
     encode_checkpoint_value,
 )
-
-T = TypeVar("T")
-E = TypeVar("E", bound=BaseException)
 
 #: The key under which ``chunks`` saves a digest of its source. Job functions never see it.
 CHUNKS_DIGEST_KEY: Final = "chunks_digest"
@@ -228,7 +225,7 @@ class AttemptCheckpoints:
         except ValueDoesNotFit as error:
             raise self.record_ending_error(SavedValueDoesNotFit(error.problem)) from error.__cause__
 
-    def checkpoint(
+    def checkpoint[T](
         self,
         position: object,
         block_value: T,
@@ -265,7 +262,7 @@ class AttemptCheckpoints:
             )
 
     @contextmanager
-    def _checkpoint_transaction(
+    def _checkpoint_transaction[T](
         self, name: str, encoded: str, block_value: T, *, may_stop: bool
     ) -> Iterator[T]:
         self._has_unentered_checkpoint = False
@@ -361,7 +358,7 @@ class AttemptCheckpoints:
                 self.make_fatal_replay_error(str(error)).__cause__ = error
             raise
 
-    def record_ending_error(self, error: E) -> E:
+    def record_ending_error[E: BaseException](self, error: E) -> E:
         """Record ``error`` as the exception that ends the attempt.
 
         Returns ``error``, so that the caller can raise it.

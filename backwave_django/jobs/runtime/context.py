@@ -14,7 +14,7 @@ from decimal import Decimal
 from functools import cached_property
 from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TextIO, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, TextIO, cast, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
@@ -47,10 +47,6 @@ if TYPE_CHECKING:
         PendingWait,
     )
     from backwave_django.jobs.runtime.progress import AttemptProgress, SendProgress
-
-T = TypeVar("T")
-P = ParamSpec("P")
-Row = TypeVar("Row")
 
 
 @api_suggestions.suggest_on_attribute_error(api_suggestions.CONTEXT_ATTRIBUTE_SUGGESTIONS)
@@ -306,7 +302,7 @@ class JobContext:
         self._has_reported_progress |= done is not None
         self._progress.report(done, total, message, data)
 
-    def track(
+    def track[Row](
         self, rows: Iterable[Row], *, total: int | None = None, message: str = ""
     ) -> Iterator[Row]:
         """Yield ``rows`` and report progress after each one.
@@ -343,7 +339,7 @@ class JobContext:
         """
         return self._steps.checkpoints.checkpoint(position, None)
 
-    def chunks(
+    def chunks[Row](
         self,
         rows: Iterable[Row],
         size: int = 500,
@@ -389,7 +385,9 @@ class JobContext:
                 rows, size, name=name, key=key, tracked=track_arguments.get("rows"), report=report
             )
 
-    def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def remember[**P, T](
+        self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Return ``call(*args, **kwargs)``, and store the result under ``name``.
 
         Later attempts get the stored result instead of making the call. If the process dies after
@@ -405,7 +403,7 @@ class JobContext:
         calls.save_result(name, result)
         return result
 
-    def remember_atomic(
+    def remember_atomic[**P, T](
         self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like ``remember``, but commit the call's writes in one transaction with its result.
@@ -445,7 +443,7 @@ class JobContext:
 
         await self._steps.step_scheduler.checkpoint(save)
 
-    async def aremember(
+    async def aremember[**P, T](
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
@@ -453,7 +451,7 @@ class JobContext:
         site = _get_call_site(id(asyncio.current_task()))
         return cast("T", await scheduler.remember(name, lambda: call(*args, **kwargs), site))
 
-    async def aremember_atomic(
+    async def aremember_atomic[**P, T](
         self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember_atomic`` for async job functions.
@@ -484,7 +482,7 @@ class JobContext:
             "await_for", lambda waits: waits.begin_wait_for(name, timeout)
         )
 
-    def gather(
+    def gather[T](
         self, name: str, calls: Iterable[GatherableSignature[T]], *, raises: bool = False
     ) -> list[JobHandle[T]]:
         """Enqueue up to 10,000 ``calls`` once, and return their handles when all have finished.
@@ -512,7 +510,7 @@ class JobContext:
         """``wait_for`` for async job functions."""
         return await self._arun_durable_wait(lambda waits: waits.begin_wait_for(name, timeout))
 
-    async def agather(
+    async def agather[T](
         self, name: str, calls: Iterable[GatherableSignature[T]], *, raises: bool = False
     ) -> list[JobHandle[T]]:
         """``gather`` for async job functions."""
@@ -616,7 +614,7 @@ class JobContext:
         return self._ancestors.parents(is_rerun=RERUN_OF_TAG in self.tags)
 
     @overload
-    def output_of(self, job: JobHandle[T] | JobTypeWithOutput[T] | Task[..., T]) -> T | None: ...
+    def output_of[T](self, job: JobHandle[T] | JobTypeWithOutput[T] | Task[..., T]) -> T | None: ...
     @overload
     def output_of(self, job: UUID | str) -> Any: ...
     def output_of(self, job: Ancestor) -> Any:

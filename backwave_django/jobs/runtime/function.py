@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol
 
 from asgiref.sync import async_to_sync
 
@@ -15,12 +15,8 @@ from backwave_django.jobs.runtime.context import JobContext, current_context
 from backwave_django.jobs.runtime.injection import constructor_injections, get_function_parameters
 from backwave_django.jobs.runtime.parameters import JobParameters
 
-T = TypeVar("T")
-
 #: Makes the first argument of a function out of the attempt and the other arguments.
-FirstArgumentFactory: TypeAlias = (
-    "Callable[[JobContext, tuple[Any, ...], Mapping[str, Any]], object]"
-)
+type FirstArgumentFactory = "Callable[[JobContext, tuple[Any, ...], Mapping[str, Any]], object]"
 
 
 class TimeoutGuard(Protocol):
@@ -29,13 +25,13 @@ class TimeoutGuard(Protocol):
     This lets a timeout interrupt that function, and nothing else.
     """
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Call ``call()`` on this thread, and return its result.
 
         A timeout may interrupt the call.
         """
 
-    async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def arun[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` in this task, and return its result."""
 
 

@@ -1,17 +1,15 @@
 """Parameters of a job function that the attempt fills in, not the caller."""
 
 import inspect
-import sys
 import types
 import typing
+from annotationlib import Format
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar, cast, overload
+from typing import Any, Final, cast, overload
 
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs.runtime.context import JobContext
-
-T = TypeVar("T")
 
 Parameter = inspect.Parameter
 
@@ -25,14 +23,9 @@ def get_function_parameters(
 
     This works even if their annotations name undefined types.
     """
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415 - new in 3.14
-
-        signature = inspect.signature(
-            function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
-        )
-    else:
-        signature = inspect.signature(function, follow_wrapped=follow_wrapped)
+    signature = inspect.signature(
+        function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
+    )
     return list(signature.parameters.values())
 
 
@@ -69,7 +62,7 @@ def context() -> JobContext:
 @overload
 def service() -> Any: ...
 @overload
-def service(kind: type[T], /) -> T: ...
+def service[T](kind: type[T], /) -> T: ...
 def service(kind: object = None, /) -> Any:
     """Return the default for a parameter that receives a service from ``SERVICES``.
 

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_PROGRESS_DATA_BYTES, MAX_PROGRESS_MESSAGE_CHARS
 from backwave_django.core.lifecycle.leases import Progress
@@ -10,7 +10,7 @@ from backwave_django.jobs.payload.values import encode_value
 from backwave_django.logs import warn_once
 
 #: Takes ``done``, ``total``, the message and the encoded data. Returns what will be stored.
-SendProgress: TypeAlias = Callable[[int, int | None, str, str | None], Progress | None]
+type SendProgress = Callable[[int, int | None, str, str | None], Progress | None]
 
 _LONG_MESSAGE_WARNING: Final = (
     f"a progress message of %s was cut to {MAX_PROGRESS_MESSAGE_CHARS} characters: "
@@ -128,7 +128,7 @@ def _decode_report(encoded: str | None) -> _EarlierReport:
         done, total, message, *rest = json.loads(encoded)
         data = str(rest[0]) if rest else None
         return _EarlierReport(int(done), None if total is None else int(total), str(message), data)
-    except (ValueError, TypeError):  # the row was edited outside Backwave
+    except ValueError, TypeError:  # the row was edited outside Backwave
         return _EarlierReport()
 
 

@@ -98,7 +98,7 @@ def _find_forwarding_calls(wrapper: FunctionType) -> list[_ForwardingCall]:
     try:
         tree = parse_source(code)
         closure_variables = inspect.getclosurevars(wrapper).nonlocals
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         return []
     varargs_name = inspect.getargs(code).varargs
     nodes = list(ast.walk(tree))

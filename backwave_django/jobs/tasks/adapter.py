@@ -9,7 +9,7 @@ import dataclasses
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from msgspec.structs import replace
 
@@ -29,16 +29,12 @@ from backwave_django.jobs.validators import (
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
 
-    Function = TypeVar("Function", bound=Callable[..., Any])
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 #: Where a task's function keeps its options as they were passed.
 _OPTIONS_ATTRIBUTE: Final = "backwave_options"
 
 
-def job_options(
+def job_options[Function: Callable[..., Any]](
     wire_name: str | None = None, /, **options: Unpack[TaskOptions]
 ) -> Callable[[Function], Function]:
     """Declare the options that ``@task`` lacks. Put this below ``@task``, on the function.
@@ -113,7 +109,7 @@ def _get_retry_of_queue(queue: str) -> Retry:
     return next((group for group in groups if queue in group.queues), next(iter(groups))).retry
 
 
-def job_of(task: Task[P, R]) -> JobType[P, R]:
+def job_of[**P, R](task: Task[P, R]) -> JobType[P, R]:
     """Return the ``JobType`` of a Django task, which has Backwave's options and methods.
 
     For example: ``job_of(charge).options(deadline="1 hour").enqueue(42)``. Raises
@@ -139,7 +135,7 @@ def job_of(task: Task[P, R]) -> JobType[P, R]:
     return job_type
 
 
-def get_or_register_task_job(task: Task[P, R]) -> JobType[P, R]:
+def get_or_register_task_job[**P, R](task: Task[P, R]) -> JobType[P, R]:
     """Return the job type of a Django task, and register it if necessary.
 
     Changes from ``using()`` are ignored.
@@ -163,7 +159,7 @@ def get_or_register_task_job(task: Task[P, R]) -> JobType[P, R]:
     return job_type
 
 
-def _find_original_task(task: Task[P, R]) -> Task[P, R]:
+def _find_original_task[**P, R](task: Task[P, R]) -> Task[P, R]:
     """Return the task that ``@task`` declared.
 
     ``task`` may be a copy of it that ``using()`` made.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, fields
 from datetime import timedelta
 from functools import cache
 from inspect import isfunction
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from django.apps import apps
 from django.core import checks
@@ -28,9 +28,6 @@ from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tasks import results
 from backwave_django.jobs.tasks.adapter import declare_task_keywords, get_or_register_task_job
 from backwave_django.jobs.tasks.job_type import DjangoTaskJobType
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 def _init_task(task: Any, base: Any, keywords: dict[str, Any]) -> None:
@@ -168,7 +165,7 @@ class BackwaveBackend(BaseTaskBackend):
         else:
             framework.backends.BaseTaskBackend.validate_task(self, task)
 
-    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def enqueue[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Insert a job for ``task``, in the caller's transaction on the jobs' database.
 
         Raises ``InvalidTask``, and ``TypeError`` for arguments that do not fit the function or that

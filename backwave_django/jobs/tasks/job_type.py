@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import datetime
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from backwave_django.core.errors import UnserializableValue
 from backwave_django.core.lifecycle.outcomes import Failure
@@ -32,11 +32,8 @@ from backwave_django.jobs.tasks.results import (
 )
 from backwave_django.jobs.tasks.signal_logging import send_task_signal
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-class DjangoTaskJobType(JobType[P, R]):
+class DjangoTaskJobType[**P, R](JobType[P, R]):
     """A job type that runs the function of ``task``.
 
     If the task takes a context, that is filled in, and callers do not pass it.
@@ -121,7 +118,7 @@ class TaskSignalSender:
         return build_attempt_result(task, ctx, *decode_call_as_passed(ctx.leased.payload), at=at)
 
 
-def _with_our_backend(task: Task[P, R]) -> Task[P, R]:
+def _with_our_backend[**P, R](task: Task[P, R]) -> Task[P, R]:
     """Return ``task`` with an alias of our backend, although it may be declared for another one.
 
     A job doesn't store the alias that ``using()`` chose, but all of our aliases share their jobs.

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, fields
 from datetime import datetime
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.interruptions import INTERRUPTION_ERROR_CLASS
@@ -26,9 +26,6 @@ from backwave_django.jobs.payload.codec import decode, decode_call_as_passed
 from backwave_django.jobs.payload.extended_types import Secret
 from backwave_django.jobs.records import JobHistory, JobRecord, PastAttempt
 from backwave_django.jobs.runtime.context import JobContext
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 #: Any other state maps to ``FAILED``, the only other status that tasks have.
 _TASK_STATUS_BY_JOB_STATE: Final = {
@@ -69,7 +66,7 @@ _ERRORS_BY_CAUSE: Final = {
 }
 
 
-def build_enqueued_result(
+def build_enqueued_result[**P, R](
     task: Task[P, R],
     handle: JobHandle,
     args: Sequence[Any],
@@ -190,7 +187,7 @@ def set_return_value(result: TaskResult[..., Any], value: object) -> None:
     object.__setattr__(result, "_return_value", value)
 
 
-def _build_task_result(
+def _build_task_result[**P, R](
     task: Task[P, R], *, status: TaskResultStatus, errors: Sequence[TaskError] = (), **values: Any
 ) -> TaskResult[P, R]:
     """Build a ``TaskResult`` with the classes of the task's framework.
@@ -222,7 +219,7 @@ def _copy_task_as_enqueued(
     )
 
 
-def copy_unvalidated(task: Task[P, R], **changes: object) -> Task[P, R]:
+def copy_unvalidated[**P, R](task: Task[P, R], **changes: object) -> Task[P, R]:
     """Copy a task with ``changes``, without validating it.
 
     Validation could fail, because the task's queue may no longer be served.
@@ -301,5 +298,5 @@ def _coerce_to_json_types(value: Any) -> Any:
         return [_coerce_to_json_types(item) for item in value]
     try:
         return normalize_json(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return str(value)

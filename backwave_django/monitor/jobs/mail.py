@@ -44,7 +44,7 @@ def _find_subject_in_summary(summary: str) -> str:
     """Return the subject of a large mail, whose payload has only a list of headers as a string."""
     try:
         headers = ast.literal_eval(summary)
-    except (SyntaxError, ValueError):  # The summary of a mail with many recipients is cut off.
+    except SyntaxError, ValueError:  # The summary of a mail with many recipients is cut off.
         return ""
     match headers:
         case [_to, _cc, _bcc, str(subject)]:

@@ -153,7 +153,7 @@ def get_job_progress(job: Job, *, lease: Lease | None) -> JobProgress | None:
         return None
     try:
         return build_progress(*json.loads(job.progress), wire_name=job.wire_name)
-    except (ValueError, TypeError):  # the row was edited outside Backwave
+    except ValueError, TypeError:  # the row was edited outside Backwave
         return None
 
 

@@ -11,7 +11,7 @@ from itertools import chain, islice
 from math import inf
 from operator import attrgetter, or_
 from time import monotonic  # noqa: TID251 - A search has a time limit.
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from django.db.models import (
@@ -63,7 +63,6 @@ from backwave_django.store.reads.pagination import (
 from backwave_django.store.reads.querysets import stream_rows
 from backwave_django.store.sql.time_limits import StatementTimeout
 
-_TaggedModel = TypeVar("_TaggedModel", Job, Schedule)
 #: The columns that pagination needs, and those that users see.
 _LOADED_COLUMNS: Final = (
     *START_ORDER_COLUMNS,
@@ -141,7 +140,7 @@ class JobCountKey(NamedTuple):
 
 
 #: The properties of jobs by their IDs, in the order in which an action takes them.
-CountedJobs: TypeAlias = dict[UUID, JobCountKey]
+type CountedJobs = dict[UUID, JobCountKey]
 _COUNTED_COLUMNS: Final = ("pk", "quoted_payload", *JobCountKey._fields)
 
 
@@ -439,7 +438,9 @@ class MatchingJobs:
                 yield job
 
 
-def filter_by_current_tenant(jobs: QuerySet[_TaggedModel]) -> QuerySet[_TaggedModel]:
+def filter_by_current_tenant[TaggedModel: (Job, Schedule)](
+    jobs: QuerySet[TaggedModel],
+) -> QuerySet[TaggedModel]:
     """Return the jobs or schedules of the current tenant. The public schema has all of them."""
     for name, value in tenant_tags().items():
         is_same = tag_condition(f"{name}={value}")

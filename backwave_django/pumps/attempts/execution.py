@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from msgspec import Struct
@@ -59,8 +59,8 @@ from backwave_django.pumps.reporting.variables import hide_frame_locals
 from backwave_django.pumps.retries import collect_requested_limit_pauses, decide_retry
 
 #: Calls the next middleware or the job function. The result of an async handler is awaited.
-Handler: TypeAlias = "Callable[[JobContext], Any]"
-Middleware: TypeAlias = "Callable[[Handler], Handler]"
+type Handler = Callable[[JobContext], Any]
+type Middleware = Callable[[Handler], Handler]
 
 #: Calls the running attempt's job function. All attempts share one chain of middleware, whose
 #: innermost handler finds the function here.

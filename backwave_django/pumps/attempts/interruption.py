@@ -31,7 +31,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import JobTimedOut
@@ -41,8 +41,6 @@ from backwave_django.pumps.attempts.leaked_locks import release_leaked_locks
 from backwave_django.pumps.clock import Clock, SystemClock
 from backwave_django.pumps.event_loop.task_groups import get_attempt_tasks
 from backwave_django.pumps.exception_groups import find_control_exception
-
-T = TypeVar("T")
 
 #: The interpreter checks for pending exceptions at each backward jump. One would be enough.
 _PENDING_EXCEPTION_CHECKS: Final = 20
@@ -68,7 +66,7 @@ class InterruptGuard:
         self._task: asyncio.Task[object] | None = None
         self._cancel_count = 0
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Return ``call()``. An interruption raises ``self.error`` inside the call."""
         exception_set = threading.Lock()
         exception_set.acquire()
@@ -89,7 +87,7 @@ class InterruptGuard:
                     continue
                 release_leaked_locks()
 
-    async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def arun[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` and return its result. A stop request or a timeout cancels the task.
 
         The event loop's own thread cancels the task, so the task is suspended at that moment.

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, wait
 from functools import cache
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from django.db import connections
 
@@ -20,9 +20,8 @@ from backwave_django.jobs.runtime.function import TimeoutGuard
 from backwave_django.pumps.clock import Clock
 from backwave_django.switch_interval import short_switch_interval
 
-T = TypeVar("T")
 #: When a job function may be called, or ``None`` if its job is to be released.
-PermitAnswer: TypeAlias = "Future[CallWindow | None]"
+type PermitAnswer = Future[CallWindow | None]
 
 #: A pump that has halted gives no answer, so a waiting attempt also watches its signals.
 _STOP_CHECK_SECONDS: Final = 0.2
@@ -130,14 +129,14 @@ class PermitGuard:
             has_one_writer() and connections[get_config().database].in_atomic_block
         )
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Call ``call()`` on this thread, or raise ``CallNotPermitted``."""
         permit = self._permit
         if not permit.is_used:
             self._use(permit.wait(self._clock) if self._can_ask else permit.is_valid(self._clock))
         return call() if self._inner is None else self._inner.run(call)
 
-    async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def arun[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` in this task, or raise ``CallNotPermitted``."""
         permit = self._permit
         clock = self._clock

@@ -6,7 +6,6 @@ lease, and queries at the prompt have the job's tenant and other context.
 
 import sys
 from traceback import walk_tb
-from typing import Any, cast
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.signals import AttemptSignal, Cancelled, CannotReplay, Suspended
@@ -43,10 +42,7 @@ def debug_failure(error: BaseException, job: LeasedJob) -> None:
     ]
     try:
         sys.stdout.writelines(f"{escape_control_chars(line)}\n" for line in lines)
-        if sys.version_info >= (3, 13):
-            # Its "exceptions" command then reaches the causes. The stubs allow only a traceback.
-            pdb.post_mortem(cast("Any", culprit))
-        else:
-            pdb.post_mortem(culprit.__traceback__)
+        # Given the exception and not its traceback, the "exceptions" command reaches the causes.
+        pdb.post_mortem(culprit)  # type: ignore[arg-type]  # the stubs allow only a traceback
     except (Exception, SystemExit) as problem:  # The user can run any code at the prompt.
         logger.warning("the debugger ended with %r", problem)

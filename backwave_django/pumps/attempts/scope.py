@@ -13,7 +13,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     import svcs
 
 
-T = TypeVar("T")
 #: After any other end, the job function may not have cleaned up its database sessions.
 _ORDERLY_ENDS: Final = (AttemptSucceeded, AttemptCommitted, AttemptSnoozed)
 logger = SafeLogger("backwave.job")
@@ -120,14 +119,14 @@ class AttemptScopes:
         for alias, client in self._shared_caches.items():
             caches[alias] = client
 
-    def run(self, call: Callable[[AttemptServices], T]) -> T:
+    def run[T](self, call: Callable[[AttemptServices], T]) -> T:
         """Return the result of ``call``, run with its own context variables and services.
 
         The services and database connections are closed when ``call`` returns or raises.
         """
         return copy_context().run(self._call_and_clean_up, call)
 
-    async def arun(
+    async def arun[T](
         self, call: Callable[[AttemptServices], Awaitable[T]], sync_calls: SyncCallExecutor
     ) -> T:
         """Await ``call`` with its own services, close them, and return the result.
@@ -150,7 +149,7 @@ class AttemptScopes:
             finally:
                 await sync_calls.end()
 
-    def _call_and_clean_up(self, call: Callable[[AttemptServices], T]) -> T:
+    def _call_and_clean_up[T](self, call: Callable[[AttemptServices], T]) -> T:
         # The decimal context is mutable, and all copies of the thread's variables would share it.
         decimal.setcontext(decimal.getcontext().copy())
         use_helper_threads()

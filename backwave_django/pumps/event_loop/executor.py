@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
@@ -25,8 +25,6 @@ from backwave_django.pumps.forks import exit_if_forked
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 logger = SafeLogger("backwave.pump")
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: How long a thread without a call waits for the next one.
 _IDLE_THREAD_TIMEOUT_SECONDS: Final = 1.0
@@ -180,7 +178,9 @@ class SyncCallExecutor(Executor):
             )
             await ThreadSensitiveContext(executor=self).__aenter__()  # type: ignore[no-untyped-call]  # asgiref's
 
-    def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](
+        self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Future[T]:
         """Queue a call. Raises ``RuntimeError`` if a task of the job calls after the job has ended.
 
         A task that a library started may outlive the job, and may still make calls.

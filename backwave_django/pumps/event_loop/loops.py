@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     _AttemptCoroutines = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
 
 logger = SafeLogger("backwave.pump")
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: How often the loop records that it is running, and when it counts as blocked.
 _HEARTBEAT_INTERVAL_SECONDS: Final = 0.25
@@ -229,7 +227,9 @@ class EventLoops:
 class _ConnectionClosingExecutor(ThreadPoolExecutor):
     """Threads for calls such as ``asyncio.to_thread``. They keep no database connections."""
 
-    def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](
+        self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Future[T]:
         """Run ``call`` on a thread, and then close that thread's database connections."""
         block = get_thread_call_block()
 

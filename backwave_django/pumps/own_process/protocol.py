@@ -125,7 +125,7 @@ def decode_end_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:
     try:
         kind = _END_EVENT_CLASSES_BY_NAME[fields["kind"]]
         event: e.AttemptEnded = convert(fields, kind, strict=False)
-    except (KeyError, ValidationError):
+    except KeyError, ValidationError:
         return None
     return event
 

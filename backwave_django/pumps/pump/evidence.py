@@ -8,7 +8,7 @@ takes them if the attempt is lost.
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from backwave_django.conf import get_config
@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.stacks import StackSample, add_stack
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.sampling import sample_if_due
 
-_SampledLeases: TypeAlias = tuple[tuple[StackSample, tuple[UUID, ...]], ...]
+type _SampledLeases = tuple[tuple[StackSample, tuple[UUID, ...]], ...]
 
 #: A stack that has not changed is stored again only this often.
 _REPEAT_EVERY: Final = timedelta(minutes=1)

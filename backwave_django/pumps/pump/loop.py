@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -48,7 +48,7 @@ _OPEN_TRANSACTION_MESSAGE: Final = (
 
 #: What waits in the loop's queue: commands, and the result of a claim that was sent with a report.
 #: That result waits there until the commands that follow from the report have run.
-_PendingWork: TypeAlias = c.Command | ReportAndClaim | e.Claimed | e.StoreFaulted
+type _PendingWork = c.Command | ReportAndClaim | e.Claimed | e.StoreFaulted
 
 
 class PumpLoop:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 from uuid import UUID
 
 from msgspec import Struct
@@ -100,9 +100,6 @@ class ReportAndClaim(Struct, frozen=True, kw_only=True):
 
     report: c.Report
     claim: c.Claim
-
-
-ResponseT = TypeVar("ResponseT", bound=ResponseWithClock)
 
 
 class StoreClient:
@@ -366,7 +363,7 @@ class StoreClient:
             # check would then raise, and halt a pump that should drain.
             elif self._must_store_environment and command.renews and not result.drain_requested:
                 self._check_environment()
-        except (StoreUnavailable, StoreBroken):
+        except StoreUnavailable, StoreBroken:
             self._put_back(request)
             raise
         # The heartbeat has worked, but could not write the progress, the log lines or the stacks.
@@ -397,7 +394,9 @@ class StoreClient:
         except StoreBroken:
             logger.exception("could not store the counts of %d attempts", len(counts))
 
-    def _sync_clock_from_response(self, response: ResponseT, *, sent_at: float) -> ResponseT:
+    def _sync_clock_from_response[ResponseT: ResponseWithClock](
+        self, response: ResponseT, *, sent_at: float
+    ) -> ResponseT:
         """Adjust the pump's clock to the time in ``response``, and return ``response``."""
         received_at = self._clock.monotonic()
         self._health.record_database_call(seconds=received_at - sent_at)

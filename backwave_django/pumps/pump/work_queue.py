@@ -13,16 +13,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from queue import SimpleQueue
 from threading import get_ident
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 #: If no held-back item begins for this long, the running ones are not short, so all may begin.
 #: It is three of Python's switch intervals, so that a mere wait for the GIL does not count.
 STALL_SECONDS: Final = 0.015
 
 
-class WorkQueue(Generic[T]):
+class WorkQueue[T]:
     """A queue of work for threads. One thread puts items, and many take them in order.
 
     A *held-back* item waits until few enough threads run such items. There is no lock. In a race,

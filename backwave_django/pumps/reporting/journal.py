@@ -107,7 +107,7 @@ class JournalReader:
         try:
             data = os.pread(self._descriptor, _SLOT_BYTES, self._offset + slot * _SLOT_BYTES)
             number, length = _HEADER.unpack_from(data)
-        except (OSError, struct.error):
+        except OSError, struct.error:
             return 0
         if _slot_of(number) == slot:  # A slot that was never written reads as zeros.
             text = data[_HEADER.size :][:length].decode(errors="replace")

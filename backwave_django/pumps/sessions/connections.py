@@ -103,7 +103,7 @@ class BorrowedConnection:
             self.guard.session = None
             try:
                 type(wrapper).connect(wrapper)
-            except (Error, wrapper.Database.Error):
+            except Error, wrapper.Database.Error:
                 has_timed_out = self.guard.has_timed_out  # The error may be our own cancellation.
                 if has_timed_out or not self._is_reused():
                     raise

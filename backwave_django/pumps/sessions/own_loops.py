@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor, wait
 from functools import cache, partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.db import connections
@@ -25,9 +25,6 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import BaseConnectionHandler
 
 from backwave_django.pumps.sessions.connections import thread_connections
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _HelperThread:
@@ -39,7 +36,7 @@ class _HelperThread:
         #: The connections that are lent, each with its real class.
         self._lent: dict[BaseDatabaseWrapper, type[BaseDatabaseWrapper]] = {}
 
-    def submit(self, call: Callable[[], T]) -> Future[T]:
+    def submit[T](self, call: Callable[[], T]) -> Future[T]:
         """Queue a call. If this thread has an attempt's connections, the call gets them."""
         if this_thread.has_attempt:
             wrappers = _get_connections_outside_loop()
@@ -85,7 +82,9 @@ this_thread: Final = _ThreadState()
 class _HelperThreadExecutor(Executor):
     """Passes each call to the helper of the thread on which its loop runs."""
 
-    def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](
+        self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Future[T]:
         # A loop of ``async_to_sync`` is not on the job's thread, but asgiref knows the way there.
         if bridge := AsyncToSync.loop_thread_executors.get(asyncio.get_running_loop()):
             return bridge.submit(call, *args, **kwargs)
@@ -112,7 +111,7 @@ def _get_connections_outside_loop() -> dict[str, BaseDatabaseWrapper]:
         asyncio._set_running_loop(loop)  # noqa: SLF001 - likewise
 
 
-def _call_with_connections(call: Callable[[], T], wrappers: dict[str, BaseDatabaseWrapper]) -> T:
+def _call_with_connections[T](call: Callable[[], T], wrappers: dict[str, BaseDatabaseWrapper]) -> T:
     # With a hook, the receivers of ``connection_created`` leave this thread's connections alone.
     thread_connections.lend = lambda _wrapper: None
     for alias, wrapper in wrappers.items():

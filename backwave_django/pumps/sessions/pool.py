@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -21,7 +21,7 @@ from backwave_django.pumps.sessions.session import (
 from backwave_django.pumps.sessions.sqlite import open_sqlite
 from backwave_django.store.sql.connecting import is_overridden_by_engine
 
-OpenSession: TypeAlias = "Callable[[BaseDatabaseWrapper, Connect, Parameters], ServerSession]"
+type OpenSession = Callable[[BaseDatabaseWrapper, Connect, Parameters], ServerSession]
 
 #: How long a session waits for the next attempt.
 MAX_IDLE_SECONDS: Final = 5.0

@@ -4,7 +4,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from types import SimpleNamespace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from weakref import WeakSet
 
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -14,9 +14,9 @@ from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.store.backends import backend_for_connection
 
 #: The driver's connection parameters, as Django builds them.
-Parameters: TypeAlias = "Mapping[str, Any]"
+type Parameters = Mapping[str, Any]
 #: Django's function that opens a driver's connection.
-Connect: TypeAlias = "Callable[[Parameters], Any]"
+type Connect = Callable[[Parameters], Any]
 
 #: A ``CONN_MAX_AGE`` of 0 is about requests. For attempts this is the maximum instead, so that
 #: ``ALTER ROLE ... SET`` and the like reach them at some time.

@@ -4,15 +4,13 @@ import asyncio
 import gc
 import sys
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from asgiref.sync import AsyncToSync
 
 #: The file, line and function of each frame, outermost first.
-Stack: TypeAlias = tuple[tuple[str, int, str], ...]
+type Stack = tuple[tuple[str, int, str], ...]
 
 #: The attributes with the frame of an awaitable, and with what it awaits.
 _ATTRIBUTES_BY_TYPE: Final[dict[type, tuple[str, str]]] = {
@@ -22,12 +20,11 @@ _ATTRIBUTES_BY_TYPE: Final[dict[type, tuple[str, str]]] = {
 }
 #: Tasks can await each other in a circle.
 _MAX_AWAITS: Final = 1_000
-_collector_lock: Final = threading.RLock()
 
 
 def can_read_frames() -> bool:
     """Return whether it is safe to read other threads' frames. Without the GIL, that can crash."""
-    return bool(getattr(sys, "_is_gil_enabled", lambda: True)())
+    return sys._is_gil_enabled()  # noqa: SLF001 - documented
 
 
 def read_thread(thread_id: int | None) -> Stack:
@@ -51,20 +48,19 @@ def read_task(task: asyncio.Task[Any]) -> Stack:
     """Return the stack of a task: what it awaits, or what it calls if it is running."""
     frames: list[FrameType] = []
     awaited: Any = task.get_coro()
-    with _without_garbage_collection():
-        for _ in range(_MAX_AWAITS):
-            if awaited is None:
-                break
-            if (attributes := _ATTRIBUTES_BY_TYPE.get(type(awaited))) is None:
-                awaited = _unwrap(awaited)
-            elif getattr(awaited, "cr_running", False):
-                frames += _list_frames_from(awaited.cr_frame)
-                break
-            else:
-                frame_attribute, awaited_attribute = attributes
-                if frame := getattr(awaited, frame_attribute):
-                    frames.append(frame)
-                awaited = getattr(awaited, awaited_attribute)
+    for _ in range(_MAX_AWAITS):
+        if awaited is None:
+            break
+        if (attributes := _ATTRIBUTES_BY_TYPE.get(type(awaited))) is None:
+            awaited = _unwrap(awaited)
+        elif getattr(awaited, "cr_running", False):
+            frames += _list_frames_from(awaited.cr_frame)
+            break
+        else:
+            frame_attribute, awaited_attribute = attributes
+            if frame := getattr(awaited, frame_attribute):
+                frames.append(frame)
+            awaited = getattr(awaited, awaited_attribute)
     return _locate(frames)
 
 
@@ -90,11 +86,10 @@ def _list_frames(thread_id: int | None) -> list[FrameType]:
     if thread_id is None or thread_id == threading.get_ident():
         return []
     frames = []
-    with _without_garbage_collection():
-        frame = sys._current_frames().get(thread_id)  # noqa: SLF001 - documented
-        while frame is not None:
-            frames.append(frame)
-            frame = frame.f_back
+    frame = sys._current_frames().get(thread_id)  # noqa: SLF001 - documented
+    while frame is not None:
+        frames.append(frame)
+        frame = frame.f_back
     return frames[::-1]
 
 
@@ -102,17 +97,3 @@ def _locate(frames: list[FrameType]) -> Stack:
     return tuple(
         (each.f_code.co_filename, each.f_lineno or 0, each.f_code.co_name) for each in frames
     )
-
-
-@contextmanager
-def _without_garbage_collection() -> Iterator[None]:
-    """Keep Python 3.11 from collecting while it creates a frame object, which can deadlock it."""
-    with _collector_lock:
-        must_pause = sys.version_info < (3, 12) and gc.isenabled()
-        if must_pause:
-            gc.disable()
-        try:
-            yield
-        finally:
-            if must_pause:
-                gc.enable()

@@ -5,11 +5,10 @@ Each table is called ``j``, and each text ends inside its WHERE clause.
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.claim.tables import PARKED_SHELF, ShelfPosition
-from backwave_django.store.sql.executor import R
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan
 
@@ -49,7 +48,7 @@ class IndexPage(NamedTuple):
         order = self.order_sql("j")
         return f"SELECT {columns} FROM {self.jobs}{condition} ORDER BY {order} LIMIT %(size)s"  # noqa: S608 - constants
 
-    def select(self, columns: str, rows: type[R]) -> Statement[R]:
+    def select[R: tuple[Any, ...]](self, columns: str, rows: type[R]) -> Statement[R]:
         """Return the statement that reads ``columns`` of these jobs."""
         return Statement(
             self.sql(columns, is_stepwise=False), rows, stepwise=self.sql(columns, is_stepwise=True)

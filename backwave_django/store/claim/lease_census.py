@@ -12,14 +12,13 @@ has not taken a census does without the ranges.
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Final, Generic, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from msgspec import field
 
 from backwave_django.core.housekeeping import Pace
 from backwave_django.store.claim.floors import MeasuredCost, SurveyPace, are_reads_slow
-from backwave_django.store.sql.executor import R
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
@@ -105,7 +104,7 @@ class _Census(MeasuredCost):
         self.taken_at = now
 
 
-class LeaseQuery(Generic[R]):
+class LeaseQuery[R: tuple[Any, ...]]:
     """A SELECT in two forms with the same result. Its text calls the table ``{leases}``.
 
     ``of_table`` reads the table of leases as usual. ``of_ranges`` reads only the census's ranges of

@@ -6,7 +6,6 @@ up. An *expense* is a running job's request to count some more tokens against a 
 
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import TypeAlias
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.buckets import RateBucket
@@ -19,7 +18,7 @@ from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
 
 #: For each expense, why it was refused, or ``None`` if it was counted.
-_Results: TypeAlias = dict[Expense, InvalidOption | None]
+type _Results = dict[Expense, InvalidOption | None]
 
 
 @retry_after_deadlock

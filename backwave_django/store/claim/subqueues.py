@@ -16,7 +16,7 @@ from backwave_django.store.claim.indexes import PLAIN_JOBS
 from backwave_django.store.claim.paused_types import PausedJobTypeCache
 from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.blocking import is_claimable_sql
-from backwave_django.store.sql.executor import Executor, R
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan, select_for_each_item
@@ -165,7 +165,7 @@ def _first_jobs_sql(columns: str, *, keyed: bool) -> str:
     )
 
 
-def build_first_jobs_query(
+def build_first_jobs_query[R: tuple[Any, ...]](
     columns: str, rows: type[R], *, keyed: bool, suffix: str = ""
 ) -> Statement[R]:
     """Return a query for ``columns`` of the first claimable jobs of one subqueue."""

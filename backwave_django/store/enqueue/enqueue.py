@@ -5,7 +5,7 @@ key, it is rolled back as a whole, which releases its locks, and starts again.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import LINE_POLICIES, EnqueueResult, IfDuplicate, NewJob
@@ -20,7 +20,7 @@ from backwave_django.store.insert import insert_simple_jobs
 from backwave_django.store.job_locks import take_write_lock
 from backwave_django.store.sql.session import DEFAULT_MAX_TRIES, Session
 
-Results: TypeAlias = tuple[EnqueueResult, ...]
+type Results = tuple[EnqueueResult, ...]
 
 #: The limit on tries for jobs that join a line, as ``wait`` and ``supersede`` do. It can be this
 #: high because a try fails only if another transaction has joined the line, so some enqueue always

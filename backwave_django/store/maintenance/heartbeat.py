@@ -9,7 +9,7 @@ queues. For the *shutdown lock*, see ``shutdown_locks``.
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import datetime
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from msgspec.structs import asdict
@@ -33,8 +33,7 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import chain_statements
 
-T = TypeVar("T")
-_Rows: TypeAlias = list[dict[str, object]]
+type _Rows = list[dict[str, object]]
 
 
 class _OwnedLeaseRow(NamedTuple):
@@ -227,7 +226,7 @@ def _heartbeat_without_renewal(
     )
 
 
-def _store_texts(
+def _store_texts[T](
     execute_many: Callable[[Statement[Any], _Rows], T], statement: Statement[Any], rows: _Rows
 ) -> T:
     """Store what jobs have reported, in ASCII if the database's encoding lacks a character.

@@ -10,7 +10,7 @@ server that changes in both cases.
 import os
 import threading
 from concurrent.futures import Future
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.logs import SafeLogger
@@ -28,7 +28,7 @@ class LockState(NamedTuple):
     server: str
 
 
-_LockRequest: TypeAlias = "Future[tuple[LockConnection, LockState]]"
+type _LockRequest = Future[tuple[LockConnection, LockState]]
 
 #: How long a pump waits for its lock. If the lock comes later, a later heartbeat records it.
 MAX_WAIT_SECONDS: Final = 0.25
@@ -39,7 +39,7 @@ _READ_LOCK: Final = Statement(
     "SELECT {is_shutdown_lock_free} AS is_free, {server_run} AS server", LockState
 )
 #: The file descriptor of each lock that this process holds.
-_descriptors: Final[dict["ShutdownLock", int]] = {}
+_descriptors: Final[dict[ShutdownLock, int]] = {}
 
 
 class ShutdownLock:

@@ -104,7 +104,7 @@ class Cursor(NamedTuple):
             return cls(
                 segment_index, tuple(model_field.to_python(value) for model_field, value in pairs)
             )
-        except (signing.BadSignature, LookupError, ValueError, ValidationError, FieldDoesNotExist):
+        except signing.BadSignature, LookupError, ValueError, ValidationError, FieldDoesNotExist:
             return None
 
 

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import UUID
 
 from django.db import connections, transaction
@@ -18,8 +18,6 @@ from backwave_django.models import Dependency, Job
 from backwave_django.store import default_store, load_database_backend
 from backwave_django.store.enqueue.dependencies import ancestors_of
 from backwave_django.store.opening import connection
-
-M = TypeVar("M", bound=Model)
 
 
 class _NonNumericJSONKey(str):
@@ -89,7 +87,9 @@ def ancestor_ids(job_id: UUID) -> RawSQL | Collection[UUID]:
     return RawSQL(_SELECT_ANCESTOR_IDS.format(edges=edge_table), [db_job_id])  # noqa: S611 - no text but a table's name
 
 
-def order_by_index(rows: QuerySet[M], order: Sequence[str], *, constant: int) -> QuerySet[M]:
+def order_by_index[M: Model](
+    rows: QuerySet[M], order: Sequence[str], *, constant: int
+) -> QuerySet[M]:
     """Order ``rows`` by an index, whose first ``constant`` columns their conditions keep constant.
 
     MySQL and MariaDB would sort if the order named these columns. The others need them in order to

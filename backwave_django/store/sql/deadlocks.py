@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
-from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Final, Protocol
 
 from backwave_django.core.errors import StoreError
 from backwave_django.store.sql.executor import Executor
@@ -23,10 +23,6 @@ class _Session(Protocol):
     executor: Executor
 
 
-S = TypeVar("S", bound=_Session)
-T = TypeVar("T")
-P = ParamSpec("P")
-
 #: The pause before each retry lets the other transaction take the row that it was waiting for.
 #: PostgreSQL gives that row to whoever comes first, so an immediate retry can repeat the deadlock.
 #: There are few retries, because a server takes a second to notice each deadlock.
@@ -35,7 +31,7 @@ _RETRY_PAUSE_SECONDS: Final = (0.05, 0.25)
 _is_retried_by_caller: Final = ContextVar("is_retried_by_caller", default=False)
 
 
-def retry_after_deadlock(
+def retry_after_deadlock[S: _Session, **P, T](
     operation: Callable[Concatenate[S, P], T],
 ) -> Callable[Concatenate[S, P], T]:
     """Decorate an operation that is one transaction, so that it runs again after a deadlock."""

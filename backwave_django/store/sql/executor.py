@@ -9,13 +9,12 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 if TYPE_CHECKING:  # Every process loads this module, and most run no statement.
     from backwave_django.store.sql.statements import Dialect, Statement
     from backwave_django.store.sql.values import ValueConverter
 
-R = TypeVar("R", bound=tuple[Any, ...])
 Query = tuple["Statement[Any]", "Mapping[str, object]"]
 
 
@@ -48,7 +47,9 @@ class Executor(ABC):
         """
 
     @abstractmethod
-    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+    def fetch[R: tuple[Any, ...]](
+        self, statement: Statement[R], parameters: Mapping[str, object]
+    ) -> list[R]:
         """Run one statement and return its rows."""
 
     def fetch_all(self, *queries: Query) -> list[list[Any]]:
@@ -103,7 +104,9 @@ class Executor(ABC):
 class LockConnection(Protocol):
     """A connection that has a server session to itself, and so can hold a lock for its process."""
 
-    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+    def fetch[R: tuple[Any, ...]](
+        self, statement: Statement[R], parameters: Mapping[str, object]
+    ) -> list[R]:
         """Run one statement and return its rows."""
 
     def fileno(self) -> int:

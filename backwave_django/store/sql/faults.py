@@ -12,7 +12,7 @@ import functools
 import sqlite3
 import sys
 from collections.abc import Callable
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from django.db import Error as DjangoError
 from django.db import InterfaceError, OperationalError, connections
@@ -120,9 +120,6 @@ _ADVICE_BY_SQLSTATE: Final = {
 }
 #: SQLite has no codes for these. Only the advice depends on its words.
 _SQLITE_UNMIGRATED_MESSAGES: Final = ("no such table", "no such column", "has no column")
-
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
 
 
 def database_errors() -> tuple[type[Exception], ...]:
@@ -279,11 +276,11 @@ def translate_error(error: Exception) -> StoreError:
     return error_class(message)
 
 
-def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
+def translate_errors[**P, R](method: Callable[P, R]) -> Callable[P, R]:
     """Decorate ``method`` to raise database errors as ``StoreUnavailable`` or ``StoreBroken``."""
 
     @functools.wraps(method)
-    def call(*args: _P.args, **kwargs: _P.kwargs) -> _R:
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
         try:
             return method(*args, **kwargs)
         except database_errors() as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Concatenate, Final, ParamSpec, TypeVar
+from typing import Concatenate, Final
 
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.faults import database_errors, is_unique_violation
@@ -18,8 +18,6 @@ from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
 
 logger = SafeLogger("backwave.store")
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 # If a lease's run already has an outcome, the lease gets the next free number.
 _RENUMBER_LEASE_RUNS: Final = Statement(
@@ -49,7 +47,7 @@ _SYNC_JOBS_WITH_LEASES: Final = Statement(
 )
 
 
-def repair_edited_jobs_and_retry(
+def repair_edited_jobs_and_retry[**P, R](
     method: Callable[Concatenate[Session, P], R],
 ) -> Callable[Concatenate[Session, P], R]:
     """Decorate a function, so that it survives jobs that were edited by hand.

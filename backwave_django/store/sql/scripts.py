@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 from django.db import Error, connections
 
-from backwave_django.store.sql.executor import Executor, R
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 
 #: Guards such as django-read-only judge a query by its first word, and let SET and SAVEPOINT pass.
@@ -54,7 +54,7 @@ def stop_running_scripts(executor: Executor) -> None:
     _refused_logins.add((executor.using, connection.info.user))
 
 
-def run_script(
+def run_script[R: tuple[Any, ...]](
     executor: Executor, script: Statement[R], parameters: Mapping[str, Any], *, locks_rows: bool
 ) -> list[R]:
     """Run all of a script's statements or none, and return the rows of all of them.
@@ -84,7 +84,9 @@ def run_script(
 
 
 @contextmanager
-def _collect_rows(executor: Executor, script: Statement[R]) -> Iterator[list[R]]:
+def _collect_rows[R: tuple[Any, ...]](
+    executor: Executor, script: Statement[R]
+) -> Iterator[list[R]]:
     """Yield a list that receives the script's rows before any other ``execute_wrapper`` returns.
 
     Wrappers such as django-pghistory's add statements of their own, and skip to the last result.

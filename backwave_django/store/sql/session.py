@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
@@ -18,11 +18,9 @@ from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
-from backwave_django.store.sql.executor import Executor, R
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.statements import Dialect, Statement
-
-T = TypeVar("T")
 
 #: How often a transaction is tried if the rows that it competes for keep changing. When many
 #: transactions compete for a few unique keys, an ordinary enqueue can lose three times in a row.
@@ -189,7 +187,7 @@ class Session:
         """The backend with the operations for this kind of database."""
         return cast("BackendOperations", self.executor.database)
 
-    def get_state(self, kind: type[T]) -> T:
+    def get_state[T](self, kind: type[T]) -> T:
         """Return this session's instance of ``kind``, which keeps state between calls."""
         state: T | None = self._state_by_class.get(kind)
         if state is None:
@@ -201,12 +199,12 @@ class Session:
         self._state_by_class.clear()
 
     @retry_after_deadlock
-    def call_with_deadlock_retries(self, run_transaction: Callable[[], T]) -> T:
+    def call_with_deadlock_retries[T](self, run_transaction: Callable[[], T]) -> T:
         """Return the result of a function that is one transaction, and retry after a deadlock."""
         return run_transaction()
 
     @retry_after_deadlock
-    def run_transaction_with_retries(
+    def run_transaction_with_retries[T](
         self,
         act: Callable[[bool], T],
         *,
@@ -227,7 +225,7 @@ class Session:
                     raise
         raise AssertionError("the last try returns or raises")
 
-    def fetch_in_savepoint(
+    def fetch_in_savepoint[R: tuple[Any, ...]](
         self, statement: Statement[R], parameters: Mapping[str, object]
     ) -> list[R]:
         """Run a statement so that its failure does not break the caller's transaction."""

@@ -13,10 +13,7 @@ from typing import (
     Any,
     ClassVar,
     Final,
-    Generic,
     NamedTuple,
-    TypeAlias,
-    TypeVar,
     overload,
 )
 from uuid import UUID
@@ -60,9 +57,8 @@ from backwave_django.models.queue import (
 )
 
 #: A function of an executor and parameters, which returns the rows of a statement.
-StepwiseFunction: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
+type StepwiseFunction = Callable[[Any, Mapping[str, Any]], list[Any]]
 
-R_co = TypeVar("R_co", bound=tuple[Any, ...], covariant=True)
 
 _MODELS_BY_PLACEHOLDER: Final[dict[str, type[models.Model]]] = {
     "job": Job,
@@ -207,7 +203,7 @@ class IdRow(NamedTuple):
     id: UUID
 
 
-class Statement(Generic[R_co]):
+class Statement[R: tuple[Any, ...]]:
     """One SQL text for all databases.
 
     ``rows`` is a named tuple for the result, with the columns' names as its fields. Without it,
@@ -231,7 +227,7 @@ class Statement(Generic[R_co]):
     def __init__(
         self,
         text: str,
-        rows: type[R_co],
+        rows: type[R],
         *,
         without_lateral: str | None = None,
         stepwise: str | StepwiseFunction | None = None,

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from copy import copy
 from functools import cache
-from typing import Any, Generic
+from typing import Any
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_BATCH
-from backwave_django.store.sql.executor import Executor, R
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import database_errors, is_unique_violation
 from backwave_django.store.sql.statements import IdRow, Statement, StepwiseFunction
 
@@ -177,7 +177,7 @@ def find_reachable_jobs(
     return visited
 
 
-class SkipScan(Generic[R]):
+class SkipScan[R: tuple[Any, ...]]:
     """Reads the first job of each group in an index, and skips the rest of the group.
 
     ``select`` must end with its WHERE clause, and call the table ``j``. The index columns ``by``

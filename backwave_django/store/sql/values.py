@@ -11,12 +11,11 @@ from datetime import UTC, datetime, tzinfo
 from enum import Enum
 from functools import lru_cache
 from types import NoneType
-from typing import Any, Final, TypeVar, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 from uuid import UUID
 
 from backwave_django.store.sql.statements import Statement
 
-R = TypeVar("R", bound=tuple[Any, ...])
 Converter = Callable[[Any], Any]
 
 _UNCONVERTED_TYPES: Final = frozenset({str, int, float, bool, type(None)})
@@ -42,7 +41,7 @@ class ValueConverter:
         """
         return parameters
 
-    def rows(self, statement: Statement[R], cursor: Any) -> list[R]:
+    def rows[R: tuple[Any, ...]](self, statement: Statement[R], cursor: Any) -> list[R]:
         """Fetch all rows from ``cursor``, as instances of the statement's row class."""
         raw_rows: list[R] = cursor.fetchall()
         if statement.rows is tuple:
@@ -122,7 +121,7 @@ class StringValueConverter(ValueConverter):
         return stored.replace(tzinfo=stored.tzinfo or self._zone).astimezone(UTC)
 
 
-def build_row_factory(
+def build_row_factory[R: tuple[Any, ...]](
     rows: type[R], columns: Sequence[str], converters: Mapping[type, Converter]
 ) -> Callable[[Sequence[Any]], R]:
     """Return a function that builds a row from a driver's tuple. Columns are named as the fields.
@@ -161,7 +160,7 @@ def build_row_factory(
     return converted if conversions else make
 
 
-def _get_namedtuple_constructor(rows: type[R]) -> Callable[[Sequence[Any]], R]:
+def _get_namedtuple_constructor[R: tuple[Any, ...]](rows: type[R]) -> Callable[[Sequence[Any]], R]:
     make: Callable[[Sequence[Any]], R] = rows._make  # type: ignore[attr-defined]  # of named tuples
     return make
 

@@ -7,7 +7,11 @@ from backwave_django.jobs.declare.manifest import ManifestChange
 
 
 def send(
-    order_id: int, note: "str" = "", *more: int, urgent: bool = False, **extra: object
+    order_id: int,
+    note: str = "",
+    *more: int,
+    urgent: bool = False,
+    **extra: object,
 ) -> None:
     """Every kind of parameter."""
 

@@ -68,7 +68,7 @@ def charge(
 @backwave.job("tests.calls.push")
 async def push(
     message_id: int,
-    storage: "Storage" = backwave.service(),
+    storage: "Storage" = backwave.service(),  # noqa: UP037
     ctx: backwave.JobContext = backwave.context(),
 ) -> tuple[int, Storage, bool, bool]:
     """Take an async service."""
@@ -88,7 +88,7 @@ class Report:
     ) -> None:
         self.gateway, self.ctx, self.marked, self.size = gateway, ctx, marked, size
 
-    def run(self, month: str) -> "tuple[Report, str, bool]":
+    def run(self, month: str) -> "tuple[Report, str, bool]":  # noqa: UP037
         """Return everything."""
         return self, month, self.gateway.is_open
 
@@ -194,7 +194,7 @@ def test_a_job_function_called_by_another_stops_with_it():
 def test_a_type_that_only_the_checker_knows_is_explained():
     @backwave.job("tests.calls.unknown")
     def unknown(
-        gateway: "Nowhere" = backwave.service(),  # type: ignore[name-defined]  # noqa: F821
+        gateway: "Nowhere" = backwave.service(),  # type: ignore[name-defined]  # noqa: F821, UP037
     ) -> None:
         """Its annotation cannot be resolved."""
 
@@ -211,8 +211,8 @@ def test_a_type_that_only_the_checker_knows_is_explained():
 def test_another_unresolvable_annotation_does_not_matter():
     @backwave.job("tests.calls.half_known")
     def half_known(
-        order: "Nowhere" = None,  # type: ignore[name-defined]  # noqa: F821
-        gateway: "Gateway" = backwave.service(),
+        order: "Nowhere" = None,  # type: ignore[name-defined]  # noqa: F821, UP037
+        gateway: "Gateway" = backwave.service(),  # noqa: UP037
     ) -> bool:
         return gateway.is_open
 

@@ -75,7 +75,7 @@ def test_exception_of_the_function_propagates():
 def test_an_async_job_function_runs_to_its_end_with_async_services():
     seen: list[Gateway] = []
 
-    async def body(gateway: "Gateway" = backwave.service(Gateway)) -> object:
+    async def body(gateway: "Gateway" = backwave.service(Gateway)) -> object:  # noqa: UP037
         await asyncio.sleep(0)
         seen.append(gateway)
         return gateway.is_open, backwave.current() is not None

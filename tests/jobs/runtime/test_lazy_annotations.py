@@ -1,6 +1,5 @@
-"""From Python 3.14 on, an annotation may name what only a type checker imports."""
+"""An annotation may name what only a type checker imports."""
 
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -17,9 +16,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from backwave_django import JobContext
-
-if sys.version_info < (3, 14):
-    pytest.skip("annotations are lazy from Python 3.14 on", allow_module_level=True)
 
 
 def key(ids: Sequence[int]) -> str:

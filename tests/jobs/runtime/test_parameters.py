@@ -117,7 +117,7 @@ def test_a_context_without_its_mark_is_a_wrong_declaration():
     def body(order_id: int, ctx: backwave.JobContext) -> None:
         """Forgot the default."""
 
-    def with_text(order_id: int, ctx: "backwave.JobContext") -> None:
+    def with_text(order_id: int, ctx: "backwave.JobContext") -> None:  # noqa: UP037
         """The annotation is a text."""
 
     for function in (body, with_text):

@@ -161,7 +161,7 @@ def test_json_becomes_what_the_library_makes_of_it_in_linear_time(kind, data):
             expected = pydantic.TypeAdapter(annotation).validate_python(value)
         else:
             expected = msgspec.convert(value, annotation)
-    except (pydantic.ValidationError, msgspec.ValidationError):
+    except pydantic.ValidationError, msgspec.ValidationError:
         with pytest.raises(ValidationError):
             coerce_json_arguments(take, [[value]])
         return

@@ -14,7 +14,7 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import count
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 from uuid import UUID, uuid4  # noqa: TID251 - a default that differs each time
 
 import msgspec
@@ -40,7 +40,7 @@ def _allow_this_module(settings):
 
 
 @backwave.job("tests.typed.echo")
-def echo(value: "LiteralPage | Any"):
+def echo(value: "LiteralPage | Any"):  # noqa: UP037
     return value
 
 
@@ -164,7 +164,7 @@ def test_instances_of_generated_classes_come_back_the_same(value):
     assert state(restored) == state(value)
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](BaseModel):
     items: list[T]
 
 
@@ -174,7 +174,7 @@ LiteralPage = Page[Literal["a"]]
 
 class Account(BaseModel, extra="allow", strict=True):
     name: str = Field(validation_alias="Name", serialization_alias="n")
-    parent: "Account | None" = None
+    parent: "Account | None" = None  # noqa: UP037
     status: HTTPStatus = HTTPStatus.OK
     share: Fraction = Fraction(1, 3)
     _visits: list = pydantic.PrivateAttr(default_factory=list)

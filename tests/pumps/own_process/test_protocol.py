@@ -7,6 +7,7 @@ import pytest
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
+from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.pumps.own_process.protocol import Channel, decode_end_event, encode_end_event
 from tests.support.factories import T0
 
@@ -20,7 +21,7 @@ VALUES = {
     "failure": Failure("KeyError", "Zoë"),
     "reason": UnroutableReason.UNKNOWN_TYPE,
     "delay": timedelta(seconds=1.5),
-    "holds": (("vendor", timedelta(days=400)),),
+    "holds": (HoldRequest("vendor", timedelta(days=400), is_outage=True),),
     "rekeying_took": timedelta(milliseconds=3),
 }
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import wraps
-from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar, Unpack
+from typing import TYPE_CHECKING, Concatenate, Unpack
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
 from backwave_django.core.limits.permits import (
@@ -66,11 +66,7 @@ if TYPE_CHECKING:
     from tests.support.memory_store.rows import Snapshot
 
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
-
-def enqueues_observers(
+def enqueues_observers[**P, R](
     operation: Callable[Concatenate[MemoryStore, P], R],
 ) -> Callable[Concatenate[MemoryStore, P], R]:
     """Decorate an operation that may end jobs, so that it also enqueues their observers' jobs."""

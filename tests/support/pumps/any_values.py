@@ -50,7 +50,7 @@ INSTANTS = (
     datetime(2038, 1, 19, 3, 14, 8, tzinfo=UTC),
     datetime.max.replace(tzinfo=UTC),
 )
-COLUMNS: "dict[type[models.Field[Any, Any]], st.SearchStrategy[Any]]" = {
+COLUMNS: dict[type[models.Field[Any, Any]], st.SearchStrategy[Any]] = {
     models.TextField: st.sampled_from(STRINGS),
     models.UUIDField: st.sampled_from((UUID(int=0), UUID(int=2**128 - 1))),
     models.BooleanField: st.booleans(),
@@ -239,5 +239,5 @@ def call_ignoring_rejection(act: Callable[[], object]) -> None:
     try:
         with transaction.atomic():
             act()
-    except (backwave.BackwaveError, Error, ValueError, TypeError, OverflowError):
+    except backwave.BackwaveError, Error, ValueError, TypeError, OverflowError:
         pass

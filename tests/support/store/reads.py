@@ -18,7 +18,7 @@ class Recorder:
         self._fetch = store.executor.fetch
         self.kept: list[tuple[Statement[Any], Any]] = []
 
-    def __enter__(self) -> "Recorder":
+    def __enter__(self) -> Recorder:
         self._executor.fetch = self._record  # type: ignore[method-assign]  # it passes all on
         return self
 

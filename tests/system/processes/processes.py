@@ -8,15 +8,13 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 from uuid import UUID
 
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.store import default_store
 from tests.support.paths import ROOT
 from tests.support.waiting import PATIENCE_SECONDS, until
-
-T = TypeVar("T")
 
 
 class Process:
@@ -120,7 +118,7 @@ class ProcessRunner:
         self._processes.append(process)
         return process
 
-    def until(self, condition: Callable[[], T], *, what: str = "") -> T:
+    def until[T](self, condition: Callable[[], T], *, what: str = "") -> T:
         """Wait until a condition holds. Fail immediately if a process fails in the meantime."""
 
         def check() -> T | Literal[False]:
@@ -142,7 +140,7 @@ def is_alive(pid: int) -> bool:
     """Whether a process runs; one that waits to be reaped does not."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return stat.rpartition(")")[2].split()[0] != "Z"
 

@@ -1,13 +1,10 @@
 """Shrinks a failing plan to the smallest part that fails in the same way."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from tests.support.values import replace
 from tests.system.simulation.cluster.world import run_plan
 from tests.system.simulation.plans import Plan
-
-T = TypeVar("T")
 
 
 def shrink(plan: Plan) -> Plan:
@@ -28,7 +25,7 @@ def shrink(plan: Plan) -> Plan:
     return replace(plan, broke=violated)
 
 
-def _minimize_list(parts: list[T], fails: Callable[[list[T]], bool]) -> list[T]:
+def _minimize_list[T](parts: list[T], fails: Callable[[list[T]], bool]) -> list[T]:
     """Remove ever smaller slices of ``parts``, as long as the rest still fails."""
     size = len(parts)
     while size:

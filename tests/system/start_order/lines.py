@@ -20,7 +20,7 @@ class Line(NamedTuple):
     keys: tuple[str, ...]
 
     @classmethod
-    def of(cls, job: Job) -> "Line":
+    def of(cls, job: Job) -> Line:
         return cls(job.queue, job.priority, job.share, job.keys)
 
 

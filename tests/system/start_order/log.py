@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from tests.system.start_order.workloads import HoldLifted, Job, LimitSet
 
@@ -31,7 +31,7 @@ class Ended(NamedTuple):
     job: Job
 
 
-Entry: TypeAlias = Arrived | Claimed | Ended | LimitSet | HoldLifted
+type Entry = Arrived | Claimed | Ended | LimitSet | HoldLifted
 
 
 def starts_in(log: Iterable[Entry]) -> list[tuple[timedelta, Job]]:

@@ -35,7 +35,7 @@ class Journal:
     path: Path
 
     @classmethod
-    def current(cls) -> "Journal":
+    def current(cls) -> Journal:
         """The journal that the environment names."""
         return cls(Path(os.environ[JOURNAL_VARIABLE]))
 

@@ -2,6 +2,7 @@
 
 import inspect
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from types import SimpleNamespace, UnionType
@@ -50,12 +51,7 @@ def _resolve_each(owner: Any, namespace: dict[str, Any]) -> dict[str, Any]:
         except Exception:  # An annotation can be any expression.
             return Any
 
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations  # noqa: PLC0415 - new in 3.14
-
-        annotations = get_annotations(owner, format=Format.FORWARDREF)
-    else:
-        annotations = inspect.get_annotations(owner)
+    annotations = get_annotations(owner, format=Format.FORWARDREF)
     return {name: resolve(annotation) for name, annotation in annotations.items()}
 
 

@@ -7,7 +7,7 @@ anything else, such as a dict. *Notes* are remarks about a conversion for the pe
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import Enum
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, describe_argument
@@ -31,7 +31,7 @@ from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave")
 
-Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
+type Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
 #: How many notes an operator gets about one argument.
 _MAX_NOTES: Final = 5

@@ -79,7 +79,7 @@ def lacks_annotated_class(value: Any, annotation: Any) -> bool:
     # values and the keys of a dict.
     if parameters and not names_typed_class(origin) and type(value) in {list, tuple, dict}:
         if origin is tuple and parameters[-1] is not ...:
-            return any(map(lacks_annotated_class, value, parameters))
+            return any(map(lacks_annotated_class, value, parameters, strict=False))
         if type(value) is dict and any(
             lacks_annotated_class(v, parameters[-1]) for v in value.values()
         ):
@@ -124,7 +124,7 @@ class Converter:
         self._attempts: dict[tuple[int, int], _Attempt] = {}
 
     @cached_property
-    def _dry_run(self) -> "Converter":
+    def _dry_run(self) -> Converter:
         return Converter(is_dry_run=True)
 
     def convert(self, value: Any, annotation: Any) -> Any:

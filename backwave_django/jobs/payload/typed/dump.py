@@ -230,8 +230,8 @@ def _is_same(first: Any, second: Any) -> bool:
     if type(first) is not type(second) or first != second:
         return False
     if isinstance(first, dict):
-        return all(map(_is_same, first.items(), second.items()))
-    return not isinstance(first, list | tuple) or all(map(_is_same, first, second))
+        return all(map(_is_same, first.items(), second.items(), strict=False))
+    return not isinstance(first, list | tuple) or all(map(_is_same, first, second, strict=False))
 
 
 def _check_post_init_changes_nothing(layout: Layout, state: State) -> None:

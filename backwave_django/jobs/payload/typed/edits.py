@@ -85,8 +85,10 @@ def _has_same_origins(plain: Any, edited: Any) -> bool:
     if type(plain) is type(edited) is ObjectFields and edited.origin not in (None, plain.origin):
         return False
     if isinstance(plain, dict):
-        return all(map(_has_same_origins, plain.values(), edited.values()))
-    return type(plain) not in {list, tuple} or all(map(_has_same_origins, plain, edited))
+        return all(map(_has_same_origins, plain.values(), edited.values(), strict=False))
+    return type(plain) not in {list, tuple} or all(
+        map(_has_same_origins, plain, edited, strict=False)
+    )
 
 
 def restore_untouched(original: Any, submitted: Any, *, is_in_object: bool = False) -> Any:
@@ -102,7 +104,9 @@ def restore_untouched(original: Any, submitted: Any, *, is_in_object: bool = Fal
     if type(original) is type(submitted) is dict:
         return {key: restore(original.get(key), item) for key, item in submitted.items()}
     if {type(original), type(submitted)} <= {list, tuple} and len(original) == len(submitted):
-        return type(original if is_in_object else submitted)(map(restore, original, submitted))
+        return type(original if is_in_object else submitted)(
+            map(restore, original, submitted, strict=False)
+        )
     is_shown_as_text = isinstance(original, Decimal | UUID | date | time | timedelta | bytes)
     is_untouched = is_in_object and is_shown_as_text and submitted == str(original)
     return original if is_untouched else submitted
@@ -163,7 +167,7 @@ def _edit_items(original: Any, edited: Any) -> list[Any]:
             before = item.origin
         return apply_edit(before, item)
 
-    return list(map(edit, at_position, edited))
+    return list(map(edit, at_position, edited, strict=False))
 
 
 def _has_unclear_copy(original: Any, edited: Any) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from pathlib import PurePath
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 from zlib import crc32
 
@@ -22,7 +22,7 @@ from django.db.models.sql.where import WhereNode
 from backwave_django.core.errors import UsageError
 
 #: Chunks, each with the position after it.
-ChunksWithPositions: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"
+type ChunksWithPositions = Iterator[tuple[list[Any], dict[str, Any]]]
 
 #: The keys of positions: how many rows were read, or the primary key of the last one.
 ROW_COUNT_KEY: Final = "rows"

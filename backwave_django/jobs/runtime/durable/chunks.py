@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sized
 from contextlib import AbstractContextManager
 from functools import cache
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from django.db.models import QuerySet
 
@@ -56,7 +56,7 @@ from backwave_django.jobs.runtime.durable.chunks_by_pk import (
 from backwave_django.jobs.runtime.durable.remaining import UnpageableRows
 
 #: Takes the number of finished rows, and a function for their total, which may cost a query.
-_ProgressCallback: TypeAlias = "Callable[[int, Callable[[], int | None]], None]"
+type _ProgressCallback = Callable[[int, Callable[[], int | None]], None]
 _NAMED_LOOP_PREFIX: Final = f"{LOOP_PREFIX}name="
 _MAX_NAME_CHARS: Final = MAX_CHECKPOINT_NAME_CHARS - len(_NAMED_LOOP_PREFIX)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from itertools import chain, islice
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from django.db.models import Model, QuerySet
 
@@ -33,7 +33,7 @@ from backwave_django.jobs.runtime.durable.remaining import RemainingRows, Unpage
 from backwave_django.logs import warn_in_job as warn
 
 #: What identifies a row: a function of it, or the name or index of a field.
-RowKey: TypeAlias = "Callable[[Any], object] | str | int"
+type RowKey = Callable[[Any], object] | str | int
 #: The key under which a position's digest describes the rows that are still to do.
 _REMAINING_KEY: Final = "remaining"
 _ROW_KEY_HINT: Final = "pass key= to say what identifies a row"
@@ -90,7 +90,7 @@ def _read_key_parts(row: Any, key: RowKey) -> tuple[Any, ...]:
         is_attribute = isinstance(key, str) and not isinstance(row, Mapping)
         try:
             value = getattr(row, str(key)) if is_attribute else row[key]
-        except (AttributeError, LookupError, TypeError):
+        except AttributeError, LookupError, TypeError:
             raise InvalidOption("key", key, f"a {type(row).__name__} has no such field") from None
     parts = value if isinstance(value, tuple) else (value,)
     if not all(

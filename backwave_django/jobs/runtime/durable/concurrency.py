@@ -23,7 +23,7 @@ from itertools import count
 from math import inf
 from threading import Event
 from time import perf_counter
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from asgiref.sync import sync_to_async
 from msgspec import Struct
@@ -51,8 +51,6 @@ from backwave_django.jobs.runtime.durable import tasks
 from backwave_django.jobs.runtime.durable.tasks import Task
 from backwave_django.jobs.runtime.durable.waits import DurableWaits, PendingWait
 from backwave_django.logs import warn_in_job as warn
-
-T = TypeVar("T")
 
 #: A task that works this long without a step counts as a background task, and blocks no other
 #: task.
@@ -120,7 +118,7 @@ class StepScheduler:
         self._has_replayed = False
         self._has_cancelled = False
 
-    async def remember(
+    async def remember[T](
         self, name: str, make_call: Callable[[], Awaitable[T]], site: CallSite
     ) -> Any:
         """Return the saved result of ``name``, or await ``make_call()`` and save its result."""
@@ -128,7 +126,9 @@ class StepScheduler:
             run = partial(self._run_call_and_save, make_call=make_call)
             return await self._replay_or_run_call(name, run, site)
 
-    async def remember_atomic(self, name: str, make_call: Callable[[], T], site: CallSite) -> Any:
+    async def remember_atomic[T](
+        self, name: str, make_call: Callable[[], T], site: CallSite
+    ) -> Any:
         """Return the saved result of ``name``, or commit ``make_call()`` with it, on a thread."""
         call_has_ended = Event()
         run = partial(self._run_call_atomically, make_call=make_call, call_has_ended=call_has_ended)
@@ -194,7 +194,7 @@ class StepScheduler:
             for task in [self._job_task] if self._job_task else self._get_job_tasks():
                 task.cancel()
 
-    async def _replay_or_run_call(
+    async def _replay_or_run_call[T](
         self, name: str, run: Callable[[RememberedCall], Coroutine[Any, Any, T]], site: CallSite
     ) -> Any:
         call = await self._begin_step(self._calls.begin, name, site)
@@ -220,7 +220,7 @@ class StepScheduler:
             self._tasks_in_remembered_call.discard(task)
             self._signal_state_change()
 
-    async def _run_call_and_save(
+    async def _run_call_and_save[T](
         self, call: RememberedCall, make_call: Callable[[], Awaitable[T]]
     ) -> T:
         try:
@@ -234,7 +234,7 @@ class StepScheduler:
         await self._run_database_call(self._calls.save_result, call.name, result)
         return result
 
-    async def _run_call_atomically(
+    async def _run_call_atomically[T](
         self, call: RememberedCall, make_call: Callable[[], T], call_has_ended: Event
     ) -> T:
         task = _get_current_task()
@@ -272,11 +272,11 @@ class StepScheduler:
         if self._has_cancelled and self._job_task is not None:
             self._job_task.uncancel()
 
-    async def _begin_step(self, begin: Callable[..., T], *args: object) -> T:
+    async def _begin_step[T](self, begin: Callable[..., T], *args: object) -> T:
         with self._checkpoints.end_attempt_on_usage_error():
             return await self._run_database_call(begin, *args)
 
-    async def _run_database_call(self, call: Callable[..., T], *args: object) -> T:
+    async def _run_database_call[T](self, call: Callable[..., T], *args: object) -> T:
         """Run a database call on a thread.
 
         A cancellation waits for the call to finish, so that no result is lost.
@@ -330,7 +330,7 @@ class StepScheduler:
     async def _run_scheduler_or_end_attempt(self) -> None:
         try:
             await self._resume_parked_steps()
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             raise
         except BaseException as error:  # No task awaits this one, so the job function gets it.
             if not self._has_function_ended():

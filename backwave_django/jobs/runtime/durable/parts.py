@@ -127,7 +127,7 @@ def _record_to_dict(record: JobRecord) -> dict[str, Any]:
 
 
 def _dict_to_record(values: dict[str, Any]) -> JobRecord:
-    typed = {
+    typed: dict[str, Any] = {
         "state": JobState(values["state"]),
         "cause": values["cause"] and Cause(values["cause"]),
         "progress": values["progress"]

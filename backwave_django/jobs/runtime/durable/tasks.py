@@ -11,13 +11,13 @@ import asyncio
 import sys
 from collections.abc import Collection, Iterator, Set
 from types import FrameType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from django.apps import apps
 
 from backwave_django.jobs.runtime.libraries import get_top_level_package, is_library_file
 
-Task: TypeAlias = "asyncio.Task[Any]"
+type Task = asyncio.Task[Any]
 
 #: The modules of asyncio whose coroutines wait for other tasks, except for ``sleep``.
 _TASK_COORDINATION_MODULES: Final = frozenset(
@@ -100,8 +100,7 @@ def _iter_timeout_seconds(tasks: Collection[Task]) -> Iterator[float]:
         if isinstance(owner, asyncio.Timeout):
             applies_to_tasks = getattr(owner, "_task", None) in tasks
         else:
-            # Before Python 3.12, ``asyncio.wait_for`` sets a timer with this callback.
-            # ``asyncio.wait`` does too.
+            # ``asyncio.wait`` sets a timer with this callback.
             is_timeout = getattr(callback, "__name__", "") == "_release_waiter"
             applies_to_tasks = is_timeout and arguments[0] in blockers
         if applies_to_tasks:

@@ -7,7 +7,7 @@ top of the function, and finds each wait by its name. A wait that is found ignor
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from typing import Any, Final, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Final, Protocol, cast, runtime_checkable
 from uuid import UUID
 
 from msgspec import Struct
@@ -51,8 +51,6 @@ from backwave_django.jobs.tags import carry_hooks
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 from backwave_django.logs import warn_of_mistake
 
-R_co = TypeVar("R_co", covariant=True)
-
 #: A job with several gathers is scheduled, so it needs a due time. An ended part wakes it earlier.
 _MULTI_GATHER_RECHECK_DELAY: Final = timedelta(days=1)
 _MAX_WAITS_LOGGED: Final = 5
@@ -75,10 +73,10 @@ _DESCRIPTIONS_BY_WAIT_KIND: Final = {
 wait_listeners: Final[list[Callable[..., None]]] = []
 
 
-class GatherableSignature(Protocol[R_co]):
+class GatherableSignature[R](Protocol):
     """A job with its arguments, such as ``resize.s(42)``, as ``ctx.gather`` takes it."""
 
-    def enqueue(self) -> JobHandle[R_co]:
+    def enqueue(self) -> JobHandle[R]:
         """Enqueue one job."""
 
     def new_step(self) -> NewJob:

@@ -17,7 +17,7 @@ from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.core.signals import GiveUp
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import PumpConnection, R
+from backwave_django.store.sql.executor import PumpConnection
 from backwave_django.store.sql.faults import (
     MYSQL_NO_SAVEPOINT,
     database_errors,
@@ -171,7 +171,9 @@ class MySQLPumpConnection(PumpConnection):
 
         return self._call_with_cursor(send)
 
-    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+    def fetch[R: tuple[Any, ...]](
+        self, statement: Statement[R], parameters: Mapping[str, object]
+    ) -> list[R]:
         """Run one statement and return its rows."""
         if statement.steps is not None:
             return statement.steps(self, parameters)

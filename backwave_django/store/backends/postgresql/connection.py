@@ -22,7 +22,7 @@ from backwave_django.store.sql.connecting import (
     connect_as_django,
     warn_once_of_library_api_change,
 )
-from backwave_django.store.sql.executor import PumpConnection, Query, R
+from backwave_django.store.sql.executor import PumpConnection, Query
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import ValueConverter
 
@@ -165,7 +165,9 @@ class PostgresPumpConnection(PumpConnection):
                 raise ServerResponseTimeout(f"{error}; {_FULL_POOL_ADVICE}") from None
             raise
 
-    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+    def fetch[R: tuple[Any, ...]](
+        self, statement: Statement[R], parameters: Mapping[str, object]
+    ) -> list[R]:
         """Run one statement and return its rows."""
         if self.needs_transaction():
             with self.transaction():

@@ -12,7 +12,7 @@ from django.db import connections
 
 from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import PumpConnection, R
+from backwave_django.store.sql.executor import PumpConnection
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import StringValueConverter, ValueConverter
 
@@ -55,7 +55,9 @@ class SqlitePumpConnection(PumpConnection):
     def _busy_timeout_pragma(self) -> str:
         return f"PRAGMA busy_timeout = {int(self._wait_seconds * 1000)}"
 
-    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+    def fetch[R: tuple[Any, ...]](
+        self, statement: Statement[R], parameters: Mapping[str, object]
+    ) -> list[R]:
         """Run one statement and return its rows."""
         cursor = self._run_statement(statement, parameters)
         return self.values.rows(statement, cursor)

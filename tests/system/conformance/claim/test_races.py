@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -28,7 +28,6 @@ from tests.system.conformance.database_snapshots import observe_database
 from tests.system.conformance.summaries import states
 
 pytestmark = pytest.mark.django_db(transaction=True)
-T = TypeVar("T")
 THREADS = 4
 LEASES = Statement("SELECT count(*) FROM {lease} l WHERE l.queue = 'default'")
 
@@ -47,7 +46,7 @@ def stores() -> Iterator[list[PumpStore]]:
         store.close()
 
 
-def at_once(stores: list[PumpStore], *acts: Callable[[PumpStore], T]) -> list[T]:
+def at_once[T](stores: list[PumpStore], *acts: Callable[[PumpStore], T]) -> list[T]:
     """Run the acts in turn over the stores, as nearly together as threads can."""
     barrier = Barrier(len(stores), timeout=30)
 
@@ -59,7 +58,7 @@ def at_once(stores: list[PumpStore], *acts: Callable[[PumpStore], T]) -> list[T]
         return list(pool.map(run, range(len(stores))))
 
 
-def patiently(act: Callable[[], T]) -> T:
+def patiently[T](act: Callable[[], T]) -> T:
     """Do it again while the database is busy."""
     while True:
         try:

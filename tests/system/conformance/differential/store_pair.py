@@ -120,7 +120,7 @@ class StorePair:
         assert (database.exhausted, database.next_due) == (reference.exhausted, reference.next_due)
         assert database.next_opening == reference.next_opening
         assert database.awaits_operator == reference.awaits_operator
-        self.pairs += map(LeasePair, reference.jobs, database.jobs)
+        self.pairs += map(LeasePair, reference.jobs, database.jobs, strict=False)
 
     def report(self, ends: Sequence[tuple[LeasePair, MakeOutcome]]) -> None:
         """Report to both."""

@@ -81,7 +81,7 @@ def host_if_permitted() -> Iterator[RemoteHost | None]:
     """Another host, or ``None`` without the permission."""
     try:
         host = RemoteHost()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         host = None
     try:
         yield host

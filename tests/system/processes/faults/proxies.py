@@ -58,7 +58,7 @@ class DatabaseProxy:
         """Let all traffic through again, including what was held up."""
         self._flowing.set()
 
-    def __enter__(self) -> "DatabaseProxy":
+    def __enter__(self) -> DatabaseProxy:
         threading.Thread(target=self._accept, daemon=True).start()
         return self
 

@@ -179,7 +179,7 @@ class RepeatingThread:
         finally:
             connection.close()
 
-    def __enter__(self) -> "RepeatingThread":
+    def __enter__(self) -> RepeatingThread:
         self._thread.start()
         return self
 

@@ -36,9 +36,7 @@ class LostConnectionError(Exception):
     """A statement got no response."""
 
 
-def start_durable_function(
-    world: "World", node: "Node", execution: "Execution", seconds: float
-) -> None:
+def start_durable_function(world: World, node: Node, execution: Execution, seconds: float) -> None:
     """Start the waiting or checkpointing behaviour of an execution, if its job has any."""
     world.waiting.run(node, execution)
     if (
@@ -52,7 +50,7 @@ def start_durable_function(
 class CheckpointingFunction:
     """One execution that saves checkpoints. It is also the store for ``AttemptCheckpoints``."""
 
-    def __init__(self, world: "World", node: "Node", execution: "Execution") -> None:
+    def __init__(self, world: World, node: Node, execution: Execution) -> None:
         self._world = world
         self._node = node
         self._body = execution
@@ -179,7 +177,7 @@ class CheckpointingFunction:
 
 
 def describe_position_mismatch(
-    observer: "RunObserver", job_id: UUID, saved: Checkpoint | None
+    observer: RunObserver, job_id: UUID, saved: Checkpoint | None
 ) -> str:
     """Describe how a job's rows disagree with its saved position. Return "" if they agree."""
     position: Any = 0 if saved is None else decode(saved.value)

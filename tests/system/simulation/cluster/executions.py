@@ -57,7 +57,7 @@ class Execution:
     #: Incremented when the end is rescheduled, so that the old timer is ignored.
     end_version: int = 0
     #: Set only for an atomic job.
-    transaction: "Transaction | None" = None
+    transaction: Transaction | None = None
     #: Whether it runs in a process of its own.
     has_own_process: bool = False
     #: The virtual time at which it starts, if it is held back.

@@ -61,7 +61,7 @@ class Node:
     Each start begins a new generation. Timers of an earlier generation are ignored.
     """
 
-    def __init__(self, world: "World", *, number: int, plan: NodePlan, group: Group) -> None:
+    def __init__(self, world: World, *, number: int, plan: NodePlan, group: Group) -> None:
         self.world = world
         self.number = number
         self.plan = plan

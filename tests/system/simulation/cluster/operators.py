@@ -29,7 +29,7 @@ ACTOR = Actor(name="operator", source="code")
 class SimulatedOperators:
     """Performs the operator actions of a plan. Most are skipped during a store outage."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.last_action_at = max((action.at for action in world.plan.actions), default=0.0)
         self.cancelled_at: dict[UUID, float] = {}

@@ -24,7 +24,7 @@ MAX_EARLY_SECONDS = 2 * LEAD_TIME.total_seconds()
 class UncalledAttempts:
     """The attempts of one life of a node whose functions have not been called yet."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._world = node.world
         self._calls: dict[UUID, Callable[[], object]] = {}

@@ -42,7 +42,7 @@ def build_schedule_spec(plan: SchedulePlan) -> ScheduleSpec:
 class Producers:
     """Enqueues the jobs of a plan at their times."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._backlog: deque[list[int]] = deque()
         self._future_batches = 0
@@ -154,7 +154,7 @@ class Producers:
         for node in self._world.nodes:
             self.send_hint(node, hint)
 
-    def send_hint(self, node: "Node", hint: e.Event) -> None:
+    def send_hint(self, node: Node, hint: e.Event) -> None:
         """Send a hint to a node. Correctness must not depend on its arrival."""
         world = self._world
         fault = world.faults.hint_fault(node.number, world.time)

@@ -34,7 +34,7 @@ class StoreRequest:
 class RoundTrip:
     """One request on its way to the store and back."""
 
-    def __init__(self, world: "World", node: "Node", request: StoreRequest) -> None:
+    def __init__(self, world: World, node: Node, request: StoreRequest) -> None:
         self._world = world
         self._node = node
         self._request = request

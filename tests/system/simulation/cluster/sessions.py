@@ -24,17 +24,17 @@ LOCK_POLL_SECONDS = 0.1
 class OpenSessions:
     """The open transactions of atomic jobs, and the rows that they lock."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._open: dict[int, Session] = {}
         self.locked_rows: set[UUID] = set()
 
-    def begin(self, job: LeasedJob) -> "Session":
+    def begin(self, job: LeasedJob) -> Session:
         session = Session(self._world, job)
         self._open[id(session)] = session
         return session
 
-    def forget(self, session: "Session") -> None:
+    def forget(self, session: Session) -> None:
         self._open.pop(id(session), None)
 
     def roll_back_all(self) -> None:
@@ -46,7 +46,7 @@ class OpenSessions:
 class Session:
     """One transaction. The job function has written in it before any other statement arrives."""
 
-    def __init__(self, world: "World", job: LeasedJob) -> None:
+    def __init__(self, world: World, job: LeasedJob) -> None:
         self._world = world
         self._rows: tuple[UUID, ...] = ()
         self._locked_at = 0.0
@@ -83,9 +83,7 @@ class Session:
             self._lock(lease.id, lease.job_id)
             reply(ReportedOutcome(outcome.lease_id, ReportStatus.APPLIED, outcome.state))
 
-    def commit(
-        self, *, node: "Node", now: datetime, reply: Callable[[bool | None], object]
-    ) -> None:
+    def commit(self, *, node: Node, now: datetime, reply: Callable[[bool | None], object]) -> None:
         """Make the function's write and the outcome visible at the same time."""
         if self.is_closed:
             reply(None)

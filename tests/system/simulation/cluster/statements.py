@@ -35,8 +35,8 @@ class InFlightStatement:
 
     def __init__(
         self,
-        world: "World",
-        node: "Node",
+        world: World,
+        node: Node,
         kind: str,
         effect: StatementEffect,
         *,

@@ -37,7 +37,7 @@ ROLLBACK_REASONS = {
 }
 
 
-def begin_if_atomic(world: "World", node: "Node", execution: "Execution", seconds: float) -> float:
+def begin_if_atomic(world: World, node: Node, execution: Execution, seconds: float) -> float:
     """Begin the transaction if the job is atomic. Return how long the execution takes."""
     if execution.job.wire_name not in world.plan.atomic or not execution.has_started:
         return seconds
@@ -55,7 +55,7 @@ def begin_if_atomic(world: "World", node: "Node", execution: "Execution", second
 class Transaction:
     """The statements that the worker of an atomic job sends after the function has ended."""
 
-    def __init__(self, world: "World", node: "Node", execution: "Execution") -> None:
+    def __init__(self, world: World, node: Node, execution: Execution) -> None:
         self._world = world
         self._node = node
         self._body = execution

@@ -198,7 +198,7 @@ class WaitingFunction:
                 partial(_end_with_snooze_delay, execution.build_end_event, suspended.delay),
             )
             self._waiting.last_wait_kinds[self._job.job_id, self._job.run] = self._wait_kind
-        except (Cancelled, LostConnectionError):
+        except Cancelled, LostConnectionError:
             return  # It fails, as its job plan says.
         finally:
             ports.swap_ports(previous_ports)

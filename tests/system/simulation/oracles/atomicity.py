@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @invariant("write-iff-success")
-def writes_come_with_their_success(step: "Step") -> Iterator[str]:
+def writes_come_with_their_success(step: Step) -> Iterator[str]:
     """This is checked after each step, so the write and the success never appear separately."""
     if step.observer.atomic:
         changed = {job_id for job_id, _, _ in step.changed}
@@ -25,7 +25,7 @@ def writes_come_with_their_success(step: "Step") -> Iterator[str]:
 
 
 def find_ledger_mismatches(
-    observer: "RunObserver", tables: Tables, job_ids: Iterable[UUID]
+    observer: RunObserver, tables: Tables, job_ids: Iterable[UUID]
 ) -> Iterator[str]:
     """Describe each job whose writes in the ledger disagree with its outcomes."""
     for job_id in job_ids:

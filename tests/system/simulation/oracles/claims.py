@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def check_claim(
-    world: "World", node: "Node", request: "ClaimRequest", result: "ClaimResult", *, now: "datetime"
+    world: World, node: Node, request: ClaimRequest, result: ClaimResult, *, now: datetime
 ) -> None:
     """Check that an exhausted claim leaves no job that could start.
 
@@ -42,7 +42,7 @@ def check_claim(
     world.observer.require("exhausted-leaves-nothing", not overdue, f"{node}: jobs {overdue}")
 
 
-def find_jobs_in_large_backlogs(world: "World", request: "ClaimRequest") -> set[int]:
+def find_jobs_in_large_backlogs(world: World, request: ClaimRequest) -> set[int]:
     """Return the numbers of the jobs whose queue and priority the pump reads only in parts."""
     tables = world.store.tables
     large = {
@@ -55,7 +55,7 @@ def find_jobs_in_large_backlogs(world: "World", request: "ClaimRequest") -> set[
     return {job.id.int for job in scheduled if (job.new.queue, job.new.priority) in large}
 
 
-def find_startable_jobs(world: "World", request: "ClaimRequest", *, now: "datetime") -> set[int]:
+def find_startable_jobs(world: World, request: ClaimRequest, *, now: datetime) -> set[int]:
     """Return the numbers of the jobs that the pump of ``request`` could start."""
     tables = world.store.tables
     queues = claimable_queues(tables, request, now=now)
@@ -75,7 +75,7 @@ def find_startable_jobs(world: "World", request: "ClaimRequest", *, now: "dateti
     return found
 
 
-def count_slots_owed_to(subqueue: Subqueue, capacity: "Capacity") -> int:
+def count_slots_owed_to(subqueue: Subqueue, capacity: Capacity) -> int:
     """Return how many slots a pump must fill with jobs of ``subqueue``.
 
     A job may take a slot that is reserved for another share with the same key. But a pump that

@@ -42,14 +42,14 @@ class AtMostOnceTracker:
     def __init__(self) -> None:
         self._started_runs: dict[UUID, int] = {}
 
-    def record_start(self, execution: "Execution") -> bool:
+    def record_start(self, execution: Execution) -> bool:
         """Record a start, and return whether it was allowed."""
         return (
             self._started_runs.setdefault(execution.job.job_id, execution.job.run)
             == execution.job.run
         )
 
-    def record_end(self, execution: "Execution", event: e.ReportableAttemptEnd) -> None:
+    def record_end(self, execution: Execution, event: e.ReportableAttemptEnd) -> None:
         """Forget a start if the function itself asked for another run."""
         asked_for_retry = isinstance(event, e.AttemptFailed) and event.retry_after is not None
         if (asked_for_retry or isinstance(event, e.AttemptSnoozed)) and not execution.discarded:
@@ -60,7 +60,7 @@ class AtMostOnceTracker:
         self._started_runs.pop(job_id, None)
 
 
-def crash_node_if_fatal(node: "Node", execution: "Execution") -> bool:
+def crash_node_if_fatal(node: Node, execution: Execution) -> bool:
     """Kill the process of a function that kills it. Return whether the whole node crashed."""
     if execution.kind != "kill" or execution.ends_on_request:
         return False
@@ -94,7 +94,7 @@ def _kill_container(world) -> None:
 
 
 @invariant("loss-unspent")
-def losses_cost_nothing(step: "Step") -> Iterator[str]:
+def losses_cost_nothing(step: Step) -> Iterator[str]:
     for job_id, before, after in step.changed:
         for row in step.rows(job_id):
             if row.kind is not OutcomeKind.LAPSED or before is None:
@@ -111,7 +111,7 @@ def losses_cost_nothing(step: "Step") -> Iterator[str]:
                 yield f"job {job_id.int}, lost {after.lost} times, is due at {row.next_due_at}"
 
 
-def find_situations(step: "Step") -> Iterator[str]:
+def find_situations(step: Step) -> Iterator[str]:
     """Yield the named situations that a step covers."""
     for job_id, before, _ in step.changed:
         for row in step.rows(job_id):

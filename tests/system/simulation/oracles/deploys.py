@@ -25,7 +25,7 @@ def with_deploys(plan: Plan) -> Plan:
     return replace(plan, faults=[*plan.faults, *stops]) if plan.level == "healing" else plan
 
 
-def free_lost_shutdown_locks(world: "World") -> None:
+def free_lost_shutdown_locks(world: World) -> None:
     """Free the locks of nodes that have died, or lost their connections since their heartbeat."""
     tables = world.store.tables
     tables.shutdown_locks = {
@@ -43,7 +43,7 @@ def _was_disconnected(node) -> bool:
 
 
 @invariant("deploy-is-no-crash")
-def stopping_pumps_lose_no_attempts(step: "Step") -> Iterator[str]:
+def stopping_pumps_lose_no_attempts(step: Step) -> Iterator[str]:
     for lease in step.ended_leases:
         pump = step.tables.pumps.get(lease.pump_id)
         is_lost = any(row.kind is OutcomeKind.LAPSED for row in step.rows(lease.job_id))
@@ -52,7 +52,7 @@ def stopping_pumps_lose_no_attempts(step: "Step") -> Iterator[str]:
 
 
 @invariant("early-release-needs-evidence")
-def only_killed_pumps_lose_leases_early(step: "Step") -> Iterator[str]:
+def only_killed_pumps_lose_leases_early(step: Step) -> Iterator[str]:
     if step.kind != "ReleaseKilledPumpLeases":
         return
     for lease in step.ended_leases:

@@ -16,7 +16,7 @@ OUTCOMES_WITHOUT_FUNCTION_RESULT = {OutcomeKind.LAPSED, OutcomeKind.RELEASED, Ou
 
 
 @invariant("no-double-lease")
-def leases_are_unique(step: "Step") -> Iterator[str]:
+def leases_are_unique(step: Step) -> Iterator[str]:
     owners = Counter(lease.job_id for lease in step.leases)
     yield from (f"job {job_id.int} has {n} leases" for job_id, n in owners.items() if n > 1)
     if step.kind == "Claim":
@@ -27,7 +27,7 @@ def leases_are_unique(step: "Step") -> Iterator[str]:
 
 
 @invariant("stale-outcome-inert")
-def stale_outcomes_change_nothing(step: "Step") -> Iterator[str]:
+def stale_outcomes_change_nothing(step: Step) -> Iterator[str]:
     if step.kind not in {"Report", "Release", "Commit"}:
         return
     live_lease_ids = {lease.id for lease in step.leases}
@@ -47,7 +47,7 @@ def stale_outcomes_change_nothing(step: "Step") -> Iterator[str]:
 
 
 @invariant("cancel-never-lost")
-def requested_cancellations_win(step: "Step") -> Iterator[str]:
+def requested_cancellations_win(step: Step) -> Iterator[str]:
     for lease in step.leases_before.values():
         if not lease.cancel_requested:
             continue
@@ -61,7 +61,7 @@ def requested_cancellations_win(step: "Step") -> Iterator[str]:
 
 
 @invariant("outcome-matches-body")
-def outcomes_match_function_results(step: "Step") -> Iterator[str]:
+def outcomes_match_function_results(step: Step) -> Iterator[str]:
     """A recorded outcome is either what the function did, or says that this is unknown."""
     for lease in step.leases_before.values():
         rows = [row for row in step.rows(lease.job_id) if row.run == lease.run]
@@ -77,7 +77,7 @@ def outcomes_match_function_results(step: "Step") -> Iterator[str]:
 
 
 @invariant("outcome-never-lost")
-def outcomes_in_memory_reach_the_store(step: "Step") -> Iterator[str]:
+def outcomes_in_memory_reach_the_store(step: Step) -> Iterator[str]:
     """A surviving pump must not let a lease expire or be released after its function has ended."""
     if step.kind not in {"ReleaseUnknownLeases", "ExpireLeases"}:
         return
@@ -93,7 +93,7 @@ def outcomes_in_memory_reach_the_store(step: "Step") -> Iterator[str]:
 
 
 @invariant("healthy-lease-never-taken")
-def healthy_pumps_keep_their_leases(step: "Step") -> Iterator[str]:
+def healthy_pumps_keep_their_leases(step: Step) -> Iterator[str]:
     if step.kind not in {"ExpireLeases", "ReleaseUnknownLeases"}:
         return
     for lease in step.ended_leases:

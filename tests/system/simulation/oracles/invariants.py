@@ -125,7 +125,7 @@ def invariant(name: str) -> Callable[[Oracle], Oracle]:
     return register
 
 
-def is_late_duplicate(step: "Step", job_id: UUID) -> bool:
+def is_late_duplicate(step: Step, job_id: UUID) -> bool:
     """Return whether a job has taken over the success of the job ahead of it, without running."""
     job = step.tables.jobs[job_id]
     return (job.state, job.run, job.new.if_duplicate) == (
@@ -139,7 +139,7 @@ def is_late_duplicate(step: "Step", job_id: UUID) -> bool:
 
 
 @invariant("legal-transition")
-def transitions_are_legal(step: "Step") -> Iterator[str]:
+def transitions_are_legal(step: Step) -> Iterator[str]:
     allowed = ALLOWED_TRANSITIONS.get(step.kind, set())
     for job_id, before, after in step.changed:
         move = (before and before.state, after.state)
@@ -152,7 +152,7 @@ def transitions_are_legal(step: "Step") -> Iterator[str]:
 
 
 @invariant("run-monotonic")
-def runs_count_claims(step: "Step") -> Iterator[str]:
+def runs_count_claims(step: Step) -> Iterator[str]:
     for job_id, before, after in step.changed:
         previous_run = before.run if before else 0
         claimed = step.kind == "Claim" and after.state is JobState.LEASED
@@ -161,7 +161,7 @@ def runs_count_claims(step: "Step") -> Iterator[str]:
 
 
 @invariant("spent-ceiling")
-def attempts_are_spent_by_failures(step: "Step") -> Iterator[str]:
+def attempts_are_spent_by_failures(step: Step) -> Iterator[str]:
     for job_id, before, after in step.changed:
         if step.kind == "Save":
             continue  # saved progress resets the count
@@ -176,7 +176,7 @@ def attempts_are_spent_by_failures(step: "Step") -> Iterator[str]:
 
 
 @invariant("unspent-release")
-def releases_spend_nothing(step: "Step") -> Iterator[str]:
+def releases_spend_nothing(step: Step) -> Iterator[str]:
     for job_id, before, after in step.changed:
         rows = step.rows(job_id)
         spends = any(row.kind in ATTEMPT_USING_KINDS for row in rows)
@@ -187,7 +187,7 @@ def releases_spend_nothing(step: "Step") -> Iterator[str]:
 
 
 @invariant("terminal-stable")
-def terminal_jobs_do_not_change(step: "Step") -> Iterator[str]:
+def terminal_jobs_do_not_change(step: Step) -> Iterator[str]:
     for job_id, before, after in step.changed:
         if before and before.state in TERMINAL_JOB_STATES and step.kind not in REVIVING_STEPS:
             is_unchanged = before._replace(pending=after.pending, rows=after.rows) == after
@@ -196,7 +196,7 @@ def terminal_jobs_do_not_change(step: "Step") -> Iterator[str]:
 
 
 @invariant("terminal-stamped")
-def terminal_jobs_have_cause_and_time(step: "Step") -> Iterator[str]:
+def terminal_jobs_have_cause_and_time(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         stamped = after.cause is not None and after.terminal_at is not None
         is_unstamped = after.cause is None and after.terminal_at is None
@@ -205,14 +205,14 @@ def terminal_jobs_have_cause_and_time(step: "Step") -> Iterator[str]:
 
 
 @invariant("lease-iff-leased")
-def leases_belong_to_leased_jobs(step: "Step") -> Iterator[str]:
+def leases_belong_to_leased_jobs(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         if (after.lease is not None) != (after.state is JobState.LEASED):
             yield f"job {job_id.int} is {after.state} with lease {after.lease}"
 
 
 @invariant("one-outcome-per-run")
-def each_run_ends_once(step: "Step") -> Iterator[str]:
+def each_run_ends_once(step: Step) -> Iterator[str]:
     for job_id, before, after in step.changed:
         rows = step.rows(job_id)
         runs = [row.run for row in rows if row.run is not None]
@@ -225,7 +225,7 @@ def each_run_ends_once(step: "Step") -> Iterator[str]:
 
 
 @invariant("slot-freed-once")
-def limits_count_what_is_leased(step: "Step") -> Iterator[str]:
+def limits_count_what_is_leased(step: Step) -> Iterator[str]:
     leases = Counter((lease.queue, lease.limit_key) for lease in step.leases)
     leased = Counter(
         (job.new.queue, job.new.limit_key)
@@ -237,7 +237,7 @@ def limits_count_what_is_leased(step: "Step") -> Iterator[str]:
 
 
 @invariant("limit-never-exceeded")
-def queue_limits_hold(step: "Step") -> Iterator[str]:
+def queue_limits_hold(step: Step) -> Iterator[str]:
     for queue in step.claimed_queues:
         count = sum(lease.queue == queue for lease in step.leases)
         limit = step.effective_limit(queue_key(queue)).number
@@ -246,7 +246,7 @@ def queue_limits_hold(step: "Step") -> Iterator[str]:
 
 
 @invariant("key-limit-never-exceeded")
-def key_limits_hold(step: "Step") -> Iterator[str]:
+def key_limits_hold(step: Step) -> Iterator[str]:
     if step.kind != "Claim":
         return
     for key in {key for job in step.answer.jobs for key in job_limit_keys(job.limit_key)}:
@@ -259,7 +259,7 @@ def key_limits_hold(step: "Step") -> Iterator[str]:
 
 
 @invariant("paused-never-claimed")
-def paused_queues_are_not_claimed(step: "Step") -> Iterator[str]:
+def paused_queues_are_not_claimed(step: Step) -> Iterator[str]:
     for queue in step.claimed_queues:
         row = step.tables.queues.get(queue)
         if row is not None and row.is_paused(now=step.now):
@@ -270,7 +270,7 @@ def paused_queues_are_not_claimed(step: "Step") -> Iterator[str]:
 
 
 @invariant("closed-never-claimed")
-def closed_queues_are_not_claimed(step: "Step") -> Iterator[str]:
+def closed_queues_are_not_claimed(step: Step) -> Iterator[str]:
     for queue in step.claimed_queues:
         row = step.tables.queues.get(queue)
         if row is not None and row.window is not None:
@@ -281,14 +281,14 @@ def closed_queues_are_not_claimed(step: "Step") -> Iterator[str]:
 
 
 @invariant("only-served-queues")
-def pumps_claim_only_served_queues(step: "Step") -> Iterator[str]:
+def pumps_claim_only_served_queues(step: Step) -> Iterator[str]:
     served = set(step.request.request.queues) if step.kind == "Claim" else set()
     for queue in step.claimed_queues - served:
         yield f"queue {queue} was not asked for"
 
 
 @invariant("no-orphan-awaiting")
-def awaiting_jobs_have_open_parents(step: "Step") -> Iterator[str]:
+def awaiting_jobs_have_open_parents(step: Step) -> Iterator[str]:
     if not step.graph_changed:
         return
     for job in step.tables.jobs.values():
@@ -304,7 +304,7 @@ def awaiting_jobs_have_open_parents(step: "Step") -> Iterator[str]:
 
 
 @invariant("cascade-complete")
-def ends_reach_all_dependents(step: "Step") -> Iterator[str]:
+def ends_reach_all_dependents(step: Step) -> Iterator[str]:
     if not step.graph_changed:
         return
     for parent, children in step.tables.children.items():
@@ -319,9 +319,7 @@ def ends_reach_all_dependents(step: "Step") -> Iterator[str]:
             yield from _find_uncancelled_dependents(step, parent, state)
 
 
-def _find_uncancelled_dependents(
-    step: "Step", parent: UUID, state: JobState | None
-) -> Iterator[str]:
+def _find_uncancelled_dependents(step: Step, parent: UUID, state: JobState | None) -> Iterator[str]:
     """Describe each dependent that is still live although the success it needs did not come."""
     for child, edge in step.tables.children[parent].items():
         lacks_required_success = (
@@ -335,7 +333,7 @@ def _find_uncancelled_dependents(
 
 
 @invariant("edge-settled-once")
-def settled_edges_stay_settled(step: "Step") -> Iterator[str]:
+def settled_edges_stay_settled(step: Step) -> Iterator[str]:
     if step.kind in REVIVING_STEPS:
         return
     for edge, settled in step.edges_before.items():
@@ -344,7 +342,7 @@ def settled_edges_stay_settled(step: "Step") -> Iterator[str]:
 
 
 @invariant("success-stands")
-def successes_are_not_overridden(step: "Step") -> Iterator[str]:
+def successes_are_not_overridden(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         for row in step.rows(job_id):
             if row.kind is OutcomeKind.SUCCEEDED and row.state is not JobState.SUCCEEDED:
@@ -352,14 +350,14 @@ def successes_are_not_overridden(step: "Step") -> Iterator[str]:
 
 
 @invariant("cancel-has-cause")
-def cancellations_have_a_cause(step: "Step") -> Iterator[str]:
+def cancellations_have_a_cause(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         if after.state is JobState.CANCELLED and after.cause not in CANCEL_CAUSES:
             yield f"job {job_id.int} is cancelled for {after.cause}"
 
 
 @invariant("quarantining-run-ran-no-body")
-def quarantined_runs_ran_nothing(step: "Step") -> Iterator[str]:
+def quarantined_runs_ran_nothing(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         if (
             after.state is JobState.QUARANTINED
@@ -373,7 +371,7 @@ def quarantined_runs_ran_nothing(step: "Step") -> Iterator[str]:
 
 
 @invariant("expired-never-ran")
-def expired_jobs_never_ran(step: "Step") -> Iterator[str]:
+def expired_jobs_never_ran(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         if after.state is JobState.EXPIRED and after.run:
             yield f"job {job_id.int} expired after run {after.run}"
@@ -384,7 +382,7 @@ def expired_jobs_never_ran(step: "Step") -> Iterator[str]:
 
 
 @invariant("unique-key-holds")
-def keys_have_one_live_holder(step: "Step") -> Iterator[str]:
+def keys_have_one_live_holder(step: Step) -> Iterator[str]:
     live = Counter(
         job.new.unique_key
         for job in step.tables.jobs.values()
@@ -396,7 +394,7 @@ def keys_have_one_live_holder(step: "Step") -> Iterator[str]:
 
 
 @invariant("audit-complete")
-def operator_actions_are_audited(step: "Step") -> Iterator[str]:
+def operator_actions_are_audited(step: Step) -> Iterator[str]:
     expected = 1 if step.kind in AUDITED_STEPS else 0
     if step.kind == "requeue":
         expected += sum(len(answer.dependents) for answer in step.answer)
@@ -405,7 +403,7 @@ def operator_actions_are_audited(step: "Step") -> Iterator[str]:
 
 
 @invariant("edge-dependents-return")
-def requeues_restore_dependents(step: "Step") -> Iterator[str]:
+def requeues_restore_dependents(step: Step) -> Iterator[str]:
     tables = step.tables
     for parent, before, after in step.changed if step.kind == "requeue" else ():
         if (
@@ -428,7 +426,7 @@ def requeues_restore_dependents(step: "Step") -> Iterator[str]:
 
 
 @invariant("return-value-only-on-success")
-def return_values_belong_to_successes(step: "Step") -> Iterator[str]:
+def return_values_belong_to_successes(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         returned = after.output is not None and FAILURE_OUTPUT_PREFIX not in after.output
         if returned != (after.state is JobState.SUCCEEDED):

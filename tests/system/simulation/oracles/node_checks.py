@@ -61,13 +61,13 @@ class NodeChecker:
     The time bounds are generous. They are meant to catch work that is never done.
     """
 
-    def __init__(self, observer: "RunObserver", world: "World") -> None:
+    def __init__(self, observer: RunObserver, world: World) -> None:
         self._observer = observer
         self._world = world
 
     # Commands and events
 
-    def on_command_sent(self, node: "Node", command: Any) -> None:
+    def on_command_sent(self, node: Node, command: Any) -> None:
         """Check a command that a node sends to the store."""
         self._check_reports_are_prompt(node, command)
         match command:
@@ -90,18 +90,18 @@ class NodeChecker:
             case _:
                 return
 
-    def on_commands_issued(self, node: "Node", commands: tuple[c.Command, ...]) -> None:
+    def on_commands_issued(self, node: Node, commands: tuple[c.Command, ...]) -> None:
         """Record what the driver has decided. Later commands may be carried out before these."""
         node.observations.let_go.update(
             command.lease_id for command in commands if isinstance(command, c.WarnOfOverlap)
         )
 
-    def on_execution_ended(self, node: "Node", execution: "Execution") -> None:
+    def on_execution_ended(self, node: Node, execution: Execution) -> None:
         """Record that a job function has ended, so its outcome must soon be reported."""
         if execution.cancel_reason is None:
             node.observations.unreported[execution.job.lease_id] = (self._world.time, 0)
 
-    def _check_reports_are_prompt(self, node: "Node", command: Any) -> None:
+    def _check_reports_are_prompt(self, node: Node, command: Any) -> None:
         unreported = node.observations.unreported
         if node.driver._contact.retry_at is not None:  # The store has failed to answer.
             unreported.clear()
@@ -115,7 +115,7 @@ class NodeChecker:
             is_prompt = count < MAX_COMMANDS_BEFORE_REPORT or self._world.time < ended_at + 1
             self._require("finished-work-reported", is_prompt, f"{node}: after {count} commands")
 
-    def _check_leases_are_kept(self, node: "Node", outcomes: Any, *, is_last: bool) -> None:
+    def _check_leases_are_kept(self, node: Node, outcomes: Any, *, is_last: bool) -> None:
         for outcome in outcomes:
             execution = node.executions.get(outcome.lease_id)
             may_be_retried = outcome.kind == "timed_out" and not is_last
@@ -123,7 +123,7 @@ class NodeChecker:
                 was_let_go = outcome.lease_id in node.observations.let_go
                 self._require("lock-outlasts-function", was_let_go, f"job {outcome.job_id.int}")
 
-    def _check_claim(self, node: "Node", request: Any) -> None:
+    def _check_claim(self, node: Node, request: Any) -> None:
         observations, group, time = node.observations, node.group, self._world.time
         claims_all_queues = set(request.queues) == set(group.queues)
         self._require(
@@ -154,7 +154,7 @@ class NodeChecker:
                 "weighted-shares", deviation <= tolerance, f"{node}: {name} is {deviation:.1f} off"
             )
 
-    def on_event_received(self, node: "Node", event: e.Event) -> None:
+    def on_event_received(self, node: Node, event: e.Event) -> None:
         """Record an event that a node is about to handle."""
         lease_id = getattr(event, "lease_id", None) if node.observations.committed else None
         if lease_id in node.observations.committed:
@@ -180,14 +180,12 @@ class NodeChecker:
                 return
         node.observations.early_polls = 0
 
-    def on_job_held_back(self, node: "Node", job: Any) -> None:
+    def on_job_held_back(self, node: Node, job: Any) -> None:
         """Check that a crash could neither end nor delay a job that waits for a thread."""
         safe = not (job.at_most_once or job.lost)
         self._require("held-back-loses-nothing", safe, f"{node}: job {job.job_id.int}")
 
-    def on_cancel_signalled(
-        self, node: "Node", execution: "Execution", reason: c.CancelReason
-    ) -> None:
+    def on_cancel_signalled(self, node: Node, execution: Execution, reason: c.CancelReason) -> None:
         """Check that a held-back job gets its whole timeout before it is asked to stop."""
         had_no_clock_fault = node.last_clock_fault_at < 0 and self._observer.clock_stepped_at < 0
         if (
@@ -203,7 +201,7 @@ class NodeChecker:
 
     # Idle nodes
 
-    def check_idle_node(self, node: "Node") -> None:
+    def check_idle_node(self, node: Node) -> None:
         """Check that a node that is about to sleep has nothing left that it could do now."""
         driver, world = node.driver, self._world
         assert driver is not None
@@ -236,7 +234,7 @@ class NodeChecker:
             self._check_leases(node)
             self._check_no_due_jobs(node)
 
-    def _check_heartbeat_results_handled(self, node: "Node") -> None:
+    def _check_heartbeat_results_handled(self, node: Node) -> None:
         driver, observations = node.driver, node.observations
         assert driver is not None
         for lease_id, attempt in driver._held.running.items():
@@ -249,13 +247,13 @@ class NodeChecker:
                 "cancel-heard", bool(is_signalled), f"{node}: job {attempt.job.job_id.int}"
             )
 
-    def _max_reaction_seconds(self, node: "Node") -> float:
+    def _max_reaction_seconds(self, node: Node) -> float:
         """Return the longest time that a node may take to notice something."""
         group, plan = node.group, self._world.plan
         poll = max(group.most_poll or 0.0, group.poll)
         return poll + plan.heartbeat + group.maintenance + 2 * self._world.max_wait + 1
 
-    def _check_executions(self, node: "Node") -> None:
+    def _check_executions(self, node: Node) -> None:
         driver = node.driver
         assert driver is not None
         for lease_id, execution in node.executions.items():
@@ -270,7 +268,7 @@ class NodeChecker:
                     "lost-lease-abandoned", not old, f"{node}: {execution.job.job_id.int}"
                 )
 
-    def _check_timeout_enforced(self, node: "Node", execution: "Execution") -> None:
+    def _check_timeout_enforced(self, node: Node, execution: Execution) -> None:
         limit = node.timeouts.get(execution.job.wire_name)
         if limit is None or execution.discarded:
             return
@@ -282,7 +280,7 @@ class NodeChecker:
         replaced = execution.replaced or late < TIMEOUT_GRACE_PERIOD + timedelta(seconds=1)
         self._require("slot-replaced", replaced, f"{node}: job {execution.job.job_id.int}")
 
-    def _check_leases(self, node: "Node") -> None:
+    def _check_leases(self, node: Node) -> None:
         world, driver = self._world, node.driver
         assert driver is not None
         since = world.database_clock() - timedelta(seconds=2 * self._max_reaction_seconds(node))
@@ -316,7 +314,7 @@ class NodeChecker:
                 is_signalled = execution.cancel_reason is not None
                 self._require("cancel-heard", is_signalled, f"{node}: job {lease.job_id.int}")
 
-    def _check_no_due_jobs(self, node: "Node") -> None:
+    def _check_no_due_jobs(self, node: Node) -> None:
         world, driver = self._world, node.driver
         tables = world.store.tables
         assert driver is not None
@@ -370,7 +368,7 @@ class NodeChecker:
 
     # Exits
 
-    def on_pump_exit(self, node: "Node", command: c.Exit | c.Halt) -> None:
+    def on_pump_exit(self, node: Node, command: c.Exit | c.Halt) -> None:
         """Check the state that a pump leaves when it exits."""
         world = self._world
         if isinstance(command, c.Halt):
@@ -406,7 +404,7 @@ class NodeChecker:
                 "drain-leaves-nothing", not leftover, f"{node} left {len(leftover)} leases"
             )
 
-    def _check_callbacks_had_their_time(self, node: "Node") -> None:
+    def _check_callbacks_had_their_time(self, node: Node) -> None:
         """Check that an exit cuts callbacks off only after the shutdown timeout."""
         for execution in node.executions.values():
             if execution.transaction is None or not execution.is_in_callbacks:
@@ -423,12 +421,12 @@ class NodeChecker:
                 f"{node}: job {execution.job.job_id.int}",
             )
 
-    def _had_timing_fault_since(self, time: float, node: "Node") -> bool:
+    def _had_timing_fault_since(self, time: float, node: Node) -> bool:
         stepped_at = self._observer.clock_stepped_at
         last_fault_at = max(node.last_clock_fault_at, node.last_slow_trip_at, stepped_at)
         return last_fault_at >= time - 2 * self._world.max_wait
 
-    def _check_idle_exit(self, node: "Node", command: c.Exit) -> None:
+    def _check_idle_exit(self, node: Node, command: c.Exit) -> None:
         """Check that a pump that stopped when idle has recorded each job that it claimed."""
         world = self._world
         world.record_situation("pump stopped when idle")
@@ -445,7 +443,7 @@ class NodeChecker:
             "idle-records-all", not (leftover or command.unrecorded), f"{node} left {leftover}"
         )
 
-    def _is_fault_free_since(self, time: float, node: "Node") -> bool:
+    def _is_fault_free_since(self, time: float, node: Node) -> bool:
         world = self._world
         held = any(until >= time for until in self._observer.held_until.values())
         since = time - world.plan.lease

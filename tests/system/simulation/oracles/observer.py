@@ -103,7 +103,7 @@ ORACLE_MODULES = (
 class RunObserver:
     """Tracks a run. Raises ``InvariantViolated`` at the first violation."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._job_snapshots: dict[UUID, Any] = {}
         self._edges: dict[tuple[UUID, UUID], bool] = {}
@@ -147,7 +147,7 @@ class RunObserver:
         call: Callable[[], Any],
         *,
         now: datetime,
-        node: "Node | None" = None,
+        node: Node | None = None,
         request: Any = None,
     ) -> Any:
         """Make one call to the store, check all invariants, and return the call's result."""
@@ -226,14 +226,14 @@ class RunObserver:
         """Whether the plan has faults of these kinds, healed or not."""
         return any(fault.kind in kinds for fault in self._world.plan.faults)
 
-    def find_live_owner(self, lease: LeaseRow) -> "Node | None":
+    def find_live_owner(self, lease: LeaseRow) -> Node | None:
         """Return the node that owns a lease, if it is alive and not frozen."""
         for node in self._world.nodes:
             if node.pump_id == lease.pump_id and node.alive and not node.frozen:
                 return node
         return None
 
-    def has_excuse_for_expiry(self, node: "Node", lease: LeaseRow) -> bool:
+    def has_excuse_for_expiry(self, node: Node, lease: LeaseRow) -> bool:
         """Whether a fault outside its driver may have kept a node from renewing a lease."""
         since = self._world.time - self.fault_effect_seconds
         held = max(self.held_until.get(row, -1e9) for row in (lease.id, lease.job_id))
@@ -245,7 +245,7 @@ class RunObserver:
         plan = self._world.plan
         return plan.lease + 2 * plan.heartbeat + 2 * self._world.max_wait
 
-    def had_recent_fault(self, node: "Node") -> bool:
+    def had_recent_fault(self, node: Node) -> bool:
         """Whether a fault has affected this node recently enough to expire its leases."""
         world = self._world
         since = world.time - self.fault_effect_seconds
@@ -256,11 +256,11 @@ class RunObserver:
 
     # The nodes
 
-    def on_event_received(self, node: "Node", event: e.Event) -> None:
+    def on_event_received(self, node: Node, event: e.Event) -> None:
         situations.record_event_situations(self._world, event)
         self.node_checker.on_event_received(node, event)
 
-    def on_execution_started(self, node: "Node", execution: Execution) -> None:
+    def on_execution_started(self, node: Node, execution: Execution) -> None:
         slots = sum(not other.replaced for other in node.executions.values())
         self.require("pool-never-exceeded", slots <= node.group.pool_size, f"{node} runs {slots}")
         self.require(

@@ -24,7 +24,7 @@ CLOCK_FAULTS = {"clock", "database clock", "suspend"}
 
 
 @invariant("rate-never-exceeded")
-def rates_hold(step: "Step") -> Iterator[str]:
+def rates_hold(step: Step) -> Iterator[str]:
     starts = step.observer.start_times
     if step.kind in {"queue rate", "key rate"}:
         # Starts under the old rate do not count against the new one.
@@ -57,7 +57,7 @@ def forget_refunded_starts(observer, refunds) -> None:
             starts.remove(charge.at)
 
 
-def _find_applicable_rates(step: "Step") -> Iterator[tuple[str, str, Rate]]:
+def _find_applicable_rates(step: Step) -> Iterator[tuple[str, str, Rate]]:
     keys = {key for job in step.answer.jobs for key in job_limit_keys(job.limit_key)}
     names = [("queue rate", queue, queue_key(queue)) for queue in sorted(step.claimed_queues)]
     for kind, name, key in names + [("key rate", key, key) for key in sorted(keys)]:
@@ -88,7 +88,7 @@ class StrictCalls:
         #: The time of each call, and the period of its rate, by key.
         self._calls: dict[str, list[tuple[float, float]]] = defaultdict(list)
 
-    def record_claim(self, step: "Step") -> None:
+    def record_claim(self, step: Step) -> None:
         for job in step.answer.jobs:
             keys = queue_and_limit_keys(job.queue, job.limit_key)
             rates = {key: step.effective_limit(key).rate for key in keys}

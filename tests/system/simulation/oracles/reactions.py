@@ -43,7 +43,7 @@ def observed_job_id(job: NewJob) -> UUID | None:
     return observed_id and UUID(observed_id)
 
 
-def jobs_ended_by(step: "Step") -> Iterator[UUID]:
+def jobs_ended_by(step: Step) -> Iterator[UUID]:
     """Yield the ids of the jobs that this step made terminal."""
     for job_id, before, after in step.changed:
         if after.state in TERMINAL_JOB_STATES and (
@@ -53,7 +53,7 @@ def jobs_ended_by(step: "Step") -> Iterator[UUID]:
 
 
 @invariant("observer-at-least-once")
-def each_observed_end_makes_one_job(step: "Step") -> Iterator[str]:
+def each_observed_end_makes_one_job(step: Step) -> Iterator[str]:
     jobs, observed_states = step.tables.jobs, step.tables.settings.observers.states
     ends = Counter(
         job_id
@@ -73,7 +73,7 @@ def each_observed_end_makes_one_job(step: "Step") -> Iterator[str]:
 
 
 @invariant("workflow-cancel-complete")
-def cancelled_workflows_stop_all_jobs(step: "Step") -> Iterator[str]:
+def cancelled_workflows_stop_all_jobs(step: Step) -> Iterator[str]:
     if step.kind != "cancel workflow":
         return
     for job in step.tables.jobs.values():
@@ -84,7 +84,7 @@ def cancelled_workflows_stop_all_jobs(step: "Step") -> Iterator[str]:
             yield f"job {job.id.int} goes on although its workflow was cancelled"
 
 
-def find_situations(step: "Step") -> Iterator[str]:
+def find_situations(step: Step) -> Iterator[str]:
     """Yield the named situations that a step covers."""
     for job_id, before, _ in step.changed:
         if before is None and observed_job_id(step.tables.jobs[job_id].new) is not None:
@@ -95,13 +95,13 @@ def find_situations(step: "Step") -> Iterator[str]:
         yield from _workflow_situations(step)
 
 
-def _observer_situations(step: "Step") -> Iterator[str]:
+def _observer_situations(step: Step) -> Iterator[str]:
     for job_id in jobs_ended_by(step):
         if observed_job_id(step.tables.jobs[job_id].new) is not None:
             yield "observer: its own end is told to none"
 
 
-def _workflow_situations(step: "Step") -> Iterator[str]:
+def _workflow_situations(step: Step) -> Iterator[str]:
     result = step.answer.result
     if result in {ActionResult.REFUSED, ActionResult.CONFLICT, ActionResult.GONE}:
         yield f"workflow: {result}"

@@ -36,7 +36,7 @@ def with_released_job(plan: Plan) -> Plan:
 
 
 @invariant("repeats-bounded")
-def released_runs_back_off_and_end(step: "Step") -> Iterator[str]:
+def released_runs_back_off_and_end(step: Step) -> Iterator[str]:
     """This counts the real starts, so it does not rely on the count in the job's row."""
     for job_id, _, _ in step.changed:
         has_progress = bool(step.tables.checkpoints.get(job_id))
@@ -52,7 +52,7 @@ def released_runs_back_off_and_end(step: "Step") -> Iterator[str]:
                 yield f"job {job_id.int} has no backoff or no cause after {repeats} releases"
 
 
-def _is_repeat(step: "Step", job_id: UUID, row) -> bool:
+def _is_repeat(step: Step, job_id: UUID, row) -> bool:
     return row.kind is OutcomeKind.RELEASED and (job_id, row.run) in step.observer.started_runs
 
 
@@ -62,7 +62,7 @@ def _is_blamed(row) -> bool:
     return not (is_brief and row.failure in {None, SHUTDOWN_FAILURE})
 
 
-def _list_repeats_in_a_row(step: "Step", job_id: UUID) -> list:
+def _list_repeats_in_a_row(step: Step, job_id: UUID) -> list:
     rows = []
     for row in step.history(job_id):
         if row.kind in PROCESS_SURVIVED_KINDS or row.state in TERMINAL_JOB_STATES:
@@ -73,7 +73,7 @@ def _list_repeats_in_a_row(step: "Step", job_id: UUID) -> list:
 
 
 @invariant("unstarted-unspent")
-def only_started_runs_use_attempts(step: "Step") -> Iterator[str]:
+def only_started_runs_use_attempts(step: Step) -> Iterator[str]:
     for job_id, _, _ in step.changed:
         for row in step.rows(job_id):
             has_started = (job_id, row.run) in step.observer.started_runs

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 @invariant("tick-minted-once")
-def each_scheduled_run_is_enqueued_once(step: "Step") -> Iterator[str]:
+def each_scheduled_run_is_enqueued_once(step: Step) -> Iterator[str]:
     if step.kind != "EnqueueRuns":
         return
     for decision, row in zip(step.request.decisions, step.answer.rows, strict=True):
@@ -24,17 +24,17 @@ def each_scheduled_run_is_enqueued_once(step: "Step") -> Iterator[str]:
 
 
 @invariant("same-save-changes-nothing")
-def saving_again_keeps_the_row(step: "Step") -> Iterator[str]:
+def saving_again_keeps_the_row(step: Step) -> Iterator[str]:
     if step.kind == "save schedule" and step.answer[0] not in {None, step.answer[1]}:
         yield f"{step.answer[0]} became {step.answer[1]}"
 
 
-def _forbids_overlap(step: "Step", schedule: str) -> bool:
+def _forbids_overlap(step: Step, schedule: str) -> bool:
     return step.tables.schedules[schedule].spec.no_overlap
 
 
 @invariant("no-overlap-at-mint")
-def scheduled_runs_do_not_overlap(step: "Step") -> Iterator[str]:
+def scheduled_runs_do_not_overlap(step: Step) -> Iterator[str]:
     jobs = step.tables.jobs
     for job_id, before, _ in step.changed:
         schedule = jobs[job_id].new.schedule

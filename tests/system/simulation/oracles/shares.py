@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 TENANTS = ("big", "big", "big", "big", "middle", "middle", "small", "")
 
 
-def with_shares(rng: Random, plan: "Plan") -> "Plan":
+def with_shares(rng: Random, plan: Plan) -> Plan:
     """Let the jobs of some types have shares."""
     names = sorted({job.wire_name for job in plan.jobs})
     shared = [name for name in names if rng.random() < 0.6]
     return plan if rng.random() < 0.6 else replace(plan, sharing=shared)
 
 
-def share_for_job(plan: "Plan", number: int) -> str:
+def share_for_job(plan: Plan, number: int) -> str:
     """Return the share of a job of the plan."""
     if plan.jobs[number].wire_name not in plan.sharing:
         return ""
@@ -36,7 +36,7 @@ def share_for_job(plan: "Plan", number: int) -> str:
 
 
 @invariant("shares-take-turns")
-def no_share_is_passed_over(step: "Step") -> Iterator[str]:
+def no_share_is_passed_over(step: Step) -> Iterator[str]:
     # With tiny pages, a pump may not have found a share yet.
     if step.kind != "Claim" or step.observer.has_tuned_claims:
         return
@@ -55,11 +55,11 @@ def no_share_is_passed_over(step: "Step") -> Iterator[str]:
             yield f"job {job.id.int} of share {share_key[2]!r} waits, and others had two turns"
 
 
-def _share_key(job: "JobRow") -> tuple[str, int, str]:
+def _share_key(job: JobRow) -> tuple[str, int, str]:
     return job.new.queue, job.new.priority, job.new.share
 
 
-def _could_start(job: "JobRow", step: "Step") -> bool:
+def _could_start(job: JobRow, step: Step) -> bool:
     """Tell whether only its share, or a limit common to all shares, could have delayed a job."""
     is_late = job.deadline is not None and job.deadline <= step.now
     is_paused = job.new.wire_name in step.tables.paused_types(now=step.now)

@@ -154,7 +154,7 @@ BY_CAUSE = {
 }
 
 
-def find_situations(step: "Step") -> Iterator[str]:
+def find_situations(step: Step) -> Iterator[str]:
     """Yield the named situations that a step of the store covers."""
     for job_id, before, after in step.changed:
         for row in step.rows(job_id):
@@ -177,7 +177,7 @@ def _expired_lease_situations(kind: OutcomeKind, state: JobState | None) -> Iter
         yield "lapse of a cancelled job"
 
 
-def _end_situations(step: "Step", before: JobState | None, cause: Cause | None) -> Iterator[str]:
+def _end_situations(step: Step, before: JobState | None, cause: Cause | None) -> Iterator[str]:
     if cause in BY_CAUSE:
         yield BY_CAUSE[cause]
     if cause is Cause.OPERATOR and before is JobState.LEASED:
@@ -188,7 +188,7 @@ def _end_situations(step: "Step", before: JobState | None, cause: Cause | None) 
         yield "requeued"
 
 
-def _step_kind_situations(step: "Step") -> Iterator[str]:
+def _step_kind_situations(step: Step) -> Iterator[str]:
     if step.kind == "EnqueueRuns":
         yield from (f"schedule: {row.result}" for row in step.answer.rows)
     yield from _cascade_situations(step)
@@ -205,7 +205,7 @@ def _step_kind_situations(step: "Step") -> Iterator[str]:
             yield "killed pump released early"
 
 
-def _cascade_situations(step: "Step") -> Iterator[str]:
+def _cascade_situations(step: Step) -> Iterator[str]:
     cancelled = sum(a.cause is Cause.PARENT and b is not None for _, b, a in step.changed)
     if cancelled >= 2:
         yield "cascade of two"
@@ -218,7 +218,7 @@ def _cascade_situations(step: "Step") -> Iterator[str]:
 DEPENDENT_RELEASED = (JobState.AWAITING, JobState.SCHEDULED)
 
 
-def _claim_situations(step: "Step") -> Iterator[str]:
+def _claim_situations(step: Step) -> Iterator[str]:
     first_queue = step.request.request.queues[0]
     weighted = step.node is not None and step.node.group.weights is not None
     if weighted and any(job.queue != first_queue for job in step.answer.jobs):
@@ -236,7 +236,7 @@ def _claim_situations(step: "Step") -> Iterator[str]:
         yield "limit declared"
 
 
-def _report_situations(step: "Step") -> Iterator[str]:
+def _report_situations(step: Step) -> Iterator[str]:
     for outcome, row in zip(step.request.outcomes, step.answer.rows, strict=True):
         if row.verdict is ReportStatus.STALE:
             yield "stale outcome fenced"
@@ -251,7 +251,7 @@ def _report_situations(step: "Step") -> Iterator[str]:
         yield from _commit_situations(step)
 
 
-def _commit_situations(step: "Step") -> Iterator[str]:
+def _commit_situations(step: Step) -> Iterator[str]:
     node = step.node
     if node is None or not node.alive:
         yield "atomic: committed for the dead"
@@ -261,7 +261,7 @@ def _commit_situations(step: "Step") -> Iterator[str]:
         yield "atomic: committed when given up"
 
 
-def record_event_situations(world: "World", event: e.Event) -> None:
+def record_event_situations(world: World, event: e.Event) -> None:
     """Record the named situations that an event for a node covers."""
     if isinstance(event, e.HeartbeatReturned):
         if event.answer.drain_requested:

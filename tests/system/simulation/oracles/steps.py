@@ -75,10 +75,10 @@ class Step:
     ``changed`` has the id of each changed job, with its snapshots before and after.
     """
 
-    observer: "RunObserver"
+    observer: RunObserver
     kind: str
     now: datetime
-    node: "Node | None"
+    node: Node | None
     request: Any
     answer: Any
     tables: Tables

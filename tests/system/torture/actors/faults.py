@@ -30,7 +30,7 @@ LEASE_SECONDS = 2.0
 _RESUME_LOCK_HOLDER_RATE = 0.8
 
 
-def _doomed_jobs() -> "QuerySet[Job]":
+def _doomed_jobs() -> QuerySet[Job]:
     return Job.objects.filter(wire_name=doomed.wire_name)
 
 

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 from random import Random  # noqa: TID251 - seeded in ``random_stream``, and nowhere else
-from typing import TypeVar
 
 from django.db import InterfaceError, OperationalError, connection
 
@@ -22,7 +21,6 @@ __all__ = [
     "random_stream",
 ]
 
-T = TypeVar("T")
 
 #: The errors that a client must expect while a database restarts, is busy or ends sessions.
 OUTAGE_ERRORS = (StoreUnavailable, OperationalError, InterfaceError)
@@ -60,12 +58,12 @@ def paced_rounds(stop: StopCondition, rng: Random, *, max_pause: float) -> Itera
         yield number
 
 
-def choose_weighted(rng: Random, weights: Mapping[T, float]) -> T:
+def choose_weighted[T](rng: Random, weights: Mapping[T, float]) -> T:
     """Pick one key of ``weights`` at random, in proportion to its weight."""
     return rng.choices(list(weights), list(weights.values()))[0]
 
 
-def call_unless_outage(function: Callable[[], T]) -> T | None:
+def call_unless_outage[T](function: Callable[[], T]) -> T | None:
     """Return the function's result. In an outage, close the connection and return ``None``."""
     try:
         return function()

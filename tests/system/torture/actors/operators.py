@@ -100,7 +100,7 @@ class Operator:
         )
         return answer
 
-    def _pick_job_ids(self, rows: "QuerySet[Job]", maximum: int) -> list[UUID]:
+    def _pick_job_ids(self, rows: QuerySet[Job], maximum: int) -> list[UUID]:
         ids = list(rows.order_by("-id").values_list("id", flat=True)[:300])
         return self._rng.sample(ids, min(len(ids), self._rng.randrange(1, maximum + 1)))
 

@@ -4,7 +4,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
-from typing import TypeAlias
 
 from django.db import connection
 
@@ -36,7 +35,7 @@ from tests.system.conformance.subjects import locked_row
 from tests.system.torture.races.concurrency import LEASE, open_own_store
 from tests.system.torture.races.interposing import InterceptingExecutor
 
-Check: TypeAlias = Callable[[], None]
+type Check = Callable[[], None]
 
 #: A pump with leases as short as this gives up waiting for a row after a sixth of it.
 SHORT_LEASE = timedelta(seconds=1)

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TypeVar
 
 from django.db import connections
 
@@ -13,8 +12,6 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.opening import PumpStore, open_pump_store
 from backwave_django.store.sql.faults import is_deadlock
-
-T = TypeVar("T")
 
 APPLICATION_NAME = "rivalry"
 #: A pump's statement may take a sixth of this, which is far more than any needs here.
@@ -56,7 +53,7 @@ def run_concurrently(*functions: Callable[[], object]) -> list[Exception]:
         return [error for error in pool.map(run, functions) if error is not None]
 
 
-def retry_while_busy(function: Callable[[], T]) -> T:
+def retry_while_busy[T](function: Callable[[], T]) -> T:
     """Call the function again while the database is busy. A deadlock is raised, not retried."""
     while True:
         try:
