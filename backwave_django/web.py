@@ -268,7 +268,7 @@ class _WebProcessPumps:
         return False
 
     def _find_startup_problem(self) -> str:
-        from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
+        from backwave_django.monitor.migrations import find_unapplied  # noqa: PLC0415
         from backwave_django.pumps.node.server_checks import warn_of_server_settings  # noqa: PLC0415
         from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite  # noqa: PLC0415
         from backwave_django.store import default_store  # noqa: PLC0415

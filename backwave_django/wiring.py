@@ -198,7 +198,7 @@ def _sync_schedules_after_migrate(
     ``flush`` also sends ``post_migrate``, without ``stdout``. The creation of a tenant sends it
     too, and is ignored, because its web process may have older code than the schedules.
     """
-    from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
+    from backwave_django.monitor.migrations import find_unapplied  # noqa: PLC0415
 
     is_jobs_database = using == get_config().database and carried.current_tenant_schema() is None
     if not is_jobs_database or find_unapplied(connections[using]):

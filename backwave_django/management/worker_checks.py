@@ -13,7 +13,7 @@ from django.db.utils import Error as DatabaseError
 
 from backwave_django.conf import Config
 from backwave_django.core.errors import StoreError
-from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.migrations import find_unapplied
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
 from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite

@@ -35,7 +35,6 @@ from backwave_django.monitor.formats import (
 from backwave_django.monitor.health.alerts import compute_alerts
 from backwave_django.monitor.health.doctor import run_diagnostics
 from backwave_django.monitor.health.incidents import find_problems
-from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.overview import SystemOverview, read_overview, status
 from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.jobs.checkpoints import (
@@ -110,6 +109,7 @@ from backwave_django.monitor.limits import (
     read_limit_views,
 )
 from backwave_django.monitor.messages import sort_by_error_frequency
+from backwave_django.monitor.migrations import find_unapplied
 from backwave_django.monitor.owners import (
     describe_owner_status,
     is_known_owner,

@@ -49,7 +49,7 @@ def test_signature_of_retry_has_its_parameters():
     ("names", "kind"), [(IfDuplicateName, IfDuplicate), (CatchUpName, CatchUp)]
 )
 def test_type_checkers_know_each_value_of_an_option(names, kind):
-    assert set(get_args(names)) == {member.value for member in kind}
+    assert set(get_args(names.__value__)) == {member.value for member in kind}
 
 
 @pytest.mark.django_db

@@ -5,7 +5,7 @@ from django.core.management import call_command
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 
-from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.migrations import find_unapplied
 
 pytestmark = [
     pytest.mark.cost("slow"),

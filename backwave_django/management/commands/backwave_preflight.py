@@ -19,8 +19,8 @@ from backwave_django.management.manifests import (
 from backwave_django.monitor.database import read_while_server_responds
 from backwave_django.monitor.health.environment import environment_mismatch_alerts
 from backwave_django.monitor.health.former_queues import find_queues_losing_retention
-from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_limits_inheriting_declared_rate
+from backwave_django.monitor.migrations import find_unapplied
 from backwave_django.store.opening import connection
 
 

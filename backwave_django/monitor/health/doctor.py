@@ -23,8 +23,8 @@ from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.health.alerts import compute_alerts
 from backwave_django.monitor.health.deploys import killed_worker_alerts, unsynced_schedule_alerts
 from backwave_django.monitor.health.environment import unfinished_rollout_alerts
-from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_unrunnable_work
+from backwave_django.monitor.migrations import find_unapplied
 from backwave_django.monitor.pumps import read_pump_views
 from backwave_django.monitor.remedies import format_manage_command
 from backwave_django.store import default_store

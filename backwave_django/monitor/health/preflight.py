@@ -29,7 +29,7 @@ from backwave_django.jobs.runtime.checkpoints import raise_if_saved_by_newer_ver
 from backwave_django.jobs.runtime.saved_codec import decode_checkpoint_value
 from backwave_django.logs import warn_once
 from backwave_django.models import Checkpoint, Job, Limit, Schedule
-from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.migrations import find_unapplied
 from backwave_django.monitor.schedules import iter_one_schedule_per_call_kind
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.opening import connection

@@ -46,7 +46,8 @@ from backwave_django.monitor.jobs.checkpoints import get_open_waits, read_positi
 from backwave_django.monitor.jobs.lines import read_line, read_line_labels
 from backwave_django.monitor.jobs.superseded import find_superseded_jobs
 from backwave_django.monitor.labels import describe_how_job_ended, describe_last_error
-from backwave_django.monitor.owners import explain_closed_owner
+from backwave_django.monitor.migrations import find_unapplied
+from backwave_django.monitor.owners import OWNER_COLUMNS, explain_closed_owner
 from backwave_django.monitor.pumps import (
     ENDED_PUMP_STATES,
     PumpView,
@@ -60,6 +61,7 @@ from backwave_django.store import default_store
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.maintenance.pending_timeouts import has_open_transaction
+from backwave_django.store.opening import connection
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: The maximum number of parents that the reasons name.
@@ -187,6 +189,8 @@ def _explain_saved_position(job: Job, clock: datetime) -> Iterator[Reason]:
 def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
     """Return the reasons for the state of the job ``job_id``, or ``()`` if it does not exist."""
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
+    if find_unapplied(connection()):  # A project's data migration is asking.
+        jobs = jobs.defer(*OWNER_COLUMNS)
     job = jobs.filter(pk=job_id).first()
     if job is None or other_tenants_job_ids(pk=job_id):
         return ()

@@ -24,6 +24,7 @@ from backwave_django.jobs.records import (
 from backwave_django.jobs.runtime.context import current_context
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.monitor.jobs.checkpoints import read_awaited_events
+from backwave_django.monitor.owners import OWNER_COLUMNS
 from backwave_django.store.reads.querysets import ancestor_ids
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
@@ -37,7 +38,7 @@ def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
     ``using`` is the alias of another database connection to read from.
     """
     using = using or get_config().database
-    job = jobs_with_leases(using).defer("payload").filter(pk=job_id).first()
+    job = jobs_with_leases(using).defer("payload", *OWNER_COLUMNS).filter(pk=job_id).first()
     if job is None or other_tenants_job_ids(pk=job_id):
         return None
     return to_job_record(
@@ -64,11 +65,12 @@ def read_histories(
 ) -> list[JobHistory]:
     """Return the histories of the jobs that still exist, in order; see ``read_history``."""
     using = using or get_config().database
+    rows = jobs_with_leases(using).defer(*OWNER_COLUMNS)
     histories = []
     for start in range(0, len(job_ids), _HISTORY_BATCH_SIZE):
         batch = job_ids[start : start + _HISTORY_BATCH_SIZE]
         visible = set(batch) - other_tenants_job_ids(pk__in=batch)
-        by_id = {job.pk: job for job in jobs_with_leases(using).filter(pk__in=visible)}
+        by_id = {job.pk: job for job in rows.filter(pk__in=visible)}
         jobs = [by_id[job_id] for job_id in batch if job_id in by_id]
         outcomes = defaultdict(list)
         for row in (
@@ -228,7 +230,7 @@ class DatabaseAncestors:
 
 
 def _jobs_without_payload() -> QuerySet[Job]:
-    return Job.objects.using(get_config().database).defer("payload")
+    return Job.objects.using(get_config().database).defer("payload", *OWNER_COLUMNS)
 
 
 def _ancestor_queryset(job_id: UUID) -> QuerySet[Job]:

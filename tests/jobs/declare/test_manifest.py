@@ -8,7 +8,7 @@ from backwave_django.jobs.declare.manifest import ManifestChange
 
 def send(
     order_id: int,
-    note: str = "",
+    note: "str" = "",  # noqa: UP037
     *more: int,
     urgent: bool = False,
     **extra: object,

@@ -4,7 +4,7 @@ import pytest
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 
-from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.migrations import find_unapplied
 
 
 @pytest.mark.django_db

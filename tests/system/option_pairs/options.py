@@ -241,6 +241,12 @@ OPTION_CASES = {
         needs_pump=True,
     ),
     "about": OptionCase({"about": lambda word: f"word:{word}"}, job_has(about="word:a")),
+    "owner": OptionCase({"owner": lambda word: f"word-{word}"}, job_has(owner="word-a")),
+    "even_if_closed": OptionCase(
+        {"even_if_closed": True},
+        lambda seen: seen.job and seen.job.exemption is not None,
+        base={"owner": lambda *_arguments, **_keywords: "acme"},
+    ),
     "debounce": unique_key_case("quiet", has_merged, debounce=HOUR),
     "max_wait": unique_key_case(
         "longest",
@@ -260,6 +266,11 @@ OPTION_CASES = {
         {"max_attempts": 2}, job_has(spent=2, cause="failed"), fail, AT_ONCE
     ),
     "options.about": OptionCase({"about": "word:a"}, job_has(about="word:a")),
+    "options.owner": OptionCase({"owner": "acme"}, job_has(owner="acme")),
+    "options.even_if_closed": OptionCase(
+        {"even_if_closed": True, "owner": "acme"},
+        lambda seen: seen.job and seen.job.exemption is not None,
+    ),
     "options.after": OptionCase(
         lambda: {"after": parent.options(delay=HOUR).enqueue()}, job_has(state="awaiting")
     ),

@@ -46,6 +46,8 @@ at_most_once              y y y y y y y y y y y y y y
 own_process               y y y y y y y y y y y y y y
 memory_limit              y y y y y y y y y y y y y y
 about                     y y y y y y y y R y y y y y
+owner                     y y y y y y y y R y y y y y
+even_if_closed            y y y y y y y y R y y y y y
 unique                    y y y y y y R R R R R y R R
 if_duplicate              y y y y y y R R R R R y R R
 if_duplicate.wait         y y y y R R R R R y R y R R
@@ -56,6 +58,8 @@ options.queue             y y y y y y y . . y y . . y
 options.priority          y y y y y y y . . y y . . y
 options.tags              y y y y y y y . . y y . . y
 options.about             y y y y y y y . . y y . . y
+options.owner             y y y y y y y . . y y . . y
+options.even_if_closed    y y y y y y R . . y y . . R
 options.retry             y y y y y y R . . y y . . R
 options.max_attempts      y y y y y y R . . y y . . R
 options.timeout           y y y y y y R . . y y . . R

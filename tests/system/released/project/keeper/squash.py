@@ -10,7 +10,7 @@ from django.core.management import call_command
 from django.db import connection
 
 from backwave_django.models import Limit
-from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.migrations import find_unapplied
 from keeper.upgrade import describe_schema, migrate_as_released
 
 #: What introspection leaves out: exact types, defaults, collations, conditions and storage.
