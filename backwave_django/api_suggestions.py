@@ -151,7 +151,8 @@ CONTEXT_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {
     "retry": "raise backwave.RetryAfter(delay), or let the exception propagate",
     "update_state save_meta meta": "use progress(done, total) or add_tags()",
     "should_abort is_aborted abort_reason": "use cancelled or raise_if_cancelled()",
-    "consume charge acquire use_tokens": "use spend(limit, amount)",
+    "consume charge use_tokens": "use spend(limit, amount)",
+    "acquire rate_limit": "use throttle(limit)",
     "sleep": "use wait() or snooze()",
 }
 PACKAGE_ATTRIBUTE_SUGGESTIONS: Final[SuggestionTable] = {

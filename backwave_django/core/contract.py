@@ -58,6 +58,7 @@ from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from backwave_django.core.limits.keys import DeclaredLimits, LimitChange
 from backwave_django.core.limits.permits import PermitRequest, PermitResult, StrictRate
 from backwave_django.core.limits.refunds import Charge
+from backwave_django.core.limits.throttling import RateAnswer, RateRequest
 from backwave_django.core.schedules.schedule import (
     DueSchedulesQuery,
     EnqueueRunsResult,
@@ -191,6 +192,15 @@ class Store(Protocol):
         - If another transaction is using one of the keys, no permit is granted or given back.
         - The refunds come first, in a transaction of their own. All pumps can then use those
           starts. The caller must send each only once, unless it comes back as busy.
+        """
+
+    def try_spend(
+        self, list_requests: Callable[[], Sequence[RateRequest]]
+    ) -> dict[RateRequest, RateAnswer]:
+        """Count the tokens and calls of running jobs in one commit, by ``answer_requests``.
+
+        - The result omits the requests whose keys another transaction is using.
+        - The requests are listed again after a wait for a lock, so later ones need not wait too.
         """
 
     def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportResult:

@@ -165,7 +165,7 @@ class InlineAttemptRunner:
         self._thread = InlineSyncCallRunner()
         self._errors = _ErrorCollectingLogger()
         self.progress = ProgressBuffer()
-        self._spender = DeferredSpender()
+        self._spender = DeferredSpender(clock)
         self.deaths = WorkerDeaths()
         self._attempts = AttemptRunner(
             clock=clock,
@@ -228,6 +228,7 @@ class InlineAttemptRunner:
         )
         assignment.signals = _VirtualTimeSignals(job, partial(self._advance_time, assignment))
         self._advance_time(assignment, timedelta(0))  # jobs of the same claim may have waited
+        self._spender.count_start(job, partial(self._advance_time, assignment))
         in_transaction = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
         savepoints = [_AttemptSavepoint(wrapper) for wrapper in in_transaction]
         raised = self._errors.raised

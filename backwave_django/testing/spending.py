@@ -1,34 +1,99 @@
-"""``ctx.spend`` in a test, where a second connection would escape the test's transaction."""
+"""``ctx.spend`` and ``ctx.throttle`` in a test.
 
-from datetime import datetime
+A second connection would escape the test's transaction, and the job's own may be rolled back.
+"""
 
-from django.db import transaction
+from collections import defaultdict, deque
+from collections.abc import Callable
+from datetime import datetime, timedelta
 
-from backwave_django.core.limits.spending import Expense
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.buckets import RateBucket
+from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.core.limits.permits import CallWindow
+from backwave_django.core.limits.rates import MAX_THROTTLE_PERIOD
+from backwave_django.core.limits.throttling import (
+    CallRequest,
+    Clearance,
+    RateRequest,
+    answer_requests,
+)
+from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
-from backwave_django.pumps.attempts.spending import TokenSpender, spend_on_job_connection
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.spending import TokenSpender
+from backwave_django.store.claim.buckets import save_buckets
+from backwave_django.store.claim.spending import read_rates
 from backwave_django.store.opening import default_store
+from backwave_django.testing.clock import VirtualClock
 
 
 class DeferredSpender(TokenSpender):
-    """Stores an attempt's charges after it has ended, so that they survive its rollback.
+    """Stores an attempt's buckets after it has ended, so that they survive its rollback.
 
     No job can start in between, because the harness runs on one thread.
+
+    A harness calls each job as soon as it is claimed, so its starts need no permits. That changes
+    once a job throttles: the starts under that key then count together with the calls.
     """
 
-    def __init__(self) -> None:
-        self._charges: list[tuple[Expense, datetime]] = []
+    def __init__(self, clock: VirtualClock) -> None:
+        super().__init__()
+        self._clock = clock
+        self._unsaved: dict[str, RateBucket] = {}
+        self._throttled_keys: set[str] = set()
+        #: The recent starts under the other keys.
+        self._starts: dict[str, deque[datetime]] = defaultdict(deque)
+        self._start_window: CallWindow | None = None
 
-    def _commit(self, expense: Expense, _signals: AttemptSignals, /) -> None:
-        store = default_store()
-        # A dry run raises what a worker would.
-        with store.executor.transaction():
-            spend_on_job_connection(expense)
-            transaction.set_rollback(True, using=store.executor.using)
-        self._charges.append((expense, store.clock()))
+    def count_start(self, job: LeasedJob, pass_time: Callable[[timedelta], None]) -> None:
+        """Count the start of an attempt, once the calls of earlier jobs have left room for it."""
+        keys = job_limit_keys(job.limit_key)
+        for key in sorted(self._throttled_keys.intersection(keys)):
+            request = CallRequest(lease_id=job.lease_id, key=key, declared=declared_limits().limits)
+            is_counted = False
+            while not is_counted:
+                clearance = self._answer(request, now=self._clock.now())
+                assert clearance is not None
+                pass_time(clearance.ready_at - self._clock.now())
+                is_counted = clearance.is_counted
+        now = self._clock.now()
+        self._start_window = CallWindow(now, now)
+        for key in set(keys) - self._throttled_keys:
+            starts = self._starts[key]
+            starts.append(now)
+            while starts[0] < now - 2 * MAX_THROTTLE_PERIOD:
+                starts.popleft()
+
+    def get_start_window(self, _assignment: Assignment) -> CallWindow | None:
+        """Return the instant at which the running attempt has started."""
+        return self._start_window
+
+    def commit(self, request: RateRequest, _signals: AttemptSignals, /) -> Clearance | None:
+        """Answer a request as the store would."""
+        if isinstance(request, CallRequest) and request.key not in self._throttled_keys:
+            self._throttled_keys.add(request.key)
+            start = CallRequest(
+                lease_id=request.lease_id, key=request.key, declared=request.declared
+            )
+            for started_at in self._starts.pop(request.key, ()):
+                self._answer(start, now=started_at)
+        return self._answer(request, now=self._clock.now())
+
+    def _answer(self, request: RateRequest, *, now: datetime) -> Clearance | None:
+        stored = read_rates(default_store(), [request])
+        answers, changed = answer_requests(
+            [request], stored.buckets | self._unsaved, chosen=stored.chosen, now=now
+        )
+        self._unsaved |= changed
+        answer = answers[request]
+        if isinstance(answer, InvalidOption):
+            raise answer
+        return answer
 
     def flush(self) -> None:
-        """Store the charges of the attempt that has just ended."""
-        charges, self._charges = self._charges, []
-        for expense, at in charges:
-            spend_on_job_connection(expense, at=at)
+        """Store the buckets of the attempt that has just ended."""
+        unsaved, self._unsaved = self._unsaved, {}
+        if unsaved:
+            save_buckets(default_store(), unsaved)

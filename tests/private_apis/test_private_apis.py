@@ -51,6 +51,7 @@ OURS = {
     *("_payload_version", "_stored_data", "_takes_typed_values", "_wire_name"),
     *("_error_if_unchecked", "_guard_output", "_has_read_state", "_seen_state"),
     *("_backwave_owner", "_checked_steps", "_guard_step"),
+    *("_open_throttle", "_throttles"),
     "_backwave_own_tenant",
     "_backwave_tenant_choice",
 }

@@ -13,23 +13,22 @@ from msgspec import Struct
 from backwave_django.core.bounds import LOCKED_ROW_RETRY_DELAY
 from backwave_django.core.driver.commands import AnswerPermit, Execute, RequestPermits
 from backwave_django.core.limits.permits import (
-    LEAD_TIME,
-    MAX_EXTRA_TIME,
+    DeliveryEstimate,
     Permit,
     PermitApplication,
     PermitRequest,
     PermitResult,
     StrictRate,
+    lengthen_extra_time,
 )
+from backwave_django.core.limits.rates import MAX_THROTTLE_PERIOD, Rate
 from backwave_django.core.limits.refunds import Charge
 
-#: A waiting job keeps its slot for two periods, but no longer than this. It is then released.
-_MAX_WAIT: Final = timedelta(minutes=1)
+#: A waiting job keeps its slot for two periods, and is then released.
 _MAX_PERIODS_WAITED: Final = 2
-#: A permit's delivery takes this plus twice the recent round trips, of which a slow one is
-#: forgotten gradually.
-_MIN_DELIVERY_TIME: Final = timedelta(milliseconds=15)
-_ROUND_TRIP_DECAY: Final = 0.8
+#: The most that it waits under a long period. A shorter one needs both periods, because the calls
+#: of running jobs may take all the room in the first.
+_MAX_WAIT_UNDER_LONG_PERIOD: Final = timedelta(minutes=1)
 
 
 class PermitWait(Struct):
@@ -60,7 +59,7 @@ class PermitDesk:
         self.refunds: tuple[Charge, ...] = ()
         self._refund_at: datetime | None = None
         self._requested_at: datetime | None = None
-        self._round_trip = timedelta(0)
+        self._delivery = DeliveryEstimate()
 
     def __bool__(self) -> bool:
         return bool(self._attempts or self._charges or self.refunds)
@@ -112,12 +111,9 @@ class PermitDesk:
             if wait.process_time is None:
                 wait.process_time = max(now - wait.admitted_at, timedelta(0))
             if wait.last:
-                # What has delayed it once, such as slow middleware, may well do so again.
-                needed = now - wait.last.window.valid_from
-                wait.extra_time = min(max(needed, 2 * wait.extra_time), MAX_EXTRA_TIME)
-            longest = max(each.rate.period for each in wait.rates)
+                wait.extra_time = lengthen_extra_time(wait.extra_time, wait.last, now=now)
             wait.ask_at = now
-            wait.gives_up_at = now + min(_MAX_PERIODS_WAITED * longest, _MAX_WAIT)
+            wait.gives_up_at = now + max(_find_max_wait(each.rate) for each in wait.rates)
 
     def iter_deadlines(self, *, can_ask: bool) -> Iterable[datetime]:
         """Yield the times at which to give up on a permit or, if ``can_ask``, to ask for one."""
@@ -162,9 +158,10 @@ class PermitDesk:
             )
             wait.last = None  # Even if the answer is lost, it must not be given back twice.
         self._requested_at = now
-        delivery_time = min(_MIN_DELIVERY_TIME + 2 * self._round_trip, LEAD_TIME)
         request = PermitRequest(
-            applications=tuple(applications), delivery_time=delivery_time, refunds=self.refunds
+            applications=tuple(applications),
+            delivery_time=self._delivery.time,
+            refunds=self.refunds,
         )
         self.refunds = ()
         self._refund_at = None
@@ -174,8 +171,7 @@ class PermitDesk:
         self, applications: Collection[PermitApplication], result: PermitResult, *, now: datetime
     ) -> tuple[AnswerPermit, ...]:
         """Return the answers for the attempts that have got permits. The others will ask again."""
-        round_trip = min(now - (self._requested_at or now), LEAD_TIME)
-        self._round_trip = max(round_trip, _ROUND_TRIP_DECAY * self._round_trip)
+        self._delivery.record(now - (self._requested_at or now))
         if result.busy_refunds:
             self.refunds += result.busy_refunds
             self._refund_at = now + LOCKED_ROW_RETRY_DELAY
@@ -208,3 +204,9 @@ class PermitDesk:
         for wait in self._attempts.values():
             wait.ask_at = wait.ask_at and wait.ask_at + delta
             wait.gives_up_at = wait.gives_up_at and wait.gives_up_at + delta
+
+
+def _find_max_wait(rate: Rate) -> timedelta:
+    if rate.period > MAX_THROTTLE_PERIOD:
+        return _MAX_WAIT_UNDER_LONG_PERIOD
+    return _MAX_PERIODS_WAITED * (rate.period + rate.margin)

@@ -7,6 +7,8 @@ A strict rate is a sliding window. It keeps a counter for each hundredth of its 
 does not depend on the rate. A counter expires one period after its last start, plus a margin that
 ``permits`` explains. Both roundings only make jobs wait longer, by at most 4 % together.
 
+A rate's own ``margin`` dates each start ahead, so pumps of every release count it for longer.
+
 An operator may shorten the period, and later change it back. So the bucket keeps the starts of the
 longest period that it has had, and names that rate in place of the current one.
 
@@ -120,7 +122,7 @@ def spend_tokens(
     # Spent tokens cost their exact time, so the surplus would let them exceed one period's budget.
     surplus = rate.number * rate.interval - rate.period
     refill_time = max(bucket.full_at - now, surplus) if bucket else surplus
-    full_at = now + min(refill_time + _time_to_repay(rate, amount), MAX_DURATION)
+    full_at = now + min(refill_time + time_to_repay(rate, amount), MAX_DURATION)
     return RateBucket(full_at, str(rate), now, bucket.queue if bucket else queue)
 
 
@@ -129,12 +131,18 @@ def count_debt(rate: Rate, bucket: RateBucket | None, *, now: datetime) -> int:
     return ceil(tokens_repaid_in(rate, _time_in_debt(rate, bucket, now)))
 
 
+def debt_repaid_at(rate: Rate, bucket: RateBucket | None, *, now: datetime) -> datetime:
+    """Return when a bucket of ``rate`` will owe nothing, at the earliest ``now``."""
+    return now + _time_in_debt(rate, bucket, now)
+
+
 def tokens_repaid_in(rate: Rate, duration: timedelta) -> Fraction:
     """Return exactly how many tokens ``rate`` repays in ``duration``."""
     return Fraction(duration // _MICROSECOND * rate.number, rate.period // _MICROSECOND)
 
 
-def _time_to_repay(rate: Rate, tokens: Fraction | int) -> timedelta:
+def time_to_repay(rate: Rate, tokens: Fraction | int) -> timedelta:
+    """Return how long ``rate`` takes to repay ``tokens``."""
     microseconds = ceil(tokens / tokens_repaid_in(rate, _MICROSECOND))
     return min(microseconds, MAX_DURATION // _MICROSECOND) * _MICROSECOND
 
@@ -167,7 +175,8 @@ def count_in_window(
     # Counters that only the longest rate still needs are merged into that rate's wider counters.
     for counter in kept[: len(kept) - len(recent)]:
         earlier = _add_to_counters(longest, earlier, counter)
-    starts = (*earlier, *_add_to_counters(rate, recent, new))
+    dated_ahead = StartCounter(new.at + rate.margin, new.number)
+    starts = (*earlier, *_add_to_counters(rate, recent, dated_ahead))
     return _build_sliding_window_bucket(longest, starts, queue)
 
 
@@ -183,11 +192,12 @@ def refund_token(
         # The bucket has been refilling since the claim, and that part must not count twice.
         unused = max(min(claimed_at, now) + rate.interval - now, timedelta(0))
         return bucket._replace(full_at=bucket.full_at - unused)
-    if claimed_at <= now - _window_length(rate):  # Its counter may be gone.
+    counted_at = claimed_at + rate.margin
+    if counted_at <= now - _window_length(rate):  # Its counter may be gone.
         return bucket
     starts = list(bucket.starts)
     for index, (at, number) in enumerate(starts):
-        if at >= claimed_at and number:
+        if at >= counted_at and number:
             starts[index] = StartCounter(at, number - 1)
             break
     return bucket._replace(starts=tuple(starts))
@@ -197,8 +207,9 @@ def postpone_start(
     rate: Rate, bucket: RateBucket, *, old: datetime, new: datetime, now: datetime
 ) -> RateBucket:
     """Return the bucket of a strict rate with one start moved from ``old`` to ``new``."""
-    is_counted = old > now - _window_length(rate)
-    if is_counted and not any(old <= at <= new and number for at, number in bucket.starts):
+    is_counted = old + rate.margin > now - _window_length(rate)
+    times = (at - rate.margin for at, number in bucket.starts if number)
+    if is_counted and not any(old <= at <= new for at in times):
         return bucket  # Its counter is later than ``new`` already.
     bucket = refund_token(rate, bucket, claimed_at=old, now=now)
     return count_in_window(rate, bucket, StartCounter(new, 1), queue=bucket.queue, now=now)
@@ -254,7 +265,7 @@ def _carry_debt_over(
     if rate == previous and bucket.taken_at <= now + MAX_RATE_CLOCK_SKEW:
         return bucket, False
     debt = tokens_repaid_in(previous, _time_in_debt(previous, bucket, now))
-    refill_time = min(rate.number * rate.interval + _time_to_repay(rate, debt), MAX_DURATION)
+    refill_time = min(rate.number * rate.interval + time_to_repay(rate, debt), MAX_DURATION)
     return RateBucket(now + refill_time, str(rate), now, bucket.queue), True
 
 
@@ -277,7 +288,7 @@ def _adapt_to_strict_rate(
         used = previous.number - previous.available_tokens(bucket.full_at, now=now)
         return _build_sliding_window_bucket(rate, (StartCounter(now, used),), bucket.queue), True
     longest = _longest_strict_rate(rate, previous)
-    if bucket.starts[-1].at > now + max_lead:
+    if bucket.starts[-1].at > now + max_lead + rate.margin:
         # The clock was set back, so the starts that lie in the future are redated to now.
         future_starts = sum(counter.number for counter in bucket.starts if counter.at >= now)
         past = tuple(counter for counter in bucket.starts if counter.at < now)
@@ -298,6 +309,11 @@ def _build_sliding_window_bucket(
 def window_margin(rate: Rate) -> timedelta:
     """Return how much longer than its period a start counts under a strict rate."""
     return min(rate.period * _WINDOW_MARGIN_FRACTION, _MAX_WINDOW_MARGIN)
+
+
+def number_window(rate: Rate, at: datetime) -> int:
+    """Return which window ``at`` is in, if time is cut into spans for which a start counts."""
+    return (at - _EPOCH) // (_window_length(rate) + rate.margin)
 
 
 def _window_length(rate: Rate) -> timedelta:

@@ -150,9 +150,9 @@ def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> Effe
             if rate_from is None and limit.rate is not None:
                 rate = limit.rate
                 rate_from = LimitOrigin(name, by_operator)
-            # This rate is overridden, but it makes the overriding rate strict.
+            # This rate is overridden, but it makes the overriding rate strict, with its margin.
             elif is_strict(limit.rate) and isinstance(rate, Rate):
-                rate = replace(rate, strict=True)
+                rate = replace(rate, strict=True, margin=max(rate.margin, limit.rate.margin))
                 overridden.append(limit.rate)
     longest = max(overridden, key=lambda each: each.period) if overridden else None
     return EffectiveLimit(LimitSpec(number, rate), number_from, rate_from, longest)

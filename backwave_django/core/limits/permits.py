@@ -17,6 +17,11 @@ after it, and which will be just as late. But if a call is much later than expec
 is postponed to match. Otherwise its successor would be admitted too early and would wait in a slot,
 as would that job's successor, and so on.
 
+A running job gets a permit for each ``ctx.throttle`` too, which counts only in the second window.
+Whoever asks first gets an opening, so either calls or starts would win each time, if only because
+their way to the database is shorter. So they take turns: in every other window, calls are granted
+further ahead than starts. Among calls, the one that has waited longest is granted furthest ahead.
+
 A job's *admission* is the start that its claim has counted in the first window.
 """
 
@@ -41,6 +46,15 @@ LEAD_TIME: Final = timedelta(milliseconds=250)
 #: How much longer than usual a permit can be valid. One that ends even later is taken as a sign
 #: that the clock has been set back.
 MAX_EXTRA_TIME: Final = timedelta(seconds=10)
+#: The lead time of a new call when it is the turn of calls, and when it is that of starts. While
+#: the call waits, its lead grows by up to ``_LEAD_FOR_WAITING``.
+_CALL_LEAD_IN_TURN: Final = timedelta(milliseconds=300)
+_CALL_LEAD_OUT_OF_TURN: Final = timedelta(milliseconds=100)
+_LEAD_FOR_WAITING: Final = timedelta(milliseconds=100)
+#: A permit's delivery takes this plus twice the recent round trips, of which a slow one is
+#: forgotten gradually.
+MIN_DELIVERY_TIME: Final = timedelta(milliseconds=15)
+_ROUND_TRIP_DECAY: Final = 0.8
 
 
 class StrictRate(NamedTuple):
@@ -81,11 +95,35 @@ class Permit(NamedTuple):
     admitted_at: datetime
 
 
+def lengthen_extra_time(extra_time: timedelta, missed: Permit, *, now: datetime) -> timedelta:
+    """Return the extra time for the next permit of a job that has ``missed`` one."""
+    # What has delayed it once, such as slow middleware, may well do so again.
+    needed = now - missed.window.valid_from
+    return min(max(needed, 2 * extra_time), MAX_EXTRA_TIME)
+
+
+class DeliveryEstimate:
+    """How long a permit may need to reach its job, judging by the recent round trips."""
+
+    def __init__(self) -> None:
+        self._round_trip = timedelta(0)
+
+    @property
+    def time(self) -> timedelta:
+        """The time to allow for the next delivery."""
+        return min(MIN_DELIVERY_TIME + 2 * self._round_trip, LEAD_TIME)
+
+    def record(self, round_trip: timedelta) -> None:
+        """Note how long a request for permits has taken."""
+        self._round_trip = max(min(round_trip, LEAD_TIME), _ROUND_TRIP_DECAY * self._round_trip)
+
+
 class PermitApplication(NamedTuple):
     """A job that is ready for its call, and needs a permit ``extra_time`` longer than usual.
 
     It gives back the permit that it has ``missed``. The claims count it at ``admitted_at``, and it
-    has needed ``process_time`` to start a process of its own.
+    has needed ``process_time`` to start a process of its own. ``throttled_for`` is how long a
+    running job has been waiting in ``ctx.throttle``, and ``None`` for a start.
     """
 
     lease_id: UUID
@@ -94,6 +132,7 @@ class PermitApplication(NamedTuple):
     process_time: timedelta = timedelta(0)
     missed: Permit | None = None
     extra_time: timedelta = timedelta(0)
+    throttled_for: timedelta | None = None
 
 
 class PermitRequest(Struct, frozen=True, kw_only=True):
@@ -139,10 +178,14 @@ def grant_permits(
     for application in request.applications:
         if application.missed:
             calls.give_back(application.rates, counted_at=application.missed.counted_at)
-    for lease_id, rates, admitted_at, process_time, _missed, extra_time in request.applications:
+    for application in request.applications:
+        lease_id, rates, admitted_at, process_time, _missed, extra_time, _throttled_for = (
+            application
+        )
         opens_at = calls.opens_at(rates)
-        if opens_at - LEAD_TIME > calls.now:
-            retry_at[lease_id] = opens_at - LEAD_TIME
+        granted_from = opens_at - _find_lead_time(application, opens_at)
+        if granted_from > calls.now:
+            retry_at[lease_id] = granted_from
             continue
         counted_at = max(
             opens_at + min(extra_time, MAX_EXTRA_TIME), calls.now + request.delivery_time
@@ -156,6 +199,17 @@ def grant_permits(
             CallWindow(opens_at, valid_until), counted_at, max(admitted_at, opens_at - usual_delay)
         )
     return PermitResult(permits=permits, retry_at=retry_at, clock=clock), calls.changed
+
+
+def _find_lead_time(application: PermitApplication, opens_at: datetime) -> timedelta:
+    """Return how long before the window ``opens_at`` this application is granted."""
+    waited_for = application.throttled_for
+    if waited_for is None:
+        return LEAD_TIME
+    ((_key, rate),) = application.rates
+    is_turn_of_calls = buckets.number_window(rate, opens_at) % 2 == 0
+    lead_time = _CALL_LEAD_IN_TURN if is_turn_of_calls else _CALL_LEAD_OUT_OF_TURN
+    return lead_time + _LEAD_FOR_WAITING * (waited_for / (waited_for + rate.period))
 
 
 class LateAdmission(NamedTuple):

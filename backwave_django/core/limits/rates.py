@@ -51,6 +51,11 @@ _RATE_PATTERN: Final = rf"""(?aix)
 """
 #: In many languages, "10.000" means ten thousand.
 _AMBIGUOUS_NUMBER_PATTERN: Final = r"[1-9]\d{0,2}\.\d{3}"
+#: A margin dates a start ahead, and pumps of 2.0 take a start that is further ahead as a sign that
+#: the clock was set back.
+MAX_MARGIN: Final = MAX_RATE_CLOCK_SKEW
+#: A job keeps its slot while it waits in ``ctx.throttle``, so that needs a short period.
+MAX_THROTTLE_PERIOD: Final = timedelta(minutes=2)
 #: A fraction is scaled to integers, which may raise the burst by at most this factor.
 _MAX_BURST_FACTOR: Final = 10
 #: No default would do: an average exceeds a vendor's limit, and a strict rate overspends a budget.
@@ -75,13 +80,15 @@ class Rate(Struct, frozen=True, tag=True):
 
     A ``strict`` rate allows at most ``number`` starts in any period. Its string form ends with the
     word ``strict``, so a pump that cannot enforce it cannot read it either, and starts nothing
-    under it.
+    under it. Each start counts for ``margin`` longer than the period. Only code declares a margin,
+    so it is not part of the string.
     """
 
     number: int
     count: int
     unit: str
     strict: bool = False
+    margin: timedelta = ZERO
 
     def __post_init__(self) -> None:
         if not 1 <= self.number <= MAX_RATE:

@@ -12,7 +12,7 @@ from backwave_django.core.bounds import MAX_RATE, MAX_RATE_PERIOD
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits import buckets
 from backwave_django.core.limits.buckets import RateBucket
-from backwave_django.core.limits.keys import LimitTable, resolve_limit
+from backwave_django.core.limits.keys import EffectiveLimit, LimitTable, resolve_limit
 from backwave_django.core.limits.rates import Rate, UnreadableRate, is_strict
 
 
@@ -24,6 +24,11 @@ class Expense(Struct, frozen=True, kw_only=True, eq=False):
     queue: str
     declared: LimitTable
 
+    @property
+    def bucket_key(self) -> str:
+        """The key of the bucket that counts the tokens."""
+        return self.key
+
 
 def apply_expense(
     expense: Expense, bucket: RateBucket | None, *, chosen: LimitTable, now: datetime
@@ -33,17 +38,14 @@ def apply_expense(
     ``chosen`` are the operators' limits. Raises ``InvalidOption``.
     """
     declared = resolve_limit(expense.key, chosen=LimitTable(), declared=expense.declared)
-    effective = resolve_limit(expense.key, chosen=chosen, declared=expense.declared)
-    # If the operator's rate cannot be read, the tokens are counted under the declared one.
-    if isinstance(effective.limit.rate, UnreadableRate) and declared.limit.rate is not None:
-        effective = declared
+    effective = resolve_readable_limit(expense.key, chosen=chosen, declared=expense.declared)
     rate = effective.limit.rate
     amount = expense.amount
     queue = expense.queue
     if rate is None:
         raise InvalidOption("limit", expense.key, "has no rate to spend from: give it a rate=")
     if is_strict(declared.limit.rate):
-        hint = "has a strict rate, which counts only starts: spend from one that is not strict"
+        hint = "has a strict rate, which counts calls: use ctx.throttle(), or strict=False"
         raise InvalidOption("limit", expense.key, hint)
     if _is_too_slow(declared.limit.rate, amount) and _is_too_slow(rate, amount):
         hint = f"would take over {MAX_RATE_PERIOD.days} days to repay at {declared.limit.rate}"
@@ -63,6 +65,16 @@ def apply_expense(
             overridden=effective.overridden,
         )
     return buckets.spend_tokens(rate, bucket, amount, queue=queue, now=now)
+
+
+def resolve_readable_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> EffectiveLimit:
+    """Return the limit of ``key``, or the declared one if an operator's rate cannot be read."""
+    effective = resolve_limit(key, chosen=chosen, declared=declared)
+    if isinstance(effective.limit.rate, UnreadableRate):
+        in_code = resolve_limit(key, chosen=LimitTable(), declared=declared)
+        if in_code.limit.rate is not None:
+            return in_code
+    return effective
 
 
 def _is_too_slow(rate: Rate | UnreadableRate | None, amount: int) -> bool:

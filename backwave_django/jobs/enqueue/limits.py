@@ -6,11 +6,14 @@ from itertools import permutations
 from typing import Any, Final
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from backwave_django.core.bounds import (
     MAX_CONCURRENCY_LIMIT,
     MAX_LIMIT_KEY_CHARS,
     MAX_LIMITS_PER_JOB,
 )
+from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import (
     LimitSpec,
@@ -19,7 +22,7 @@ from backwave_django.core.limits.keys import (
     join_keys,
     parse_queue_key,
 )
-from backwave_django.core.limits.rates import STRICT_CHOICE_HINT, Rate, is_strict
+from backwave_django.core.limits.rates import MAX_MARGIN, STRICT_CHOICE_HINT, Rate, is_strict
 from backwave_django.jobs.runtime.parameters import JobParameters
 from backwave_django.jobs.validators import check_key, key_value_to_string
 
@@ -35,7 +38,12 @@ class Limit:
     including retries, such as ``"10/second"`` or ``"100/5 minutes"``. Pass a number, a rate or
     both. A rate needs ``strict``. With ``True``, it is never exceeded in any period. With
     ``False``, it holds on average, and allows up to twice as many starts after a quiet period. To
-    count tokens or other units against a rate, pass ``False``, and call ``ctx.spend``.
+    count tokens or other units against a rate, pass ``False``, and call ``ctx.throttle`` or
+    ``ctx.spend``.
+
+    ``margin`` makes each start and each ``ctx.throttle`` count that many seconds longer under a
+    strict rate, up to 1. The vendor then sees no more than the rate, as long as each request
+    reaches it within the margin.
 
     A key that ends with ``*`` creates a per-tenant, per-customer or per-host limit:
     ``Limit("tenant:*", 2, by="tenant_id")``. ``by`` is the name of one of the job's parameters, or
@@ -67,6 +75,7 @@ class Limit:
         default=_NOT_GIVEN, kw_only=True
     )
     strict: bool | None = field(default=None, kw_only=True)
+    margin: Duration = field(default=0, kw_only=True)
     # The number and the parsed rate. Elsewhere this is a ``limit``, but the name here is public.
     cap: LimitSpec = field(init=False, repr=False, compare=False)
     #: Whether the declaration says, with ``by=None``, that all jobs share the key.
@@ -102,12 +111,21 @@ class Limit:
         rate = None if self.rate is None else Rate.parse(self.rate, strict=bool(self.strict))
         if rate is not None and self.strict is None and not rate.strict:
             raise InvalidOption("strict", None, f"is required with a rate. {STRICT_CHOICE_HINT}")
+        margin = as_duration(self.margin, option="margin", maximum=MAX_MARGIN)
+        if is_strict(rate):
+            return replace(rate, margin=margin)
+        if margin:
+            hint = "applies only to a strict rate: pass rate= and strict=True too"
+            raise InvalidOption("margin", self.margin, hint)
         return rate
 
     @property
     def numbers(self) -> str:
         """The concurrency limit and the rate limit, as text for a message."""
-        return " and ".join(str(value) for value in self.cap if value is not None)
+        text = " and ".join(str(value) for value in self.cap if value is not None)
+        if is_strict(self.cap.rate) and self.cap.rate.margin:
+            return f"{text} (margin {self.cap.rate.margin.total_seconds():g} s)"
+        return text
 
     def covers(self, key: str) -> bool:
         """Return whether a job's limit ``key`` matches this limit's key or pattern."""

@@ -14,7 +14,7 @@ from decimal import Decimal
 from functools import cached_property
 from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, Final, TextIO, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Protocol, TextIO, cast, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
@@ -49,6 +49,16 @@ if TYPE_CHECKING:
     from backwave_django.jobs.runtime.progress import AttemptProgress, SendProgress
 
 
+class Throttle(Protocol):
+    """The waits of one attempt for its rates."""
+
+    def wait(self, limit: object, amount: int | None) -> None:
+        """Wait until ``limit`` allows a call or ``amount`` tokens, and count them."""
+
+    async def await_(self, limit: object, amount: int | None) -> None:
+        """``wait`` for async jobs."""
+
+
 @api_suggestions.suggest_on_attribute_error(api_suggestions.CONTEXT_ATTRIBUTE_SUGGESTIONS)
 class JobContext:
     """The context of one attempt: information about the job, and actions for its function.
@@ -75,6 +85,7 @@ class JobContext:
         lease_left: Callable[[], timedelta] | None = None,
         checkpoints: Callable[[], AttemptCheckpoints],
         spend: Callable[[HasLimitKey | str, int], None] | None = None,
+        throttle: Callable[[], Throttle | None] = lambda: None,
     ) -> None:
         self._job = job
         self._is_stored = stored
@@ -86,6 +97,8 @@ class JobContext:
         self._lease_left = lease_left
         self._open_checkpoints = checkpoints
         self._spend = spend
+        self._open_throttle = throttle
+        self._throttles: list[Throttle | None] = []
         self._log = current_job_log.get()
         self._added_tags: dict[str, TagValue] = {}
         self._output: object = None
@@ -249,6 +262,42 @@ class JobContext:
         reason = await self._signals.asleep(seconds)
         if reason:
             raise Cancelled(reason)
+
+    def throttle(self, limit: HasLimitKey | str, amount: float | Decimal | None = None) -> None:
+        """Wait until the rate of ``limit`` allows a call, and count that call.
+
+        ``limit`` is one of the job's own limits, or its key. It needs a concurrency limit, and a
+        rate with a period of at most two minutes.
+
+        A strict rate counts one call, which you must make at once. The attempt's first call
+        replaces its start in the count. Under an average rate, this takes ``amount`` tokens, or
+        else one, and waits until the debt up to them is repaid. So jobs go in the order in which
+        they asked. A job's threads or tasks wait one at a time.
+
+        It waits as ``wait`` does, so the job keeps its slot, and its timeout keeps running. It
+        notices an operator's new rate within a minute. The count is committed as in ``spend``. If
+        you call the function outside any job, this neither waits nor counts.
+
+        Raises ``InvalidOption`` for any other limit, for an ``amount`` under a strict rate, or if
+        ``amount`` is not a number of 0 or more. On SQLite, raises ``InsideTransaction`` in an
+        atomic job or any other transaction.
+        """
+        tokens = None if amount is None else _round_up_tokens(amount)
+        if throttle := get_throttle(self):
+            with _suggest_async_method("athrottle"):
+                throttle.wait(limit, tokens)
+            if tokens:
+                self._note_effect("spent tokens")
+
+    async def athrottle(
+        self, limit: HasLimitKey | str, amount: float | Decimal | None = None
+    ) -> None:
+        """``throttle`` for async job functions. Other tasks run meanwhile."""
+        tokens = None if amount is None else _round_up_tokens(amount)
+        if throttle := get_throttle(self):
+            await throttle.await_(limit, tokens)
+            if tokens:
+                self._note_effect("spent tokens")
 
     def spend(self, limit: HasLimitKey | str, amount: float | Decimal) -> None:
         """Count ``amount`` tokens against the rate of ``limit``, before or after you use them.
@@ -711,6 +760,14 @@ def _suggest_async_method(method: str) -> Iterator[None]:
         raise SynchronousOnlyOperation(
             f"In an async job, use `await ctx.{method}(...)`."
         ) from error
+
+
+def get_throttle(context: JobContext) -> Throttle | None:
+    """Return the attempt's throttle, or ``None`` outside any job. It is opened on first use."""
+    opened = context._throttles  # noqa: SLF001 - A method would be public API.
+    if not opened:
+        opened.append(context._open_throttle())  # noqa: SLF001 - as above
+    return opened[0]  # If two threads have each opened one, both use the first.
 
 
 def drop_failure_message(context: JobContext) -> None:

@@ -10,7 +10,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.ids import get_id_timestamp, new_id
 from backwave_django.jobs.runtime import checkpoints, services
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
-from backwave_django.jobs.runtime.context import JobContext, current
+from backwave_django.jobs.runtime.context import JobContext, current, get_throttle
 from backwave_django.jobs.tags import NO_TAGS
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ def direct_call_context(wire_name: str, *, queue: str) -> Iterator[JobContext]:
     """Yield a ``JobContext`` for a direct call of a job function, and close its services after.
 
     Inside another job, a stop request to that job also reaches this call, and the call spends
-    from that job's limits.
+    from that job's limits, and waits for them.
     """
     containers: list[svcs.Container] = []
 
@@ -41,6 +41,7 @@ def direct_call_context(wire_name: str, *, queue: str) -> Iterator[JobContext]:
             progress=lambda _done, _total, _message, _data: None,
             stored=False,
             spend=None if outer_context is None else outer_context.spend,
+            throttle=lambda: None if outer_context is None else get_throttle(outer_context),
             checkpoints=lambda: checkpoints.AttemptCheckpoints(
                 checkpoints.NullCheckpointStore(), signals, wire_name=wire_name
             ),

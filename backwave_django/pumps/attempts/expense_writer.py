@@ -3,12 +3,12 @@
 Each transaction locks its keys against claims for several round trips. With one per call, jobs that
 share a key would do little but compete for it.
 
-The thread has its own connection. On a job's, a rollback would undo the expenses, and the job's
+The thread has its own connection. On a job's, a rollback would undo the requests, and the job's
 timeout would cancel the statements of all others. A timeout can also raise an exception in a caller
 at any instruction, so callers hold no lock, and nothing waits for them.
 
-An *expense* is the amount that one call of ``ctx.spend`` charges to a limit key. A caller
-*withdraws* by taking its expense back before the thread has begun to write it.
+A *request* is what one ``ctx.spend`` or ``ctx.throttle`` asks of a limit key's rate. A caller
+*withdraws* by taking its request back before the thread has begun to write it.
 """
 
 from __future__ import annotations
@@ -27,10 +27,11 @@ from typing import Final
 
 from django.db import connections
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.limits.spending import Expense
+from backwave_django.core.limits.throttling import Clearance, RateRequest, prepare_retry
 from backwave_django.logs import SafeLogger
 from backwave_django.store.opening import PumpStore, open_pump_store
 from backwave_django.store.sql.faults import translate_errors
@@ -55,6 +56,10 @@ class KeyStaysLocked(StoreUnavailable):
     """Another transaction has held a limit key for too long."""
 
 
+class WithdrawnError(Exception):
+    """The writer was slow to get a session, so the caller has taken its request back."""
+
+
 def lock_pauses(key: str) -> Iterator[float]:
     """Yield the seconds to wait after each try to lock ``key``, then raise ``KeyStaysLocked``."""
     began = time.perf_counter()
@@ -64,9 +69,9 @@ def lock_pauses(key: str) -> Iterator[float]:
 
 
 class _Call(Struct, frozen=True):
-    expense: Expense
+    request: RateRequest
     pauses: Iterator[float]
-    result: SimpleQueue[Exception | None] = field(default_factory=SimpleQueue)
+    result: SimpleQueue[Clearance | Exception | None] = field(default_factory=SimpleQueue)
     #: Acquired by the writer while it serves the call, or for good by a caller that withdraws.
     taken: threading.Lock = field(default_factory=threading.Lock)
 
@@ -83,19 +88,19 @@ class _WriterState(Struct):
 
 
 class ExpenseWriter:
-    """The callers' side, which hands expenses to the writer's thread. Safe from any thread."""
+    """The callers' side, which hands requests to the writer's thread. Safe from any thread."""
 
     def __init__(self) -> None:
         self._state = _WriterState()
         self._serve_calls = _WriterThread(self._state).run
 
-    def commit(self, expense: Expense, *, may_withdraw: bool) -> bool:
-        """Return true once ``expense`` is committed. It still counts if the caller is interrupted.
+    def commit(self, request: RateRequest, *, may_withdraw: bool) -> Clearance | None:
+        """Return the answer once ``request`` is committed. It counts if the caller is interrupted.
 
-        With ``may_withdraw``, this counts nothing and returns false if the writer is slow to get a
-        session. Raises ``InvalidOption`` and ``StoreError``.
+        With ``may_withdraw``, this may raise ``WithdrawnError``, and then counts nothing. Also
+        raises ``InvalidOption`` and ``StoreError``.
         """
-        call = _Call(expense, lock_pauses(expense.key))
+        call = _Call(request, lock_pauses(request.key))
         self._state.calls.put(call)
         while True:
             if not self._state.running.locked():
@@ -104,11 +109,12 @@ class ExpenseWriter:
                 ).start()
             is_late = time.perf_counter() > self._state.connection_due_at
             if may_withdraw and is_late and call.taken.acquire(blocking=False):
-                return False
+                raise WithdrawnError
             with suppress(Empty):
-                if error := call.result.get(timeout=_WAKE_SECONDS):
-                    raise error
-                return True
+                answer = call.result.get(timeout=_WAKE_SECONDS)
+                if isinstance(answer, Exception):
+                    raise answer
+                return answer
 
     def close(self) -> None:
         """Have the thread close its connection once it is idle. A later call opens another."""
@@ -154,11 +160,13 @@ class _WriterThread:
         """Queue the calls again, and let their callers withdraw them if that takes too long."""
         for call in calls:
             call.taken.release()
-            self._state.calls.put(call)
+            self._state.calls.put(replace(call, request=prepare_retry(call.request)))
 
     def _fail(self, calls: list[_Call], error: Exception) -> None:
         if not self._is_failing:
-            logger.warning("ctx.spend() could not commit on its own connection: %s", error)
+            logger.warning(
+                "ctx.spend() or ctx.throttle() could not commit on its own connection: %s", error
+            )
         self._is_failing = True
         for call in calls:
             # A shared exception would collect the tracebacks of all these jobs.
@@ -189,16 +197,16 @@ class _WriterThread:
     def _write(self, store: PumpStore, calls: list[_Call]) -> list[_Call]:
         """Add new calls to ``calls``, and answer those whose keys are free. Return the others."""
 
-        def list_expenses() -> list[Expense]:
+        def list_requests() -> list[RateRequest]:
             calls.extend(self._take_calls(timeout=0))
-            return [call.expense for call in calls]
+            return [call.request for call in calls]
 
-        results = store.try_spend(list_expenses)
+        results = store.try_spend(list_requests)
         blocked = []
         pauses = []
         for call in calls:
-            if call.expense in results:
-                call.result.put(results[call.expense])
+            if call.request in results:
+                call.result.put(results[call.request])
                 continue
             try:
                 pauses.append(next(call.pauses))

@@ -37,7 +37,8 @@ class CallPermit:
     def __init__(self, ask: Callable[[PermitAnswer], object], signals: AttemptSignals) -> None:
         self._ask = ask
         self._signals = signals
-        self._window: CallWindow | None = None
+        #: The window of the last permit.
+        self.window: CallWindow | None = None
         #: The answer to the last request.
         self.answer: PermitAnswer = Future()
         self.is_used = False
@@ -46,7 +47,7 @@ class CallPermit:
 
     def is_valid(self, clock: Clock) -> bool:
         """Return whether the job function may be called now."""
-        window = self._window
+        window = self.window
         return window is not None and window.valid_from <= clock.now() <= window.valid_until
 
     def fetch(self) -> CallWindow | None:
@@ -86,7 +87,7 @@ class CallPermit:
 
     def _seconds_until_valid(self, clock: Clock) -> float:
         """Return how long to wait for the permit's window, or 0 if another permit is needed."""
-        seconds = clock.seconds_until(self._window.valid_from) if self._window else 0.0
+        seconds = clock.seconds_until(self.window.valid_from) if self.window else 0.0
         # A permit is granted at most ``LEAD_TIME`` ahead, so a much longer wait cannot be right.
         has_clock_gone_back = seconds > 2 * LEAD_TIME.total_seconds()
         return 0.0 if has_clock_gone_back else seconds
@@ -100,8 +101,8 @@ class CallPermit:
         return not (self.answer.done() or self._signals.cancel_reason)
 
     def _read_answer(self) -> CallWindow | None:
-        self._window = self.answer.result() if self.answer.done() else None
-        return self._window
+        self.window = self.answer.result() if self.answer.done() else None
+        return self.window
 
 
 def has_one_writer() -> bool:

@@ -75,6 +75,7 @@ from backwave_django.pumps.attempts.rekeying import (
 from backwave_django.pumps.attempts.sampling import read_stacks
 from backwave_django.pumps.attempts.scope import AttemptScopes, AttemptServices
 from backwave_django.pumps.attempts.spending import TokenSpender
+from backwave_django.pumps.attempts.throttling import AttemptThrottle
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.task_groups import wait_for_thread_calls
@@ -563,6 +564,7 @@ class AttemptRunner:
             lease_left=lambda: self._get_remaining_lease_time(assignment),
             checkpoints=checkpoints,
             spend=lambda limit, amount: self._spender.spend(job, assignment.signals, limit, amount),
+            throttle=lambda: AttemptThrottle(assignment, self._spender, self._clock),
         )
 
     def _get_remaining_lease_time(self, assignment: Assignment) -> timedelta:

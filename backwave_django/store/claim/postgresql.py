@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.limits.buckets import RateBucket, encode_starts
+from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 from backwave_django.store.claim.buckets import build_bucket_row
 from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
@@ -337,8 +337,20 @@ UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts) = \
 WHERE ctid = (
   SELECT n.ctid FROM {bucket} n WHERE n.key >= %(key)s::text AND n.key <= %(key)s::text
   ORDER BY n.key DESC LIMIT 1)
-  AND rate = %(old_rate)s::text AND starts = %(old_starts)s::text
-  AND {clock} <= {instant:until} AND EXISTS (SELECT FROM {locked:keys})
+  AND (full_at, rate, starts) IS NOT DISTINCT FROM \
+({instant:old_full_at}, %(old_rate)s::text, %(old_starts)s::text)
+  AND {clock} <= coalesce({instant:until}, 'infinity') AND EXISTS (SELECT FROM {locked:keys})
+RETURNING {clock} AS clock
+""",
+    ClockRow,
+)
+_INSERT_BUCKET: Final = Statement(
+    """
+INSERT INTO {bucket} (key, full_at, rate, taken_at, queue, starts)
+SELECT %(key)s::text, {instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, \
+%(starts)s::text
+WHERE {clock} <= coalesce({instant:until}, 'infinity') AND EXISTS (SELECT FROM {locked:keys})
+{or_nothing:key}
 RETURNING {clock} AS clock
 """,
     ClockRow,
@@ -346,10 +358,13 @@ RETURNING {clock} AS clock
 
 
 def try_replace_bucket(
-    session: Session, key: str, *, old: RateBucket, new: RateBucket, until: datetime
+    session: Session, key: str, *, old: RateBucket | None, new: RateBucket, until: datetime | None
 ) -> datetime | None:
-    """Count a strict rate's calls in one statement; see ``Database.try_replace_bucket``."""
-    expected = {"old_rate": old.rate, "old_starts": encode_starts(old.starts), "until": until}
-    parameters = {**build_bucket_row(key, new), **expected, "keys": [key]}
-    rows = session.executor.fetch(_REPLACE_BUCKET, parameters)
+    """Count tokens or calls in one statement; see ``Database.try_replace_bucket``."""
+    parameters = {**build_bucket_row(key, new), "keys": [key], "until": until}
+    if old is None:
+        rows = session.executor.fetch(_INSERT_BUCKET, parameters)
+    else:
+        expected = {f"old_{name}": value for name, value in build_bucket_row(key, old).items()}
+        rows = session.executor.fetch(_REPLACE_BUCKET, parameters | expected)
     return session.record_database_time(rows[0].clock) if rows else None

@@ -1,35 +1,98 @@
-"""Takes the tokens that running jobs spend out of their keys' buckets.
+"""Counts what running jobs ask of their keys' rates: tokens that they spend, and calls.
 
 A rate allows a number of *tokens* in each period, and a key's *bucket* records how many are used
-up. An *expense* is a running job's request to count some more tokens against a key.
+up. ``core.limits.throttling`` has the requests and their answers.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
+from typing import Final, NamedTuple
 
-from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.buckets import RateBucket
-from backwave_django.core.limits.keys import LimitTable
-from backwave_django.core.limits.spending import Expense, apply_expense
-from backwave_django.store.claim.buckets import save_buckets
-from backwave_django.store.claim.capacity import LimitUsage
+from backwave_django.core.limits.buckets import RateBucket, decode_starts
+from backwave_django.core.limits.keys import LimitSpec, LimitTable
+from backwave_django.core.limits.rates import parse_stored_rate
+from backwave_django.core.limits.throttling import (
+    CallRequest,
+    RateAnswer,
+    RateRequest,
+    TokenRequest,
+    answer_requests,
+)
+from backwave_django.store.claim.buckets import (
+    BUCKETS_SQL,
+    BUCKETS_WITHOUT_LATERAL_SQL,
+    save_buckets,
+)
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement, fill_sql
 
-#: For each expense, why it was refused, or ``None`` if it was counted.
-type _Results = dict[Expense, InvalidOption | None]
+type _Answers = dict[RateRequest, RateAnswer]
+
+
+class _RateRow(NamedTuple):
+    """A ``bucket`` that is full ``at`` a time, an operator's ``limit``, or the ``clock``."""
+
+    kind: str
+    key: str
+    at: datetime | None
+    rate: str | None
+    taken_at: datetime | None
+    queue: str | None
+    starts: str | None
+
+
+_RATES_SQL: Final = """
+SELECT 'bucket' AS kind, b.key, b.full_at AS at, b.rate, b.taken_at, b.queue, b.starts
+FROM {buckets}
+UNION ALL
+SELECT 'limit', c.key, NULL, c.rate, NULL, NULL, NULL FROM {limit} c
+WHERE c.key {any:keys} AND c.source = 'operator'
+UNION ALL
+SELECT 'limit', c.key, NULL, c.rate, NULL, NULL, NULL FROM {limit} c WHERE c.source = 'pattern'
+UNION ALL
+SELECT 'clock', '', {clock}, NULL, NULL, NULL, NULL
+"""
+_SELECT_RATES: Final = Statement(
+    fill_sql(_RATES_SQL, buckets=BUCKETS_SQL),
+    _RateRow,
+    without_lateral=fill_sql(_RATES_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
+)
+
+
+class StoredRates(NamedTuple):
+    """The buckets of some requests, and the rates that operators have ``chosen``, at ``clock``."""
+
+    buckets: dict[str, RateBucket]
+    chosen: LimitTable
+    clock: datetime
+
+
+def read_rates(session: Session, requests: Collection[RateRequest]) -> StoredRates:
+    """Read all that is needed to answer ``requests``, in one statement."""
+    parameters = {
+        "keys": sorted({request.key for request in requests}),
+        "all_keys": sorted({request.bucket_key for request in requests}),
+    }
+    buckets = {}
+    chosen = {}
+    clock = None
+    for row in session.executor.fetch(_SELECT_RATES, parameters):
+        if row.at is None:
+            chosen[row.key] = LimitSpec(rate=parse_stored_rate(row.rate))
+        elif row.kind == "bucket":
+            starts = decode_starts(row.starts)
+            buckets[row.key] = RateBucket(row.at, row.rate, row.taken_at, row.queue, starts)
+        else:
+            clock = session.record_database_time(row.at)
+    assert clock is not None
+    return StoredRates(buckets, LimitTable(chosen), clock)
 
 
 @retry_after_deadlock
-def try_spend(
-    session: Session, list_expenses: Callable[[], Sequence[Expense]], *, at: datetime | None = None
-) -> _Results:
-    """Count expenses in one commit. The result omits those whose keys others have locked.
-
-    Expenses are listed again after a wait for a lock, so that later ones need not wait once more.
-    ``at`` defaults to the database's time once the keys are locked.
-    """
+def try_spend(session: Session, list_requests: Callable[[], Sequence[RateRequest]]) -> _Answers:
+    """Answer requests in one commit; see ``Store.try_spend``."""
     executor = session.executor
     database = session.database
     # Claims queue for a busy key, so it may never be free for a transaction that does not queue.
@@ -37,35 +100,46 @@ def try_spend(
     if database.lock_limit_key_with_timeout and not executor.in_transaction:
         try:
             with executor.transaction():
-                first = list_expenses()[0].key
+                requests = list_requests()
+                if answers := _try_answer_without_waiting(session, requests):
+                    return answers
+                first = requests[0].bucket_key
                 executor.fetch(database.lock_limit_key_with_timeout, {"key": first})
-                expenses = list_expenses()
-                others = sorted({expense.key for expense in expenses} - {first})
+                requests = list_requests()
+                others = sorted({request.bucket_key for request in requests} - {first})
                 locked = database.try_lock_limit_keys(executor, others) if others else set()
-                return _spend(session, expenses, {first, *locked}, at)
+                return _answer_under_locks(session, requests, {first, *locked})
         except database_errors() as error:
             if not is_lock_timeout(error):
                 raise
     with executor.transaction():
-        expenses = list_expenses()
-        locked = database.try_lock_limit_keys(executor, sorted({each.key for each in expenses}))
-        return _spend(session, expenses, locked, at) if locked else {}
+        requests = list_requests()
+        keys = sorted({request.bucket_key for request in requests})
+        locked = database.try_lock_limit_keys(executor, keys)
+        return _answer_under_locks(session, requests, locked) if locked else {}
 
 
-def _spend(
-    session: Session, expenses: Sequence[Expense], locked: set[str], at: datetime | None
-) -> _Results:
-    now = at or session.clock()
-    usage = LimitUsage(session, locked)
-    stored = usage.build_capacities(usage.resolve_limits(LimitTable()), now=now)
-    changed: dict[str, RateBucket] = {}
-    results: _Results = {expense: None for expense in expenses if expense.key in locked}
-    for expense in results:
-        before = changed.get(expense.key, stored[expense.key].bucket)
-        try:
-            if after := apply_expense(expense, before, chosen=usage.operator_limits, now=now):
-                changed[expense.key] = after
-        except InvalidOption as error:
-            results[expense] = error
+def _try_answer_without_waiting(session: Session, requests: Sequence[RateRequest]) -> _Answers:
+    """Answer throttles of one key in two statements, unless another transaction gets in between."""
+    key, *other_keys = {request.bucket_key for request in requests}
+    # A job usually spends just as a claim has its key, so for expenses alone this would not pay.
+    if other_keys or not any(isinstance(each, CallRequest | TokenRequest) for each in requests):
+        return {}
+    stored, chosen, now = read_rates(session, requests)
+    answers, changed = answer_requests(requests, stored, chosen=chosen, now=now)
+    if not changed:
+        return answers
+    saved_at = session.database.try_replace_bucket(
+        session, key, old=stored.get(key), new=changed[key], until=None
+    )
+    return {} if saved_at is None else answers
+
+
+def _answer_under_locks(
+    session: Session, requests: Sequence[RateRequest], locked: set[str]
+) -> _Answers:
+    requests = [request for request in requests if request.bucket_key in locked]
+    stored, chosen, now = read_rates(session, requests)
+    answers, changed = answer_requests(requests, stored, chosen=chosen, now=now)
     save_buckets(session, changed)
-    return results
+    return answers

@@ -154,12 +154,18 @@ class BackendOperations(Dialect, ABC):
         """Record outcomes and lease jobs in one transaction, or return ``None`` if impossible."""
 
     def try_replace_bucket(
-        self, session: Session, key: str, *, old: RateBucket, new: RateBucket, until: datetime
+        self,
+        session: Session,
+        key: str,
+        *,
+        old: RateBucket | None,
+        new: RateBucket,
+        until: datetime | None,
     ) -> datetime | None:
-        """Lock a strict rate's key and replace its bucket in one statement, if that is possible.
+        """Lock a key and replace its bucket in one statement, if that is possible.
 
         Return the database's time. Return ``None`` and change nothing if the key is busy, if its
-        bucket is no longer ``old``, or if ``until`` has passed.
+        bucket is no longer ``old``, or if a time ``until`` is given and has passed.
         """
 
 

@@ -6,12 +6,14 @@ from functools import wraps
 from typing import TYPE_CHECKING, Concatenate, Unpack
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
+from backwave_django.core.limits.keys import LimitTable
 from backwave_django.core.limits.permits import (
     find_late_admissions,
     grant_permits,
     postpone_admissions,
 )
 from backwave_django.core.limits.refunds import refund_charges
+from backwave_django.core.limits.throttling import answer_requests
 from backwave_django.core.store_settings import StoreSettings
 from tests.support.memory_store import (
     checkpoints,
@@ -145,6 +147,15 @@ class MemoryStore:
         late = find_late_admissions(request, result)
         buckets.update(changed | postpone_admissions(late, buckets, now=max(now, result.clock)))
         return result
+
+    def try_spend(self, list_requests):
+        """See ``Store.try_spend``."""
+        tables = self.tables
+        answers, changed = answer_requests(
+            list_requests(), tables.buckets, chosen=LimitTable(tables.limits), now=tables.clock()
+        )
+        tables.buckets.update(changed)
+        return answers
 
     @enqueues_observers
     def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportResult:

@@ -150,6 +150,9 @@ class Plan:
     tuning: dict[str, float] = field(default_factory=dict)
     #: The fraction of attempts whose job function is called well after the claim.
     late_starts: float = 0.0
+    #: The strict rate and the margin that all nodes declare for ``cluster.throttling.VENDOR``.
+    vendor_rate: str = ""
+    vendor_margin: float = 0.0
     #: Whether all nodes share a container, which a job that kills its process kills as a whole.
     dies_as_a_whole: bool = False
     #: The invariant that a failing run violated, as a note for the reader.

@@ -20,6 +20,7 @@ from tests.system.simulation.plans import (
     Plan,
     SchedulePlan,
 )
+from tests.system.simulation.vendors import with_vendor
 
 WIRE_NAMES = ("once", "twice", "hasty", "rare", "unknown")
 QUEUES = ("a", "b", "c")
@@ -131,7 +132,10 @@ def generate_plan(seed: int, *, level: str | None = None) -> Plan:
     if plan.roll("waiting") < 0.3:
         plan = replace(plan, waiting=18)
     plan = with_hard_claims(Random(f"claims of {seed}"), plan)  # noqa: S311 - as above
-    return with_shares(Random(f"shares of {seed}"), plan)  # noqa: S311 - as above
+    plan = with_shares(Random(f"shares of {seed}"), plan)  # noqa: S311 - as above
+    if plan.roll("vendor") < 0.1:
+        plan = with_vendor(Random(f"vendor of {seed}"), plan)  # noqa: S311 - as above
+    return plan
 
 
 def with_checkpoints(rng: Random, plan: Plan) -> Plan:

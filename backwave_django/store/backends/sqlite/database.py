@@ -1,5 +1,6 @@
 """SQLite's SQL. It uses the plain forms of all operations."""
 
+from collections.abc import Sequence
 from datetime import timedelta, tzinfo
 
 from backwave_django.store.backends.base import COMMON_PLACEHOLDERS, Database
@@ -66,6 +67,10 @@ class SQLite(Database):
     # This deletes nothing, but any write takes the database's write lock.
     take_write_lock = Statement("DELETE FROM {settle} WHERE 0")
     time_limit = staticmethod(time_limits.sqlite_time_limit)
+
+    def try_lock_limit_keys(self, executor: Executor, keys: Sequence[str]) -> set[str]:  # noqa: ARG002 - Other databases need it.
+        """Return all keys, because a transaction that writes has the database to itself."""
+        return set(keys)
 
     def values(self, zone: tzinfo | None) -> ValueConverter:
         """Return the object that converts values for SQLite, with stored times in ``zone``."""

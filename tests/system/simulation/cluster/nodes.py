@@ -21,6 +21,11 @@ from tests.system.simulation.cluster import checkpoints
 from tests.system.simulation.cluster.executions import Execution, behaviour_for_run
 from tests.system.simulation.cluster.permits import UncalledAttempts
 from tests.system.simulation.cluster.round_trips import RoundTrip, StoreRequest
+from tests.system.simulation.cluster.throttling import (
+    ThrottlingFunction,
+    declare_vendor,
+    is_throttling,
+)
 from tests.system.simulation.cluster.transactions import begin_if_atomic
 from tests.system.simulation.oracles.crashes import crash_node_if_fatal
 from tests.system.simulation.oracles.node_checks import NodeObservations
@@ -199,9 +204,8 @@ class Node:
     @property
     def declared(self) -> DeclaredLimits:
         """The limits that this node's code declares."""
-        return DeclaredLimits(
-            LimitTable({key: LimitSpec(maximum) for key, maximum in self.plan.declares.items()})
-        )
+        limits = {key: LimitSpec(maximum) for key, maximum in self.plan.declares.items()}
+        return DeclaredLimits(LimitTable(limits | declare_vendor(self.world.plan)))
 
     def _build_config(self) -> DriverConfig:
         group, maximum = self.group, self.group.most_poll
@@ -459,6 +463,8 @@ class Node:
         seconds = begin_if_atomic(world, self, execution, seconds)
         checkpoints.start_durable_function(world, self, execution, seconds)
         world.observer.on_execution_started(self, execution)
+        if execution.has_started and is_throttling(job):
+            ThrottlingFunction(self, execution).begin(self.uncalled.used_windows.get(job.lease_id))
         self._schedule_end(execution, seconds)
 
     def _hold_back(self, execution: Execution, *, is_timed: bool) -> float:

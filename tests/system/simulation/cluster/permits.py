@@ -8,7 +8,7 @@ from uuid import UUID
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.limits.permits import LEAD_TIME
+from backwave_django.core.limits.permits import LEAD_TIME, CallWindow
 
 if TYPE_CHECKING:
     from tests.system.simulation.cluster.nodes import Node
@@ -29,6 +29,8 @@ class UncalledAttempts:
         self._world = node.world
         self._calls: dict[UUID, Callable[[], object]] = {}
         self._permit_counts: Counter[UUID] = Counter()
+        #: The window in which each function was called.
+        self.used_windows: dict[UUID, CallWindow] = {}
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -60,6 +62,7 @@ class UncalledAttempts:
         if 0 < (early := (valid_from - self._node.now()).total_seconds()) <= MAX_EARLY_SECONDS:
             self._when_awake(early, lambda: permit.lease_id in self._calls and self._use(permit))
         elif valid_from <= self._node.now() <= valid_until:
+            self.used_windows[permit.lease_id] = permit.window
             self._calls.pop(permit.lease_id)()
             self._node.run_loop()
         else:

@@ -16,6 +16,18 @@ CLAIMS = (
         "margin * 1_000",
     ),
     Mutation(
+        "a throttled call is made after its permit",
+        "limits.throttle_waits:ThrottleWait.next_step",
+        "has_expired or ",
+        "",
+    ),
+    Mutation(
+        "the margin is not counted",
+        "limits.buckets:count_in_window",
+        "new.at + rate.margin",
+        "new.at",
+    ),
+    Mutation(
         "a shorter period drops the starts of a longer one",
         "limits.buckets:_longest_strict_rate",
         "*filter(is_strict, others)",

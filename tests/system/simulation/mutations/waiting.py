@@ -25,7 +25,7 @@ WAITING = (
     Mutation(
         "a change is dropped",
         "memory_store.lines:enqueue_in_key_order",
-        "replace(job, id=last.id, **policy)",
+        "replace(job, **kept, **policy)",
         "last.new",
     ),
     Mutation(

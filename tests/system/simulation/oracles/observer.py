@@ -13,10 +13,12 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.checkpoints import POSITION_CHECKPOINT
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
+from backwave_django.core.limits.keys import queue_and_limit_keys
 from tests.support.builders import load_checkpoint
 from tests.support.memory_store.rows import LeaseRow
 from tests.system.simulation.cluster import checkpoints
 from tests.system.simulation.cluster.executions import Execution
+from tests.system.simulation.cluster.throttling import VENDOR, is_throttling
 from tests.system.simulation.oracles import (
     atomicity,
     crashes,
@@ -270,9 +272,10 @@ class RunObserver:
         )
         if execution.has_started:
             self.uncalled_charges.subtract(self._charges.pop(execution.job.lease_id, ()))
-            problem = self.strict_calls.record_call(execution.job.lease_id, at=self._world.time)
-            is_excused = self.has_faults(rates.CLOCK_FAULTS)
-            self.require("strict-rate-counts-calls", not problem or is_excused, problem)
+            keys = set(queue_and_limit_keys(execution.job.queue, execution.job.limit_key))
+            if is_throttling(execution.job):
+                keys.remove(VENDOR)  # Its first call replaces this start.
+            self._check_call(execution.job.lease_id, keys)
             self.started_runs.add((execution.job.job_id, execution.job.run))
             is_restarted = execution.job.at_most_once and not self.at_most_once_starts.record_start(
                 execution
@@ -280,6 +283,16 @@ class RunObserver:
             self.require(
                 "at-most-once-never-restarted", not is_restarted, f"{node} runs {execution.job}"
             )
+
+    def on_throttled_call(self, lease_id: UUID, key: str) -> None:
+        """Check a call for which a running job has waited in ``ctx.throttle``."""
+        self._world.record_situation("call throttled")
+        self._check_call(lease_id, {key})
+
+    def _check_call(self, lease_id: UUID, keys: set[str]) -> None:
+        problem = self.strict_calls.record_call(lease_id, keys, at=self._world.time)
+        is_excused = self.has_faults(rates.CLOCK_FAULTS)
+        self.require("strict-rate-counts-calls", not problem or is_excused, problem)
 
     def on_charge(self, job_id: UUID) -> None:
         """Check that a job makes its paid call only while no result is saved."""

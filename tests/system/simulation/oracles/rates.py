@@ -94,13 +94,16 @@ class StrictCalls:
             rates = {key: step.effective_limit(key).rate for key in keys}
             self._rates[job.lease_id] = {key: rates[key] for key in keys if is_strict(rates[key])}
 
-    def record_call(self, lease_id: UUID, *, at: float) -> str:
-        """Count a call, and describe the rate that it exceeds, if any.
+    def record_call(self, lease_id: UUID, keys: set[str], *, at: float) -> str:
+        """Count a call under ``keys``, and describe the rate that it exceeds, if any.
 
+        An earlier call may have reached the vendor up to the margin later, so that counts as well.
         Calls under a shorter period count too, if a longer one had applied just before them.
         """
         for key, rate in self._rates[lease_id].items():
-            calls, period = self._calls[key], rate.period.total_seconds()
+            if key not in keys:
+                continue
+            calls, period = self._calls[key], (rate.period + rate.margin).total_seconds()
             calls.append((at, period))
             longer = [time for time, other_period in calls if other_period >= period]
             count = sum(

@@ -31,6 +31,7 @@ REQUIRED_SITUATIONS = (
     "release at drain",
     "limit saturated",
     "limit declared",
+    "call throttled",
     "weighted fallthrough",
     "cascade of two",
     "cascade of three",

@@ -1,4 +1,4 @@
-"""``ctx.spend`` in the pool."""
+"""``ctx.spend`` and ``ctx.throttle`` in the pool."""
 
 import pytest
 
@@ -17,3 +17,11 @@ def test_each_job_of_a_process_spends_from_its_own_key_even_if_it_crashes(start_
     keys = [f"pool.tokens:{customer}" for customer in "abc"]
     views = read_limit_views(keys, clock=database_clock())
     assert [views[key].debt for key in keys] == [7, 17, 27]
+
+
+def test_calls_of_all_processes_share_a_strict_rate(start_pool, finish):
+    worker = start_pool(environ={"FIELD_APPS": jobs.__package__})
+    outputs = [finish(handle).output for handle in jobs.throttle.enqueue_many([()] * 4)]
+    assert worker.pid not in {pid for pid, _calls in outputs}
+    calls = sorted(at for _pid, times in outputs for at in times)
+    assert min(fourth - first for first, fourth in zip(calls, calls[3:], strict=False)) > 1

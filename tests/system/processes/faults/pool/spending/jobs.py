@@ -1,6 +1,7 @@
-"""A job that spends tokens of its rate."""
+"""Jobs that spend tokens of their rate, or wait for it."""
 
 import os
+import time
 
 import backwave_django as backwave
 from tests.system.processes.app.jobs import ONCE
@@ -14,3 +15,15 @@ def spend(customer, amount, *, crashes=False):
     if crashes:
         os._exit(1)
     return os.getpid()
+
+
+CARRIER = backwave.Limit("pool.carrier", 4, rate="3/second", strict=True, margin=0.25)
+
+
+@backwave.job("pool.throttle", limit=CARRIER, retry=ONCE)
+def throttle():
+    calls = []
+    for _ in range(3):
+        backwave.current().throttle(CARRIER)
+        calls.append(time.perf_counter())
+    return [os.getpid(), calls]

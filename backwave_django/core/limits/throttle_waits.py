@@ -1,0 +1,150 @@
+"""The job's side of ``ctx.throttle``: when it asks the store, sleeps and goes on.
+
+A worker, the harness and the simulator each carry out the same steps. ``throttling`` has the
+store's side.
+"""
+
+from abc import ABC, abstractmethod
+from datetime import datetime, timedelta
+from typing import Final
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.keys import LimitSpec, LimitTable
+from backwave_django.core.limits.permits import (
+    MIN_DELIVERY_TIME,
+    CallWindow,
+    DeliveryEstimate,
+    Permit,
+    lengthen_extra_time,
+)
+from backwave_django.core.limits.rates import MAX_THROTTLE_PERIOD, Rate
+from backwave_django.core.limits.throttling import CallRequest, Clearance, RateRequest, TokenRequest
+
+#: A waiting job asks again after this long, in case an operator has changed the rate.
+RECHECK_EVERY: Final = timedelta(seconds=30)
+
+
+def check_throttle(name: str, declared: LimitSpec, amount: int | None) -> Rate:
+    """Return the rate that code has ``declared``, or raise ``InvalidOption`` if no job may wait."""
+    rate = declared.rate
+    if not isinstance(rate, Rate):
+        raise InvalidOption("limit", name, "has no rate to wait for: give it a rate=")
+    if declared.number is None:
+        hint = (
+            "needs a concurrency limit, or waiting jobs could fill all slots: give it a number, as "
+            f"in Limit({name!r}, 8, rate=...)"
+        )
+        raise InvalidOption("limit", name, hint)
+    if rate.period > MAX_THROTTLE_PERIOD:
+        hint = (
+            f"has the rate {rate}, but a job waits only under a period of up to 2 minutes: count "
+            "a longer quota with a second limit and ctx.spend()"
+        )
+        raise InvalidOption("limit", name, hint)
+    if rate.strict and amount is not None:
+        hint = f"the strict rate of {name!r} counts calls: pass no amount, or declare strict=False"
+        raise InvalidOption("amount", amount, hint)
+    return rate
+
+
+class ThrottleWait(ABC):
+    """One call of ``ctx.throttle``."""
+
+    def __init__(self) -> None:
+        self._clearance: Clearance | None = None
+        self._is_recheck_due = False
+
+    def next_step(self, *, now: datetime) -> RateRequest | timedelta | None:
+        """Return a request to send, a time to sleep, or ``None`` if the job may go on at once."""
+        clearance = self._clearance
+        if clearance is None or self._is_recheck_due:
+            return self._build_request(now)
+        if now < clearance.ready_at:
+            self._is_recheck_due = clearance.ready_at - now > RECHECK_EVERY
+            return min(clearance.ready_at - now, RECHECK_EVERY)
+        has_expired = clearance.permit is not None and now > clearance.permit.window.valid_until
+        if has_expired or not clearance.is_counted:
+            return self._build_request(now)
+        return None
+
+    def record(self, clearance: Clearance, *, now: datetime) -> None:  # noqa: ARG002 - A call needs it.
+        """Note the answer to the last request, which has arrived ``now``."""
+        self._clearance = clearance
+        self._is_recheck_due = False
+
+    @abstractmethod
+    def _build_request(self, now: datetime) -> RateRequest: ...
+
+
+class TokenWait(ThrottleWait):
+    """A wait for tokens under an average rate."""
+
+    def __init__(self, request: TokenRequest) -> None:
+        super().__init__()
+        self._request = request
+
+    def _build_request(self, now: datetime) -> RateRequest:  # noqa: ARG002 - A call needs it.
+        clearance = self._clearance
+        if clearance is None or not clearance.is_counted:
+            return self._request
+        return replace(self._request, counted=clearance)
+
+
+class CallWait(ThrottleWait):
+    """A wait for one call under a strict rate.
+
+    The first call of an attempt replaces its ``start``, or uses it if that is still valid.
+    """
+
+    def __init__(
+        self,
+        lease_id: UUID,
+        key: str,
+        declared: LimitTable,
+        *,
+        start: CallWindow | None,
+        delivery: DeliveryEstimate,
+        now: datetime,
+    ) -> None:
+        super().__init__()
+        # The job will wake a little late, however early its permit arrives.
+        self._request = CallRequest(
+            lease_id=lease_id, key=key, declared=declared, extra_time=MIN_DELIVERY_TIME
+        )
+        self._start = start
+        self._delivery = delivery
+        self._began_at = now
+
+    def next_step(self, *, now: datetime) -> RateRequest | timedelta | None:
+        """See ``ThrottleWait.next_step``."""
+        if self._start is not None and self._start.valid_from <= now <= self._start.valid_until:
+            return None
+        return super().next_step(now=now)
+
+    def record(self, clearance: Clearance, *, now: datetime) -> None:
+        """See ``ThrottleWait.record``."""
+        super().record(clearance, now=now)
+        self._delivery.record(now - clearance.clock)
+
+    def _build_request(self, now: datetime) -> RateRequest:
+        unused = self._clearance and self._clearance.permit
+        extra_time = self._request.extra_time
+        if unused:
+            extra_time = lengthen_extra_time(extra_time, unused, now=now)
+        elif self._start is not None:
+            # The start counts from a little later than this. So at worst, an earlier call is taken
+            # off the count in its place, which would have expired sooner.
+            began_at = self._start.valid_from
+            unused = Permit(self._start, counted_at=began_at, admitted_at=began_at)
+            self._start = None
+        self._request = replace(
+            self._request,
+            unused=unused,
+            throttled_for=max(now - self._began_at, timedelta(0)),
+            extra_time=extra_time,
+            delivery_time=self._delivery.time,
+        )
+        return self._request

@@ -1,0 +1,178 @@
+"""What a running job asks of a rate, and how the store answers.
+
+Under a strict rate, ``ctx.throttle`` sends a ``CallRequest``, which gets a permit like the start of
+a job; see ``permits``. Under an average rate, it sends a ``TokenRequest``. That takes the tokens at
+once, even into debt, and the job waits until the debt up to its own tokens is repaid. So the jobs
+go in the order in which they have asked, without a queue in the database.
+
+``throttle_waits`` has the job's side.
+"""
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
+from typing import NamedTuple
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits import buckets
+from backwave_django.core.limits.buckets import RateBucket
+from backwave_django.core.limits.keys import LimitTable
+from backwave_django.core.limits.permits import (
+    Permit,
+    PermitApplication,
+    PermitRequest,
+    StrictRate,
+    grant_permits,
+)
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.spending import Expense, apply_expense, resolve_readable_limit
+
+
+class Clearance(NamedTuple):
+    """The answer to a ``ctx.throttle``, given under ``rate`` at the database's time ``clock``.
+
+    If the call or its tokens are counted, the job may go on at ``ready_at``, under a strict rate
+    only within its ``permit``. Otherwise it is to ask again at ``ready_at``.
+    """
+
+    clock: datetime
+    rate: Rate
+    ready_at: datetime
+    is_counted: bool
+    permit: Permit | None = None
+
+
+class CallRequest(Struct, frozen=True, kw_only=True, eq=False):
+    """A request for one call under a key that declares a strict rate.
+
+    It gives back the ``unused`` permit. The three durations are as in a ``PermitRequest``.
+    """
+
+    lease_id: UUID
+    key: str
+    declared: LimitTable
+    unused: Permit | None = None
+    throttled_for: timedelta = timedelta(0)
+    extra_time: timedelta = timedelta(0)
+    delivery_time: timedelta = timedelta(0)
+
+    @property
+    def bucket_key(self) -> str:
+        """The key of the bucket that counts the call."""
+        return buckets.call_bucket_key(self.key)
+
+
+class TokenRequest(Expense, frozen=True, kw_only=True, eq=False):
+    """An expense whose job waits until it is repaid.
+
+    If its tokens are ``counted`` already, it only asks whether the rate has changed.
+    """
+
+    counted: Clearance | None = None
+
+
+type RateRequest = Expense | CallRequest
+#: A plain ``Expense`` that was counted gets ``None``.
+type RateAnswer = Clearance | InvalidOption | None
+
+
+def prepare_retry(request: RateRequest) -> RateRequest:
+    """Return what to send in place of a request that may have been committed.
+
+    Counting twice only costs throughput, but giving back twice would exceed the rate.
+    """
+    return replace(request, unused=None) if isinstance(request, CallRequest) else request
+
+
+def answer_requests(
+    requests: Iterable[RateRequest],
+    stored: Mapping[str, RateBucket],
+    *,
+    chosen: LimitTable,
+    now: datetime,
+) -> tuple[dict[RateRequest, RateAnswer], dict[str, RateBucket]]:
+    """Answer requests in order, by the ``stored`` buckets. Also return the changed ones.
+
+    ``chosen`` are the operators' limits.
+    """
+    answers: dict[RateRequest, RateAnswer] = {}
+    changed: dict[str, RateBucket] = {}
+    for request in requests:
+        key = request.bucket_key
+        before = changed.get(key) or stored.get(key)
+        try:
+            answers[request], after = _answer(request, before, chosen=chosen, now=now)
+        except InvalidOption as error:
+            answers[request] = error
+            continue
+        if after is not None:
+            changed[key] = after
+    return answers, changed
+
+
+def _answer(
+    request: RateRequest, bucket: RateBucket | None, *, chosen: LimitTable, now: datetime
+) -> tuple[Clearance | None, RateBucket | None]:
+    """Return the answer to a request, and the bucket if it has changed."""
+    if not isinstance(request, CallRequest | TokenRequest):
+        return None, apply_expense(request, bucket, chosen=chosen, now=now)
+    effective = resolve_readable_limit(request.key, chosen=chosen, declared=request.declared)
+    rate = effective.limit.rate
+    assert isinstance(rate, Rate), "the job has checked that its code declares a rate"
+    if isinstance(request, CallRequest):
+        return _permit_call(request, rate, bucket, now=now)
+    adapted, is_unsaved = buckets.adapt_bucket_to_rate(
+        rate, bucket, now=now, by_operator=effective.is_rate_by_operator
+    )
+    unsaved = adapted if is_unsaved else None
+    if request.counted is not None:
+        return _follow_rate(request.counted, rate, adapted, now=now), unsaved
+    if rate.strict:
+        # An operator has made the budget strict. A window cannot be in debt, so the job waits until
+        # its tokens fit. Smaller amounts may overtake it meanwhile.
+        others = rate.number - min(request.amount, rate.number)
+        fits_at = buckets.next_allowed_start(replace(rate, number=others + 1), adapted, now=now)
+        if fits_at > now:
+            return Clearance(now, rate, fits_at, is_counted=False), unsaved
+    after = apply_expense(request, bucket, chosen=chosen, now=now)
+    repaid_at = buckets.debt_repaid_at(rate, after or adapted, now=now)
+    return Clearance(now, rate, repaid_at, is_counted=True), after or unsaved
+
+
+def _permit_call(
+    request: CallRequest, rate: Rate, bucket: RateBucket | None, *, now: datetime
+) -> tuple[Clearance, RateBucket | None]:
+    application = PermitApplication(
+        request.lease_id,
+        (StrictRate(request.key, rate),),
+        admitted_at=now,
+        missed=request.unused,
+        extra_time=request.extra_time,
+        throttled_for=request.throttled_for,
+    )
+    result, changed = grant_permits(
+        PermitRequest(applications=(application,), delivery_time=request.delivery_time),
+        {} if bucket is None else {request.bucket_key: bucket},
+        now=now,
+        clock=now,
+    )
+    if permit := result.permits.get(request.lease_id):
+        clearance = Clearance(now, rate, permit.window.valid_from, is_counted=True, permit=permit)
+    else:
+        clearance = Clearance(now, rate, result.retry_at[request.lease_id], is_counted=False)
+    return clearance, changed.get(request.bucket_key)
+
+
+def _follow_rate(
+    counted: Clearance, rate: Rate, bucket: RateBucket | None, *, now: datetime
+) -> Clearance:
+    """Return when ``rate`` repays the tokens that a job is still waiting for."""
+    owed = buckets.tokens_repaid_in(counted.rate, max(counted.ready_at - now, timedelta(0)))
+    ready_at = now + buckets.time_to_repay(rate, owed)
+    if not rate.strict:
+        # The bucket may have followed a faster rate for a while, or the clock was set back.
+        ready_at = min(ready_at, buckets.debt_repaid_at(rate, bucket, now=now))
+    return Clearance(now, rate, ready_at, is_counted=True)

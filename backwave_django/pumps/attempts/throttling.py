@@ -1,0 +1,129 @@
+"""``ctx.throttle``: carries out the steps of ``core.limits.throttle_waits`` for one attempt."""
+
+import asyncio
+import threading
+from contextlib import AbstractContextManager, nullcontext
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from asgiref.sync import sync_to_async
+from django.utils.asyncio import async_unsafe
+
+from backwave_django.core.limits.keys import LimitTable, resolve_limit
+from backwave_django.core.limits.permits import LEAD_TIME
+from backwave_django.core.limits.throttle_waits import (
+    CallWait,
+    ThrottleWait,
+    TokenWait,
+    check_throttle,
+)
+from backwave_django.core.limits.throttling import Clearance, RateRequest, TokenRequest
+from backwave_django.core.signals import Cancelled
+from backwave_django.jobs.declare.registry import declared_limits
+from backwave_django.pumps.attempts.spending import (
+    TokenSpender,
+    find_limit_key,
+    refuse_transaction_on_sqlite,
+)
+from backwave_django.switch_interval import short_switch_interval
+
+if TYPE_CHECKING:
+    from backwave_django.pumps.attempts.assignment import Assignment
+    from backwave_django.pumps.clock import Clock
+
+
+class AttemptThrottle:
+    """The waits of one attempt for its rates. Any of the attempt's threads and tasks may use it.
+
+    They wait in turn for each key, so that a job with many of them does not shut out other jobs.
+    """
+
+    def __init__(self, assignment: Assignment, spender: TokenSpender, clock: Clock) -> None:
+        self._assignment = assignment
+        self._signals = assignment.signals
+        self._spender = spender
+        self._clock = clock
+        self._declared = declared_limits().limits
+        self._thread_locks: dict[str, threading.Lock] = {}
+        self._task_locks: dict[tuple[str, asyncio.AbstractEventLoop], asyncio.Lock] = {}
+        #: For each key, the wait that has taken the attempt's start.
+        self._first_calls: dict[str, object] = {}
+        #: Why a wait was cut short. Those behind it then end too, before they take any tokens.
+        self._stop_reason = ""
+
+    @async_unsafe
+    def wait(self, limit: object, amount: int | None) -> None:
+        """Wait until the job's key under ``limit`` allows a call; see ``JobContext.throttle``."""
+        key, is_strict = self._check(limit, amount)
+        refuse_transaction_on_sqlite("throttle")
+        if key is None:
+            return
+        with self._thread_locks.setdefault(key, threading.Lock()):
+            wait = self._begin_wait(key, amount, is_strict=is_strict)
+            while (step := self._next_step(wait)) is not None:
+                if isinstance(step, timedelta):
+                    with _wake_on_time(step):
+                        self._raise_if_stopped(self._signals.wait(step.total_seconds()))
+                else:
+                    wait.record(self._ask(step), now=self._clock.now())
+
+    async def await_(self, limit: object, amount: int | None) -> None:
+        """``wait`` for async jobs. Other tasks run meanwhile."""
+        key, is_strict = self._check(limit, amount)
+        if key is None:
+            return
+        async with self._task_locks.setdefault((key, asyncio.get_running_loop()), asyncio.Lock()):
+            wait = self._begin_wait(key, amount, is_strict=is_strict)
+            while (step := self._next_step(wait)) is not None:
+                if isinstance(step, timedelta):
+                    with _wake_on_time(step):
+                        self._raise_if_stopped(await self._signals.asleep(step.total_seconds()))
+                else:
+                    wait.record(await sync_to_async(self._ask)(step), now=self._clock.now())
+
+    def _check(self, limit: object, amount: int | None) -> tuple[str | None, bool]:
+        """Return the job's key under ``limit``, if any, and whether its declared rate is strict."""
+        name, key = find_limit_key(self._assignment.job, limit)
+        declared = resolve_limit(key or name, chosen=LimitTable(), declared=self._declared)
+        return key, check_throttle(name, declared.limit, amount).strict
+
+    def _begin_wait(self, key: str, amount: int | None, *, is_strict: bool) -> ThrottleWait:
+        job = self._assignment.job
+        if not is_strict:
+            tokens = 1 if amount is None else amount
+            return TokenWait(
+                TokenRequest(key=key, amount=tokens, queue=job.queue, declared=self._declared)
+            )
+        # A thread and a task may get here together, and only one of them may have the start.
+        ticket = object()
+        is_first = self._first_calls.setdefault(key, ticket) is ticket
+        return CallWait(
+            job.lease_id,
+            key,
+            self._declared,
+            start=self._spender.get_start_window(self._assignment) if is_first else None,
+            delivery=self._spender.delivery,
+            now=self._clock.now(),
+        )
+
+    def _next_step(self, wait: ThrottleWait) -> RateRequest | timedelta | None:
+        if reason := self._signals.cancel_reason:
+            raise Cancelled(f"stop requested: {reason}")
+        self._raise_if_stopped(self._stop_reason)
+        return wait.next_step(now=self._clock.now())
+
+    def _raise_if_stopped(self, reason: str) -> None:
+        if reason:
+            self._stop_reason = reason
+            raise Cancelled(reason)
+
+    def _ask(self, request: RateRequest) -> Clearance:
+        refuse_transaction_on_sqlite("throttle")
+        clearance = self._spender.commit(request, self._signals)
+        assert clearance is not None, "only a plain expense gets no answer"
+        return clearance
+
+
+def _wake_on_time(duration: timedelta) -> AbstractContextManager[object]:
+    """Return a context in which a sleep that may be for a permit gets the GIL back in time."""
+    return short_switch_interval if duration <= 2 * LEAD_TIME else nullcontext()

@@ -1,0 +1,164 @@
+"""The steps of ``ctx.throttle``, against the store's decisions."""
+
+from datetime import timedelta
+
+import pytest
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.keys import LimitSpec, LimitTable
+from backwave_django.core.limits.permits import (
+    LEAD_TIME,
+    CallWindow,
+    DeliveryEstimate,
+    PermitApplication,
+    PermitRequest,
+    StrictRate,
+    grant_permits,
+)
+from backwave_django.core.limits.rates import Rate, parse_stored_rate
+from backwave_django.core.limits.throttle_waits import (
+    RECHECK_EVERY,
+    CallWait,
+    TokenWait,
+    check_throttle,
+)
+from backwave_django.core.limits.throttling import TokenRequest, answer_requests, prepare_retry
+from tests.support.builders import SECOND, T0, uid
+
+ONE = Rate.parse("1/second strict")
+CODE = LimitTable({"calls": LimitSpec(8, ONE), "llm": LimitSpec(8, Rate.parse("100/second"))})
+
+
+class Rates:
+    """Some buckets, an operator's rates, and the time."""
+
+    def __init__(self):
+        self.now, self.buckets, self.chosen, self.requests = T0, {}, {}, []
+
+    def choose(self, key, rate):
+        self.chosen[key] = LimitSpec(rate=parse_stored_rate(rate))
+
+    def answer(self, request):
+        self.requests.append(request)
+        answers, changed = answer_requests(
+            [request], self.buckets, chosen=LimitTable(self.chosen), now=self.now
+        )
+        self.buckets |= changed
+        return answers[request]
+
+    def step(self, wait):
+        """Carry out one step, and return whether the wait goes on."""
+        step = wait.next_step(now=self.now)
+        if isinstance(step, timedelta):
+            self.now += step
+        elif step is not None:
+            wait.record(self.answer(step), now=self.now)
+        return step is not None
+
+    def finish(self, wait):
+        """Return the seconds from the beginning to the end of the wait."""
+        while self.step(wait):
+            continue
+        return (self.now - T0).total_seconds()
+
+    def call(self, start=None):
+        return CallWait(
+            uid(1), "calls", CODE, start=start, delivery=DeliveryEstimate(), now=self.now
+        )
+
+    def start(self):
+        application = PermitApplication(uid(2), (StrictRate("calls", ONE),), admitted_at=self.now)
+        request = PermitRequest(applications=(application,))
+        result, changed = grant_permits(request, self.buckets, now=self.now, clock=self.now)
+        self.buckets |= changed
+        return result.permits[uid(2)].window
+
+
+@pytest.fixture
+def rates():
+    return Rates()
+
+
+def tokens(amount):
+    return TokenWait(TokenRequest(key="llm", amount=amount, queue="q", declared=CODE))
+
+
+@pytest.mark.parametrize(
+    ("limit", "amount", "cure"),
+    [
+        (LimitSpec(8), None, "give it a rate="),
+        (LimitSpec(rate=ONE), None, "give it a number"),
+        (LimitSpec(8, Rate.parse("9/121 seconds")), None, "a second limit and ctx.spend"),
+        (LimitSpec(8, ONE), 1, "pass no amount"),
+    ],
+)
+def test_limit_that_no_job_may_wait_for_is_refused(limit, amount, cure):
+    with pytest.raises(InvalidOption, match=cure):
+        check_throttle("key", limit, amount)
+
+
+def test_period_of_two_minutes_is_allowed():
+    rate = Rate.parse("9/2 minutes")
+    assert check_throttle("key", LimitSpec(8, rate), 5) == rate
+
+
+def test_first_call_uses_a_start_that_is_still_valid(rates):
+    assert (rates.finish(rates.call(rates.start())), rates.requests) == (0, [])
+
+
+def test_later_first_call_replaces_the_start_and_the_next_one_waits(rates):
+    start = rates.start()
+    rates.now += SECOND / 2
+    assert rates.finish(rates.call(start)) == 0.5
+    assert rates.finish(rates.call()) == 0.5 + 0.015 + 1.03
+
+
+def test_start_that_has_expired_is_not_given_back(rates):
+    rates.finish(rates.call())
+    assert rates.finish(rates.call(CallWindow(T0 - 9 * SECOND, T0 - 8 * SECOND))) > 1
+
+
+def test_missed_permit_is_exchanged_for_a_longer_one(rates):
+    wait = rates.call()
+    rates.step(wait)
+    rates.now += SECOND / 5
+    assert rates.finish(wait) == 0.2
+    assert rates.requests[-1].extra_time == SECOND / 5
+    assert prepare_retry(rates.requests[-1]).unused is None
+
+
+def test_calls_and_starts_take_turns_at_asking_first_and_the_oldest_call_leads(rates):
+    turns = []
+    for _ in range(6):
+        rates.finish(rates.call())
+        opens_at = rates.now + 1.045 * SECOND
+        request = rates.call().next_step(now=rates.now)
+        older = rates.call().next_step(now=rates.now + SECOND)
+        new_call, old_call = (rates.answer(each).ready_at for each in (request, older))
+        assert old_call < new_call
+        assert (old_call < opens_at - LEAD_TIME) == (new_call < opens_at - LEAD_TIME)
+        turns.append(new_call < opens_at - LEAD_TIME)
+    assert sorted(turns) == [False] * 3 + [True] * 3
+
+
+def test_long_wait_for_tokens_takes_them_once(rates):
+    assert rates.finish(tokens(10_100)) == 100
+    assert len(rates.requests) == 1 + 100 * SECOND // RECHECK_EVERY
+    assert prepare_retry(rates.requests[0]) is rates.requests[0]
+    assert rates.finish(tokens(100)) == 101
+
+
+@pytest.mark.parametrize(
+    ("rate", "seconds"),
+    [("1000/second", 30 + 7), ("1000/second strict", 30 + 7), ("10/second", 730), ("junk", 100)],
+)
+def test_waiting_job_notices_an_operators_rate(rates, rate, seconds):
+    wait = tokens(10_100)
+    rates.step(wait)
+    rates.choose("llm", rate)
+    assert rates.finish(wait) == seconds
+
+
+def test_tokens_are_asked_for_again_once_they_fit_into_a_strict_rate(rates):
+    rates.choose("llm", "100/second strict")
+    assert [rates.finish(tokens(amount)) for amount in (60, 40, 1)] == [0, 0, 1.03]
