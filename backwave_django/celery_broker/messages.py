@@ -165,6 +165,15 @@ class Message(Struct, frozen=True, kw_only=True):
         """
         return not isinstance(self.headers.get(header), _DefaultArgsRepr | None)
 
+    def list_hidden_arguments(self, request: Any) -> list[object]:
+        """Return the arguments in this message's ``request`` that a custom ``argsrepr`` hides."""
+        hidden: list[object] = []
+        if self._has_custom_repr("argsrepr"):
+            hidden += request.args
+        if self._has_custom_repr("kwargsrepr"):
+            hidden += request.kwargs.values()
+        return hidden
+
     def with_custom_reprs_from(self, earlier: dict[str, Any]) -> Message:
         """Return this message with the custom ``argsrepr`` that its ``earlier`` headers had."""
         custom_reprs = {

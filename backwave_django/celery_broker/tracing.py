@@ -48,6 +48,7 @@ from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.logs import warn_once
 from backwave_django.pumps.attempts.subprocesses import release_if_subprocess_was_stopped
 from backwave_django.pumps.forks import exit_if_forked
+from backwave_django.pumps.joblog import current_log
 from backwave_django.store import celery_results as tables
 
 _build_lock: Final = threading.Lock()
@@ -73,6 +74,11 @@ class CeleryTaskRunner:
         """
         task = self._task
         request = build_request(task, message, ctx)
+        # Only here are they decoded, whatever their serializer is.
+        if hidden := message.list_hidden_arguments(request):
+            log = current_log.get()
+            assert log is not None, "each attempt has a log"
+            log.secrets.add_values(hidden)
         markers = self._read_revoked_or_ended_keys(message, request.id, ctx)
         if task_ended_marker_key(ctx.job_id) in markers:
             return "an earlier attempt has finished the task"

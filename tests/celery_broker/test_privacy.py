@@ -1,5 +1,6 @@
 """``argsrepr`` and ``kwargsrepr`` hide the arguments of a task from operators."""
 
+import logging
 import traceback
 
 import pytest
@@ -114,3 +115,22 @@ def test_a_message_that_is_stored_again_hides_what_it_hid(harness, admin_client,
     work.echo.apply_async(["barley"], **options)
     Job.objects.update(payload=Message.from_payload(Job.objects.get().payload).to_payload(["x"]))
     assert shown(admin_client, "barley") == ([] if options else ["barley"])
+
+
+@pytest.mark.parametrize("how", [{}, {"serializer": "pickle"}, {"compression": "gzip"}], ids=str)
+@pytest.mark.parametrize(("header", "visible"), [("argsrepr", "spelt"), ("kwargsrepr", "barley")])
+def test_a_hidden_argument_is_masked_where_an_error_quotes_it(
+    make_app, transactional_db, admin_client, caplog, *, how, header, visible
+):
+    @make_app(accept_content=["json", "pickle"]).task(name="forge.refuse", shared=False)
+    def refuse(order, *, instead):
+        logging.getLogger(__name__).warning("no %s or %s", order["grain"], instead)
+        raise ValueError(f"no {order} or {instead}")
+
+    refuse.apply_async([{"grain": "barley"}], {"instead": "spelt"}, **how | {header: "***"})
+    with RunningNode(QUEUES=["default"]):
+        until(Job.objects.filter(state="dead_lettered").exists)
+    assert shown(admin_client, "barley", "spelt") == [visible]
+    reports = [each for each in caplog.records if each.name != __name__]
+    text = "".join(map(logging.Formatter().format, reports))
+    assert [word for word in ("barley", "spelt") if word in text] == [visible]

@@ -128,9 +128,11 @@ class JobSecrets:
         self._masked_when_shown.update(
             list_forms(filterfalse(_is_ordinary, _iter_strings(doubtful)))
         )
-        forms = list_forms(
-            [*filterfalse(_is_ordinary, _iter_strings(secrets)), *_iter_strings(passwords)]
-        )
+        self.add_values([*filterfalse(_is_ordinary, _iter_strings(secrets)), *passwords])
+
+    def add_values(self, values: list[object]) -> None:
+        """Add secrets that the payload does not reveal. They are masked in stored text too."""
+        forms = list_forms(_iter_strings(values))
         for known in (self._masked_when_shown, self._masked_when_stored, self.masked_when_cut):
             known.update(forms)
 
