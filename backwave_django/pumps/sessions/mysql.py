@@ -79,12 +79,12 @@ class MySQLSession(ServerSession):
         loaded into a running server go unnoticed, as they do on any open connection.
         """
         known_server, attributes = _last_server_by_alias.get(self._alias, (None, {}))
-        is_known = self._server is not None and self._server == known_server
-        if is_known:
+        for name in _SERVER_ATTRIBUTES:  # A job that reconnects has those of its last server.
+            vars(wrapper).pop(name, None)
+        if self._server is not None and self._server == known_server:
             vars(wrapper).update(attributes)
         super().initialize(wrapper)
-        if not is_known:
-            _last_server_by_alias[self._alias] = self._server, _read_server_attributes(wrapper)
+        _last_server_by_alias[self._alias] = self._server, _read_server_attributes(wrapper)
 
     def cancel_statement(self) -> None:
         """Kill the running statement."""

@@ -40,6 +40,24 @@ def test_server_is_asked_for_its_version_again_only_after_it_has_changed(slot, s
     assert known == slot.output(count_statements_so_far) - 1
 
 
+def test_job_that_reconnects_to_another_server_leaves_nothing_of_the_old_one(slot, set_up):
+    options = connection.settings_dict["OPTIONS"]
+    set_up(OPTIONS=options | {"sql_mode": "ANSI_QUOTES"})
+
+    def reconnect():
+        connection_number()
+        connection.close()
+        connection.settings_dict["OPTIONS"]["sql_mode"] = "STRICT_ALL_TABLES"
+        connection_number()
+
+    def read_mode():
+        connection_number()
+        return connection.mysql_server_data["sql_mode"]
+
+    slot.output(reconnect)
+    assert slot.output(read_mode) == "STRICT_ALL_TABLES"
+
+
 @pytest.mark.cost("slow")
 def test_refused_cancellation_is_tried_again_and_logged_once(transactional_db, on_connect, caplog):
     refusals, has_ended = [], threading.Event()
