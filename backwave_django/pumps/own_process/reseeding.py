@@ -2,14 +2,12 @@
 
 A fork copies every generator that the project has created at import, so all forks would draw the
 same numbers. Python reseeds only the global generator of ``random``.
-
-A bare ``SeedSequence`` is left as it is, because jobs may derive reproducible seeds from it.
 """
 
 from __future__ import annotations
 
 import gc
-import random  # noqa: TID251 - This draws nothing.
+import random  # noqa: TID251 - This only seeds.
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,6 +22,7 @@ class RandomGenerators:
         if numpy := sys.modules.get("numpy.random"):
             reseeders[numpy.BitGenerator] = _reseed_bit_generator
             reseeders[numpy.RandomState] = _reseed_random_state
+            reseeders[numpy.SeedSequence] = _reseed_seed_sequence
         classes = tuple(reseeders)
         gc.unfreeze()  # The project may have frozen its objects, which hides them.
         # ``isinstance`` would evaluate lazy objects.
@@ -50,3 +49,15 @@ def _reseed_bit_generator(generator: Any) -> None:
 def _reseed_random_state(generator: Any) -> None:
     # This also drops the normal deviate that it has cached.
     generator.seed()
+
+
+def _reseed_seed_sequence(sequence: Any) -> None:
+    """Make a sequence spawn other children than it does in any other fork.
+
+    As a seed, it still gives the same numbers, because jobs may rely on that in any process.
+    """
+    pool = sequence.pool.copy()
+    spawn_key = (*sequence.spawn_key, random.SystemRandom().getrandbits(128))
+    # ``spawn_key`` is read-only.
+    type(sequence).__init__(sequence, sequence.entropy, spawn_key=spawn_key, pool_size=len(pool))
+    sequence.pool[:] = pool

@@ -28,6 +28,8 @@ if "BAKERY_NUMPY" in os.environ:
     import numpy.random
 
     GENERATORS += [numpy.random.default_rng(), numpy.random.RandomState()]
+    SEEDS = numpy.random.SeedSequence()
+    FIXED_SEED = numpy.random.SeedSequence(42)
 
 
 def describe_process():
@@ -81,7 +83,9 @@ def look_with_service():
 @backwave.job("bakery.draw", retry=ONCE, timeout=60, timeout_mode="kill")
 def draw():
     spawned = [each.spawn(1)[0] for each in GENERATORS if hasattr(each, "spawn")]
-    return [describe_process(), *(each.random() for each in (*GENERATORS, *spawned))]
+    spawned.append(numpy.random.default_rng(SEEDS.spawn(1)[0]))
+    fixed = numpy.random.default_rng(FIXED_SEED)
+    return [describe_process(), *(each.random() for each in (fixed, *GENERATORS, *spawned))]
 
 
 @backwave.job("bakery.was_checked", retry=ONCE, own_process=True)

@@ -94,9 +94,10 @@ def test_no_job_is_forked_after_a_thread_of_the_import_has_ended(start_bakery, f
 def test_each_fork_draws_its_own_random_numbers(start_bakery, finish):
     handles = jobs.draw.enqueue_many([()] * 3)
     start_bakery("thread", environ={"BAKERY_NUMPY": "1"})
-    kinds, *numbers = zip(*(finish(handle).output for handle in handles), strict=True)
+    kinds, fixed, *numbers = zip(*(finish(handle).output for handle in handles), strict=True)
+    assert set(fixed) == {0.7739560485559633}  # default_rng(42).random()
     assert set(kinds) == {"fork"}
-    assert [len(set(of_one_generator)) for of_one_generator in numbers] == [3] * 4
+    assert [len(set(of_one_generator)) for of_one_generator in numbers] == [3] * 5
 
 
 @pytest.mark.parametrize(
