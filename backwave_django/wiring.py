@@ -25,7 +25,7 @@ from backwave_django import (
     monitor,
     operations,
 )
-from backwave_django.checks.databases import SQLITE_DEFAULT_OPTIONS
+from backwave_django.checks.databases import add_default_sqlite_options
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.schedules.schedule import ScheduleSyncStatus
 from backwave_django.jobs import ports
@@ -77,7 +77,7 @@ def _set_default_sqlite_options() -> None:
         return
     database = connections.settings[get_config().database]
     # This is a new dict, because other aliases may share the project's.
-    database["OPTIONS"] = SQLITE_DEFAULT_OPTIONS | database["OPTIONS"]
+    database["OPTIONS"] = add_default_sqlite_options(database)
 
 
 def _build_ports() -> ports.Ports:

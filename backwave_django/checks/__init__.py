@@ -7,6 +7,7 @@ of its check; the other ids, and the warnings, belong to the rest of the project
 from backwave_django.checks import (  # noqa: F401 - Importing them registers their checks.
     databases,
     declarations,
+    job_options,
     log_filters,
     mail,
     production,

@@ -22,11 +22,6 @@ SUPPORTED_VENDORS: Final = ("postgresql", "mysql", "sqlite")
 MIN_SQLITE_VERSION = (3, 35)
 #: Python's default is 5 s, which a pool full of short transactions already exceeds.
 MIN_SQLITE_TIMEOUT_SECONDS: Final = 20
-#: In Django's default mode, a transaction that reads and then writes fails instead of waiting.
-SQLITE_DEFAULT_OPTIONS: Final[dict[str, object]] = {
-    "transaction_mode": "IMMEDIATE",
-    "timeout": MIN_SQLITE_TIMEOUT_SECONDS,
-}
 #: The first psycopg with raw cursors.
 MIN_PSYCOPG_VERSION = (3, 2)
 
@@ -160,8 +155,18 @@ def _check_table_routing(config: conf.Config) -> CheckMessages:
 _TEST_DATABASE_PREFIX: Final = "file:memorydb_"
 
 
+def add_default_sqlite_options(database_settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the ``OPTIONS`` of an SQLite database that stores jobs, with our defaults."""
+    defaults: dict[str, Any] = {"timeout": MIN_SQLITE_TIMEOUT_SECONDS}
+    # In Django's default mode, a transaction that reads and then writes fails instead of waiting.
+    # But with this one, atomic requests would run one at a time, so such a project must choose.
+    if not database_settings.get("ATOMIC_REQUESTS"):
+        defaults = {"transaction_mode": "IMMEDIATE", **defaults}
+    return {**defaults, **database_settings["OPTIONS"]}
+
+
 def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> CheckMessages:
-    options = SQLITE_DEFAULT_OPTIONS | database_settings["OPTIONS"]
+    options = add_default_sqlite_options(database_settings)
     where = f'DATABASES["{alias}"]'
     name = str(database_settings["NAME"])
     if name.startswith(_TEST_DATABASE_PREFIX):
@@ -182,12 +187,25 @@ def _check_sqlite_settings(alias: str, database_settings: Mapping[str, Any]) -> 
             "daylight saving time, you can silence this check.",
             id="backwave.W048",
         )
-    is_immediate = str(options["transaction_mode"]).upper() == "IMMEDIATE"
-    if not is_immediate or _sqlite_timeout_seconds(options) < MIN_SQLITE_TIMEOUT_SECONDS:
+    if "transaction_mode" not in options:
+        yield checks.Error(
+            f'{where} is SQLite with ATOMIC_REQUESTS, so it needs a "transaction_mode".',
+            hint='Set one in its "OPTIONS", or turn ATOMIC_REQUESTS off. With "IMMEDIATE", '
+            "requests run one at a time, so a slow page holds up all other pages and jobs. With "
+            '"DEFERRED", a request or job that reads and then writes can fail with "database is '
+            'locked".',
+            id="backwave.E113",
+        )
+    harmful_options = []
+    is_immediate = str(options.get("transaction_mode")).upper() == "IMMEDIATE"
+    if not is_immediate and not database_settings.get("ATOMIC_REQUESTS"):
+        harmful_options.append('"transaction_mode"')
+    if _sqlite_timeout_seconds(options) < MIN_SQLITE_TIMEOUT_SECONDS:
+        harmful_options.append(f"any timeout below {MIN_SQLITE_TIMEOUT_SECONDS} seconds")
+    if harmful_options:
         yield checks.Warning(
             f'{where} is not set up for multiple threads, and can fail with "database is locked".',
-            hint='Remove "transaction_mode" and any timeout below '
-            f'{MIN_SQLITE_TIMEOUT_SECONDS} seconds from its "OPTIONS".',
+            hint=f'Remove {" and ".join(harmful_options)} from its "OPTIONS".',
             id="backwave.W002",
         )
 

@@ -1,6 +1,7 @@
-"""The check of logging filters that may redact a project's logs, but not the stored ones."""
+"""The check of filters and formatters that may redact a project's logs, but not the stored ones."""
 
 import logging
+import re
 from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import Final
@@ -19,11 +20,28 @@ _HARMLESS_FILTERS: Final = {
     "django.utils.log.RequireDebugTrue",
     "backwave_django.pumps.joblog.JobFilter",
 }
+#: Invented values of the kinds that projects redact.
+_SAMPLE_VALUES: Final = (
+    "4111111111111111",
+    "4111 1111 1111 1111",
+    "4111-1111-1111-1111",
+    "DE89370400440532013000",
+    "123-45-6789",
+    "+14155550123",
+    "415-555-0123",
+    "jane.doe@example.com",
+    "203.0.113.7",
+    "password=hunter2secret",
+    "token=9f86d081884c7d659a2feaa0c55ad015",
+    "api_key=9f86d081884c7d659a2feaa0c55ad015",
+    "Authorization: Bearer 9f86d081884c7d659a2feaa0c55ad015",
+)
+_ANSI_COLOUR_PATTERN: Final = re.compile(r"\x1b\[[\d;]*m")
 
 
 @register_config_check
 def check_stored_logs_filtered(config: conf.Config) -> CheckMessages:
-    """Report filters on the handlers of jobs' lines, if the stored logs have no filter."""
+    """Report handlers of jobs' lines that may redact them, if the stored logs have no filter."""
     loggers = logging.root.manager.loggerDict.copy()
     if config.history != "detail" or getattr(loggers.get("backwave.stored_logs"), "filters", None):
         return
@@ -36,10 +54,10 @@ def check_stored_logs_filtered(config: conf.Config) -> CheckMessages:
     }
     if names:
         yield checks.Error(
-            "Filters on these log handlers do not apply to the stored logs of jobs: "
-            f"{', '.join(sorted(names))}.",
-            hint='If a filter redacts anything, add it to the "backwave.stored_logs" logger in '
-            "LOGGING too. If none does, silence this check.",
+            "The filters and formatters of these log handlers do not apply to the stored logs of "
+            f"jobs: {', '.join(sorted(names))}.",
+            hint='If one of them redacts anything, give the "backwave.stored_logs" logger in '
+            "LOGGING a filter that does the same. If none does, silence this check.",
             id="backwave.E102",
         )
 
@@ -59,7 +77,24 @@ def _iter_handlers(logger: logging.Logger) -> Iterator[logging.Handler]:
 
 def _may_redact(handler: logging.Handler) -> bool:
     classes = {f"{type(each).__module__}.{type(each).__name__}" for each in handler.filters}
-    return not classes <= _HARMLESS_FILTERS
+    if not classes <= _HARMLESS_FILTERS:
+        return True
+    if handler.formatter is None or type(handler.formatter) is logging.Formatter:
+        return False
+    return any(_is_removed_by_formatter(handler, value) for value in _SAMPLE_VALUES)
+
+
+def _is_removed_by_formatter(handler: logging.Handler, value: str) -> bool:
+    """Return whether a handler's formatter prints a line, but without this value in it."""
+    record = logging.getLogRecordFactory()(
+        "sample", logging.INFO, __file__, 1, "received %s today", (value,), None
+    )
+    try:
+        handler.filter(record)  # A filter may add fields that the formatter needs.
+        line = _ANSI_COLOUR_PATTERN.sub("", handler.format(record)).lower()
+    except Exception:
+        return False
+    return "received" in line and value.lower() not in line
 
 
 def _is_logger_of_project(logger: logging.Logger) -> bool:

@@ -17,7 +17,6 @@ from backwave_django.conf.queues import ANY_QUEUE
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.core.settings.fields import get_declared_settings
 from backwave_django.core.settings.validators import DottedPath
-from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.payload.encryption import get_cipher
 from backwave_django.jobs.schedules import schedules
@@ -51,19 +50,47 @@ def check_settings() -> CheckMessages:
     """Report each value of ``BACKWAVE`` that cannot work, and a project without time zones."""
     for problem in conf.get_setting_problems():
         yield checks.Error(problem.text, hint=problem.hint, id=f"backwave.{problem.check}")
-    prefixed = [name for name in dir(settings) if name.startswith("BACKWAVE_")]
-    if prefixed and not hasattr(settings, "BACKWAVE"):
-        yield checks.Warning(
-            f"Backwave does not read {', '.join(prefixed)}.",
-            hint='Use a single dict, such as BACKWAVE = {"TIMEOUT": 60}.',
-            id="backwave.W070",
-        )
+    yield from _check_prefixed_settings()
     if not settings.USE_TZ:
         yield checks.Error(
             "USE_TZ is False, but Backwave needs time zones.",
             hint="Set USE_TZ = True.",
             id="backwave.E030",
         )
+
+
+def _check_prefixed_settings() -> CheckMessages:
+    """Report Django settings such as ``BACKWAVE_TIMEOUT``, unless they may be helper variables."""
+    keys = {setting.key for setting in get_declared_settings(conf.Config)}
+    group_keys = {setting.key for setting in get_declared_settings(conf.GroupSettings)}
+    missing_keys = (keys | group_keys) - set(_iter_keys(getattr(settings, "BACKWAVE", None)))
+    unknown = []
+    for name in dir(settings):
+        if not name.startswith("BACKWAVE_"):
+            continue
+        key = name.removeprefix("BACKWAVE_")
+        if key in missing_keys:
+            place = "BACKWAVE" if key in keys else 'BACKWAVE["GROUPS"]["default"]'
+            yield checks.Error(
+                f"Backwave does not read the setting {name}.",
+                hint=f'Set {place}["{key}"] instead. If only your own code reads it, rename it.',
+                id="backwave.E111",
+            )
+        else:
+            unknown.append(name)
+    if unknown and not hasattr(settings, "BACKWAVE"):
+        yield checks.Warning(
+            f"Backwave does not read {', '.join(unknown)}.",
+            hint='Use a single dict, such as BACKWAVE = {"TIMEOUT": 60}.',
+            id="backwave.W070",
+        )
+
+
+def _iter_keys(value: object) -> Iterator[str]:
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            yield str(key).upper()
+            yield from _iter_keys(item)
 
 
 @register_check
@@ -187,23 +214,6 @@ def check_configured_queues_served(config: conf.Config) -> CheckMessages:
                 f'BACKWAVE["{key}"] has {queue!r}, but no group serves this queue.',
                 hint=f"Use one of these queues: {', '.join(sorted(config.queues))}.",
                 id="backwave.W060",
-            )
-
-
-@register_config_check
-def check_job_options_match_types(config: conf.Config) -> CheckMessages:
-    """Report entries of ``JOB_OPTIONS`` that match no job type."""
-    if not config.job_options:
-        return
-    names = [MAIL_TYPE, *(name for name, _version in registry.payload_versions())]
-    for key in config.job_options:
-        # Only a pump declares the tasks of a Celery app.
-        is_matched = key.startswith("celery:") or matches_any_name(key, names)
-        if not is_matched and ("*" in key or registry.find(key) is None):
-            yield checks.Warning(
-                f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no job type.',
-                hint="Use a name that manage.py backwave_manifest prints. * is a wildcard.",
-                id="backwave.W020",
             )
 
 

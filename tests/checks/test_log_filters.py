@@ -1,6 +1,8 @@
 """The check of filters that protect a project's log handlers, but not the stored logs."""
 
+import json
 import logging
+import re
 from logging.handlers import MemoryHandler
 
 import pytest
@@ -20,10 +22,11 @@ def find_errors():
 
 @pytest.fixture
 def add_handler(monkeypatch):
-    def add_handler(logger_name, log_filter, *, wrap=lambda handler: handler):
+    def add_handler(logger_name, log_filter, *, wrap=lambda handler: handler, formatter=None):
         handler = logging.NullHandler()
         handler.name = "console"
         handler.addFilter(log_filter)
+        handler.setFormatter(formatter)
         logger = logging.getLogger(logger_name)
         monkeypatch.setattr(logger, "handlers", [*logger.handlers, wrap(handler)])
 
@@ -62,4 +65,36 @@ def test_handler_of_a_library_passes(add_handler):
 def test_project_that_stores_no_logs_passes(add_handler, settings):
     settings.BACKWAVE = {"HISTORY": "outcomes"}
     add_handler("", redact)
+    assert find_errors() == []
+
+
+class Formatter(logging.Formatter):
+    def __init__(self, change, fields="%(job_id)s %(message)s"):
+        super().__init__(fields)
+        self.change = change
+
+    def format(self, record):
+        return self.change(super().format(record))
+
+
+@pytest.mark.parametrize("pattern", [r"\b\d{16}\b", r"\S+@\S+", r"(?<=password=)\S+"])
+def test_formatter_that_redacts_fails_the_check(add_handler, pattern):
+    add_handler("", JobFilter(), formatter=Formatter(lambda line: re.sub(pattern, "***", line)))
+    (error,) = find_errors()
+    assert "'console'" in error.msg
+
+
+@pytest.mark.parametrize(
+    "formatter",
+    [
+        Formatter(json.dumps),
+        Formatter(str.upper),
+        Formatter(lambda line: re.sub(r"\d+", "\x1b[36m\\g<0>\x1b[0m", line)),
+        Formatter(str, "%(levelname)s"),
+        Formatter(str, "%(request)s %(message)s"),
+    ],
+    ids=["JSON", "capitals", "colours", "no message", "unknown field"],
+)
+def test_formatter_that_redacts_nothing_passes(add_handler, formatter):
+    add_handler("", JobFilter(), formatter=formatter)
     assert find_errors() == []

@@ -135,10 +135,24 @@ def test_misplaced_setting_gets_its_place(given, hint):
 
 
 def test_settings_with_a_prefix_are_named(settings):
-    settings.BACKWAVE_QUEUES = ["mail"]
+    settings.BACKWAVE_MAIL_QUEUES = ["mail"]
     assert check_settings() == []
     del settings.BACKWAVE
     assert [each.id for each in check_settings()] == ["backwave.W070"]
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "place"),
+    [("RETENTION", None, "BACKWAVE"), ("QUEUES", ["mail"], 'BACKWAVE["GROUPS"]["default"]')],
+)
+def test_key_with_a_prefix_is_an_error_unless_the_dict_has_it_too(settings, key, value, place):
+    settings.BACKWAVE = {}
+    setattr(settings, f"BACKWAVE_{key}", value)
+    (error,) = check_settings()
+    assert error.is_serious()
+    assert f'{place}["{key}"]' in error.hint
+    settings.BACKWAVE = {"RETENTION": None, "GROUPS": {"default": {"QUEUES": ["mail"]}}}
+    assert check_settings() == []
 
 
 class JobsRouter:

@@ -269,7 +269,7 @@ settings.configure(
 django.setup()
 from django.core.management import call_command
 from django.utils import timezone
-from backwave_django.checks.settings import check_job_options_match_types
+from backwave_django.checks.job_options import check_job_options_match_types
 from backwave_django.monitor.stats.attempts import read_job_type_view
 assert check_job_options_match_types() == []
 call_command("migrate", verbosity=0)

@@ -44,10 +44,9 @@ class JobOptionOverrides:
         """Apply every entry that matches the job type's name or one of its aliases."""
         overrides: dict[str, Any] = {}
         pattern_by_option: dict[str, str] = {}
-        for pattern, options in self._entries.items():
-            if matches_any_name(pattern, (job_type.wire_name, *job_type.aliases)):
-                overrides |= options
-                pattern_by_option |= dict.fromkeys(options, pattern)
+        for pattern, options in self._select_entries(job_type).items():
+            overrides |= options
+            pattern_by_option |= dict.fromkeys(options, pattern)
         merged = _merge_overrides(job_type.code_declaration, overrides)
         if overrides.get("retry") and merged.at_most_once and not merged.retry_on:
             raise ConfigurationError(
@@ -62,6 +61,23 @@ class JobOptionOverrides:
                 'Set "timeout_mode": "signal" too, or remove "own_process".',
             )
         job_type.apply_settings(merged, pattern_by_option)
+
+    def _select_entries(self, job_type: AnyJobType) -> dict[str, dict[str, Any]]:
+        """Return the entries for a job type, without retries that a wildcard would force on it."""
+        entries = {
+            pattern: dict(options)
+            for pattern, options in self._entries.items()
+            if matches_any_name(pattern, (job_type.wire_name, *job_type.aliases))
+        }
+        at_most_once = job_type.code_declaration.at_most_once
+        for options in entries.values():
+            at_most_once = options.get("at_most_once", at_most_once)
+        for pattern, options in entries.items():
+            # An entry that sets ``at_most_once`` itself means its retries for such jobs.
+            if at_most_once and "*" in pattern and not options.get("at_most_once"):
+                options.pop("retry", None)
+                options.pop("retry_on", None)
+        return entries
 
 
 def _parse_override_entry(pattern: str, entry: Mapping[str, object]) -> dict[str, Any]:

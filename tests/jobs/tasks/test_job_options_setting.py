@@ -4,15 +4,16 @@ from datetime import timedelta
 
 import pytest
 from django.contrib.auth.models import User
+from django.core import checks
 from django.urls import reverse
 
 import backwave_django as backwave
-from backwave_django.checks.settings import check_job_options_match_types
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job
 from tests.support.tasks.framework import task
 
 MISSING = "django.contrib.auth.models.User.DoesNotExist"
+THRICE = {"max_attempts": 3, "initial": 0}
 
 
 @task
@@ -53,6 +54,23 @@ def test_retries_are_those_of_the_settings(set_options, run):
     assert list(Job.objects.values_list("state", "run")) == [("dead_lettered", 3)] * 2
 
 
+@pytest.mark.parametrize(
+    ("entries", "runs"),
+    [
+        ({"*": {"retry": THRICE}}, [3, 1]),
+        ({"*": {"retry": THRICE, "retry_on": [OSError]}}, [3, 1]),
+        ({"*": {"retry": THRICE}, "package.sync": {"at_most_once": True}}, [1, 1]),
+        ({"*": {"retry": THRICE}, "package.once": {"retry": THRICE, "retry_on": OSError}}, [3, 3]),
+        ({"package.*": {"retry": THRICE, "retry_on": OSError, "at_most_once": True}}, [3, 3]),
+    ],
+)
+def test_retries_of_a_pattern_skip_jobs_that_run_at_most_once(set_options, run, entries, runs):
+    set_options(entries)
+    handles = (sync.enqueue(), once.enqueue())
+    run()
+    assert [Job.objects.get(pk=handle.id).run for handle in handles] == runs
+
+
 def test_enqueue_comes_before_name_before_longer_pattern_before_code(set_options, db):
     set_options(
         {
@@ -90,7 +108,7 @@ def test_job_type_that_is_declared_later_gets_its_options(set_options):
         ({"give_up_on": ["shop.Nothing"]}, "give_up_on='shop.Nothing': must be a dotted path"),
         ({"give_up_on": "os.getpid"}, "must be a tuple of exception classes"),
         ({"limit": 1}, "must be a backwave.Limit"),
-        ({"retry": backwave.Retry()}, "package.once runs at most once"),
+        ({"retry": backwave.Retry(), "at_most_once": True}, "no effect with at_most_once"),
     ],
 )
 def test_bad_entry_is_refused_by_its_place(set_options, options, words):
@@ -100,12 +118,31 @@ def test_bad_entry_is_refused_by_its_place(set_options, options, words):
     assert words in str(refusal.value)
 
 
+def test_retries_under_the_name_of_an_at_most_once_job_are_refused(set_options):
+    with pytest.raises(backwave.ConfigurationError, match=r"package\.once runs at most once"):
+        set_options({"package.once": {"retry": THRICE}})
+
+
+def check_job_options():
+    return [each for each in checks.run_checks(tags=["backwave"]) if "JOB_OPTIONS" in each.msg]
+
+
 def test_check_names_entries_that_match_nothing(set_options):
-    set_options({name: {} for name in ("pakage.*", "package.*", "package.synk", "celery:*")})
-    assert [(each.id, each.msg.split("'")[1]) for each in check_job_options_match_types()] == [
+    set_options({name: {} for name in ("pakage.*", "package.*", "elsewhere.pay", "celery:*")})
+    assert [(each.id, each.msg.split("'")[1]) for each in check_job_options()] == [
         ("backwave.W020", "pakage.*"),
-        ("backwave.W020", "package.synk"),
+        ("backwave.W020", "elsewhere.pay"),
     ]
+
+
+@pytest.mark.parametrize(
+    "key", [f"{__name__}.sync", f"{__name__}.sy*", "sync", "Package.Sync", "package.synk"]
+)
+def test_check_fails_for_an_entry_that_plainly_means_a_job_type(set_options, key):
+    set_options({key: {"at_most_once": True}})
+    (error,) = check_job_options()
+    assert error.is_serious()
+    assert "'package.sync'" in error.hint
 
 
 def test_page_of_the_job_type_names_the_entry(set_options, admin_client):

@@ -39,6 +39,12 @@ django.setup()
 from django.db import connections
 print([connections[alias].settings_dict["OPTIONS"] for alias in connections])
 """
+SHOW_CHECKS = """
+import django
+django.setup()
+from django.core.checks import run_checks
+print([message.id for message in run_checks(tags=["backwave"])])
+"""
 
 
 def run(code, place, more_settings=""):
@@ -76,3 +82,16 @@ def test_options_of_the_project_and_of_other_databases_are_kept(tmp_path):
     )
     own = {"transaction_mode": None}
     assert run(SHOW_OPTIONS, tmp_path, more_settings).strip() == str([own | {"timeout": 20}, own])
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({}, ["backwave.E113"]),
+        ({"transaction_mode": "IMMEDIATE"}, []),
+        ({"transaction_mode": "DEFERRED"}, []),
+    ],
+)
+def test_project_with_atomic_requests_must_choose_a_mode(tmp_path, options, expected):
+    more_settings = f'DATABASES["default"].update(ATOMIC_REQUESTS=True, OPTIONS={options})'
+    assert run(SHOW_CHECKS, tmp_path, more_settings).strip() == str(expected)
