@@ -29,6 +29,7 @@ __all__ = ["current_schema", "in_schema"]
 
 #: The tag with the tenant's primary key. A new tenant may get the schema name of a deleted one.
 TENANT_ID_TAG: Final = "backwave.tenant_id"
+_STAND_IN: Final = "backwave_stand_in"
 #: The locks of this session show whether its own transaction is dropping a schema, or has written
 #: to the table of tenants.
 _SELECT_HOLDS_LOCK_PREFIX: Final = (
@@ -179,6 +180,26 @@ def in_public_schema() -> AbstractContextManager[object]:
     """Run a block in the public schema."""
     manager: AbstractContextManager[object] = utils.schema_context(utils.get_public_schema_name())
     return manager
+
+
+@contextmanager
+def in_any_tenant() -> Iterator[str]:
+    """Run a block in the current tenant, or else with a stand-in for one. Yields its schema name.
+
+    Only the connection's attributes show the stand-in. A real switch would pass it to the project's
+    ``EXTRA_SET_TENANT_METHOD_PATH``, although it has no schema.
+    """
+    connection = _get_tenant_connection()
+    if current_non_public_schema():
+        yield connection.schema_name
+        return
+    original = connection.tenant, connection.schema_name
+    connection.tenant = utils.get_tenant_model()(pk=_STAND_IN, schema_name=_STAND_IN)
+    connection.schema_name = _STAND_IN
+    try:
+        yield _STAND_IN
+    finally:
+        connection.tenant, connection.schema_name = original
 
 
 def build_tenant_id_tag(carried: Mapping[str, object]) -> dict[str, str]:

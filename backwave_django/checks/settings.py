@@ -19,6 +19,7 @@ from backwave_django.core.settings.fields import get_declared_settings
 from backwave_django.core.settings.validators import DottedPath
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.payload.encryption import get_cipher
+from backwave_django.jobs.runtime.carried import import_tenants_module, uses_tenants
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import find_greenlet_patcher
 
@@ -220,11 +221,11 @@ def check_configured_queues_served(config: conf.Config) -> CheckMessages:
 @register_config_check
 def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
     """Report a project with django-tenants whose jobs would run without their tenant, or never."""
-    if not apps.is_installed("django_tenants"):
+    tenants = import_tenants_module()
+    if tenants is None:
         return
-    # CARRY lists the values that pass from the enqueuing code to the job. Any entry that mentions a
-    # tenant or a schema is taken to carry the tenant.
-    carry_repr = repr(dict(config.carry)).lower()
+    from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries  # noqa: PLC0415
+
     if _is_backwave_in_tenant_apps():
         yield checks.Error(
             "Backwave is listed as a tenant app, but pumps read only the public schema.",
@@ -232,8 +233,9 @@ def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
             "their jobs have never run.",
             id="backwave.E057",
         )
-    elif "tenant" in carry_repr or "schema" in carry_repr:
-        for name, (_read, apply) in config.carry.items():
+    elif names := find_tenant_entries(tenants if uses_tenants() else None).names:
+        for name in names:
+            _read, apply = config.carry[name]
             if apply.endswith(".schema_context"):
                 yield checks.Warning(
                     f'BACKWAVE["CARRY"]["{name}"] uses schema_context, so jobs get no tenant '

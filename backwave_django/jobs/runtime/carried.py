@@ -71,22 +71,12 @@ def tenant_tags() -> dict[str, TagValue]:
     The public schema has no such tags.
     """
     tenants = import_tenants_module()
-    if tenants is None or (schema := tenants.current_non_public_schema()) is None:
+    if tenants is None or tenants.current_non_public_schema() is None:
         return {}
-    values = read_carried_tags()
-    # A value identifies the tenant if the public schema does not have the same one.
-    with tenants.in_public_schema():
-        tenant_specific = {
-            CARRY_TAG_PREFIX + name: values[CARRY_TAG_PREFIX + name]
-            for name, (reader_path, _apply) in get_config().carry.items()
-            if CARRY_TAG_PREFIX + name in values
-            and not _is_carried_value_active(reader_path, values[CARRY_TAG_PREFIX + name])
-        }
-    # Without the schema's name, jobs may carry the tenant's key or domain.
-    schema_tags = {name: value for name, value in tenant_specific.items() if value == schema}
-    return (schema_tags or tenant_specific) | {
-        name: values[name] for name in values if not name.startswith(CARRY_TAG_PREFIX)
-    }
+    from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries  # noqa: PLC0415
+
+    names = find_tenant_entries(tenants).tag_names | {tenants.TENANT_ID_TAG}
+    return {name: value for name, value in read_carried_tags().items() if name in names}
 
 
 def switch_to_public_schema() -> Any:
@@ -98,13 +88,6 @@ def switch_to_public_schema() -> Any:
     if tenants and tenants.current_non_public_schema():
         return tenants.in_public_schema()
     return ExitStack()
-
-
-def _is_carried_value_active(reader_path: str, value: TagValue) -> bool:
-    try:
-        return bool(import_string(reader_path)() == value)
-    except Exception:  # It may need a tenant.
-        return False
 
 
 def current_tenant_schema() -> str | None:

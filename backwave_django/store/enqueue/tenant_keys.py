@@ -20,9 +20,10 @@ from backwave_django.core.errors import InvalidOption, UnknownParent
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.runtime.carried import tenant_tags
+from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries
 from backwave_django.jobs.tags import InsertJobs
 from backwave_django.models import Job
-from backwave_django.store.tenant_jobs import list_schema_tag_names, other_tenants_job_ids
+from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 
 def insert_with_tenant_checks(
@@ -101,6 +102,14 @@ def _pair_with_existing_jobs(
     return collisions
 
 
+def _list_tags_that_name_a_schema() -> set[str]:
+    """Return the tags to compare in the public schema, which has no tags of its own."""
+    entries = find_tenant_entries(tenants)
+    if entries.have_schemas:
+        return {tenants.TENANT_ID_TAG, *entries.tag_names}
+    return {tenants.TENANT_ID_TAG}
+
+
 def _raise_if_tenants_differ(
     collisions: Sequence[tuple[NewJob, UUID]], stored: Mapping[UUID, Any]
 ) -> None:
@@ -108,8 +117,7 @@ def _raise_if_tenants_differ(
     if not collisions:
         return
     with tenants.in_commit_callback_tenant():
-        # The public schema has no tags of its own, so there the jobs' tags name the tenant.
-        names = tenant_tags().keys() or {tenants.TENANT_ID_TAG, *list_schema_tag_names()}
+        names = set(tenant_tags()) or _list_tags_that_name_a_schema()
     # A job of the public schema carries its name, or else no tenant at all.
     public = tenants.public_schema()
     for job, stored_id in collisions:

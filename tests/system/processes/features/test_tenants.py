@@ -204,10 +204,17 @@ def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
     }
 
 
+@pytest.mark.parametrize("recipe", ["none", "no tenant"])
 @pytest.mark.not_on_pool("starts no worker")
-def test_check_fails_if_jobs_carry_no_tenant(child_environ):
+def test_check_fails_if_jobs_carry_no_tenant(child_environ, recipe):
     with pytest.raises(AssertionError, match=r"backwave\.W021"):
-        manage(child_environ, "check", RECIPE="none")
+        manage(child_environ, "check", RECIPE=recipe)
+
+
+@pytest.mark.parametrize("recipe", ["by key", "by another name"])
+@pytest.mark.not_on_pool("starts no worker")
+def test_check_finds_the_tenant_under_any_name(child_environ, recipe):
+    assert "backwave.W021" not in manage(child_environ, "check", RECIPE=recipe).stderr
 
 
 def tried(environ, story):

@@ -61,6 +61,12 @@ BACKWAVE["CARRY"] = {
     "by key": {
         "customer": ("tests.system.processes.tenants.jobs.current_key", "contextlib.nullcontext")
     },
+    "by another name": {
+        "shop": ("tests.system.processes.tenants.jobs.current_schema", "contextlib.nullcontext")
+    },
+    "no tenant": {
+        "api_schema": ("django.utils.translation.get_language", "contextlib.nullcontext"),
+    },
     "by hand": {
         "tenant": (
             "tests.system.processes.tenants.jobs.current_schema",
