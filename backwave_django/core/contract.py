@@ -721,7 +721,8 @@ class Store(Protocol):
         The store compares the last handled time, the next scheduled time and the rule. It returns
         ``stale`` if they differ, or if the schedule is paused, retired, deleted or locked. A run's
         job is due now and records its scheduled time. No scheduled time gets a second job. With
-        ``no_overlap``, the store skips a run while a job of the schedule is unfinished. The
+        ``no_overlap``, the store skips a run while a job of the schedule is unfinished. But if the
+        only such job was created over five minutes late, the run's job waits for its end. The
         schedule counts its skipped runs, and keeps the time and reason of the last one.
         ``missed_at`` is set if a decision skips runs and enqueues none. The next job clears it.
         If the owner of its jobs is closed, an unmarked schedule skips all runs, and misses none.

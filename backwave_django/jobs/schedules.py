@@ -165,7 +165,8 @@ def schedule[JobOrTask: JobType[..., Any] | Task[..., Any]](
     * ``name`` is the name of the schedule. The default is the name of the job type.
     * ``catch_up`` controls runs that were missed while no pump was running: ``"coalesce"``, the
       default, enqueues one job for all of them, and ``"skip"`` drops a run that is 5 minutes late.
-    * ``no_overlap=True`` skips a run if an earlier job of the schedule is unfinished.
+    * ``no_overlap=True`` skips a run if an earlier job of the schedule is unfinished. If that job
+      makes up for a missed run, the next run waits for it instead.
 
     A schedule that has ended continues if you give it a later end. If you declare a retired
     schedule again, it starts from that moment.

@@ -191,3 +191,52 @@ def test_harness_warns_if_an_earlier_one_has_run_its_schedules_ahead(caplog, day
     with Harness(now=PAST + timedelta(days=days)) as harness:
         assert harness.advance(days=1) == (0 if warns else 1)
     assert ("an earlier harness has run the schedule 'daily'" in caplog.text) is warns
+
+
+@pytest.fixture
+def slow_schedule(monkeypatch):
+    """Return a function that stores a daily schedule, whose jobs each take ``hours``."""
+
+    def store(*, hours):
+        @backwave.job("tests.clock.slow")
+        def slow(ctx: backwave.JobContext = backwave.context()):
+            ctx.remember("start", lambda: ran.append((ctx.scheduled_for.day, timezone.now().day)))
+            ctx.snooze("work", timedelta(hours=hours))
+
+        monkeypatch.setattr(schedules, "_declared", [])
+        backwave.add_schedule("slow", "0 2 * * *", timezone="UTC", job=slow, no_overlap=True)
+        sync_schedules(default_store(), now=PAST)
+
+    return store
+
+
+def return_just_before_second_run(harness):
+    harness.schedules = False
+    harness.advance(hours=25, minutes=59)
+    harness.schedules = True
+    harness.run_until_idle()
+
+
+@pytest.mark.parametrize(
+    ("hours", "days_due_and_started"),
+    [(1, [(1, 2), (2, 2), (3, 3), (4, 4), (5, 5)]), (30, [(1, 2), (2, 3), (5, 5)])],
+)
+def test_first_run_after_downtime_waits_for_the_catch_up(
+    slow_schedule, hours, days_due_and_started
+):
+    slow_schedule(hours=hours)
+    with Harness(now=PAST, virtual_now=True) as harness:
+        return_just_before_second_run(harness)
+        harness.advance(days=3, minutes=2)
+    assert ran == days_due_and_started
+
+
+def test_cancelling_the_catch_up_starts_the_run_that_waits(slow_schedule):
+    slow_schedule(hours=30)
+    with Harness(now=PAST, virtual_now=True) as harness:
+        return_just_before_second_run(harness)
+        (catch_up,) = backwave.find_jobs(schedule="slow")
+        harness.advance(hours=1)
+        catch_up.cancel(actor="ada")
+        harness.run_until_idle()
+    assert ran == [(1, 2), (2, 2)]

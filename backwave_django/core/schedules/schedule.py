@@ -7,11 +7,11 @@ each run is enqueued once.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Literal
+from typing import Literal, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import NewJob, to_job_type_version
+from backwave_django.core.lifecycle.job import EdgeMode, NewJob, to_job_type_version
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.schedules.rules import ScheduleRule, Timetable, first_run_time
 
@@ -104,6 +104,22 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
                 raise InvalidOption(name, getattr(self, name), "must be an integer")
 
 
+class UnfinishedJob(NamedTuple):
+    """An unfinished job of a schedule. That of a manual run has no ``scheduled_for``."""
+
+    schedule: str
+    id: UUID
+    scheduled_for: datetime | None
+    created_at: datetime
+
+    @property
+    def is_catch_up(self) -> bool:
+        """Whether the job makes up for a run that was missed."""
+        if self.scheduled_for is None:
+            return False
+        return self.created_at - self.scheduled_for > MISSED_RUN_THRESHOLD
+
+
 class ScheduleRow(Struct, frozen=True, kw_only=True):
     """One stored schedule. ``owner`` is ``None`` if an operator created it.
 
@@ -139,12 +155,21 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
         """Whether the schedule enqueues jobs at all."""
         return self.enabled and self.retired_at is None
 
-    def job(self, job_id: UUID, *, scheduled_time: datetime | None, now: datetime) -> NewJob:
+    def job(
+        self,
+        job_id: UUID,
+        *,
+        scheduled_time: datetime | None,
+        now: datetime,
+        unfinished: Sequence[UnfinishedJob] = (),
+    ) -> NewJob:
         """Return the job to enqueue for the scheduled time ``scheduled_time``.
 
-        For a manual run, ``scheduled_time`` is ``None``.
+        For a manual run, ``scheduled_time`` is ``None``. With ``no_overlap``, the job waits for the
+        schedule's ``unfinished`` jobs, however they end.
         """
         spec = self.spec
+        ahead = unfinished if spec.no_overlap else ()
         return NewJob(
             id=job_id,
             wire_name=spec.wire_name,
@@ -160,6 +185,7 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
             about=spec.about,
             owner=spec.job_owner or None,
             exemption=Exemption.MARKED if spec.job_owner and spec.even_if_closed else None,
+            parents=tuple((job.id, EdgeMode.ON_ANY) for job in ahead),
             schedule=spec.name,
             scheduled_for=scheduled_time,
         )

@@ -25,6 +25,7 @@ from backwave_django.core.schedules.schedule import (
     ScheduleSyncResult,
     ScheduleSyncStatus,
     SkipReason,
+    UnfinishedJob,
     has_run_left,
     initial_cursor,
 )
@@ -34,14 +35,14 @@ def apply_decision(
     row: ScheduleRow | None,
     decision: ScheduleDecision,
     *,
-    overlaps: bool,
+    unfinished: Sequence[UnfinishedJob],
     taken: bool,
     closed_owners: Container[str | None] = (),
 ) -> tuple[ScheduleRow | None, ScheduledRunStatus]:
     """Apply a pump's ``decision`` to a schedule, and return the new row and the result.
 
-    The row is ``None`` if it is unchanged. ``overlaps`` is true if a job of the schedule is
-    unfinished. ``taken`` is true if the scheduled time already has a job.
+    The row is ``None`` if it is unchanged. ``unfinished`` are the schedule's unfinished jobs.
+    ``taken`` is true if the scheduled time already has a job.
     """
     if (
         row is None
@@ -64,12 +65,21 @@ def apply_decision(
             updated = replace(updated, missed_at=decision.skipped_at)
     if decision.scheduled_time is None or taken:
         return updated, ScheduledRunStatus.NO_RUN
-    if row.spec.no_overlap and overlaps:
+    if row.spec.no_overlap and unfinished and not _may_wait_for(unfinished):
         updated = replace(updated, skipped=updated.skipped + 1)
         return _with_last_skip(
             updated, decision.scheduled_time, SkipReason.OVERLAP
         ), ScheduledRunStatus.OVERLAPPED
     return replace(updated, missed_at=None), ScheduledRunStatus.ENQUEUED
+
+
+def _may_wait_for(unfinished: Sequence[UnfinishedJob]) -> bool:
+    """Return whether a run with ``no_overlap`` waits for these jobs, instead of being skipped.
+
+    A job that makes up for an old run must not cost the current one. The job that waits is enqueued
+    on time, so later runs are skipped, and a slow schedule returns to its times.
+    """
+    return len(unfinished) == 1 and unfinished[0].is_catch_up
 
 
 def _skip_runs_of_closed_owner(row: ScheduleRow, decision: ScheduleDecision) -> ScheduleRow:

@@ -18,8 +18,8 @@ from backwave_django.store.schedules.rows import (
     update_schedules,
 )
 from backwave_django.store.schedules.runs import (
-    find_schedules_with_unfinished_jobs,
     insert_and_announce_jobs,
+    read_unfinished_jobs,
     rename_unfinished_jobs,
 )
 from backwave_django.store.sql.session import Session
@@ -130,7 +130,7 @@ def trigger_schedule(
         row = _lock_schedule(session, name)
         if row is None:
             return _audit_and_build_result(audit, "trigger", name, _GONE_RESULT)
-        overlaps = bool(find_schedules_with_unfinished_jobs(session, [name]))
+        overlaps = bool(read_unfinished_jobs(session, [name]))
         outcome = transitions.trigger_check_result(row, overlaps=overlaps)
         if outcome[0] is not ActionResult.DONE:
             return _audit_and_build_result(audit, "trigger", name, outcome)

@@ -7,7 +7,8 @@ Here, a *run* is one scheduled time of a schedule. A *decision* is the driver's 
 schedule: which time to enqueue, if any, and which times to skip.
 """
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from backwave_django import telemetry
 from backwave_django.core.cron import Cron
+from backwave_django.core.errors import UnknownParent
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import (
@@ -24,12 +26,13 @@ from backwave_django.core.schedules.schedule import (
     ScheduledRunResult,
     ScheduledRunStatus,
     SchedulePage,
+    ScheduleSpec,
+    UnfinishedJob,
 )
 from backwave_django.jobs.schedule_options import recompute_schedule_job_options
 from backwave_django.logs import SafeLogger
 from backwave_django.store.closed_owners import read_closed_owners
-from backwave_django.store.hints import announce_due_jobs
-from backwave_django.store.insert import insert_simple_jobs
+from backwave_django.store.enqueue.enqueue import enqueue
 from backwave_django.store.maintenance.due import query_pending_sweeps
 from backwave_django.store.report.sentry import open_check_ins
 from backwave_django.store.schedules.rows import (
@@ -50,11 +53,12 @@ class _ScheduledRunKey(NamedTuple):
     scheduled_for: datetime | None
 
 
-_SELECT_SCHEDULES_WITH_UNFINISHED_JOBS: Final = Statement(
+_SELECT_UNFINISHED_JOBS: Final = Statement(
     """
-SELECT DISTINCT j.schedule FROM {job} j
+SELECT j.schedule, j.id, j.scheduled_for, j.created_at FROM {job} j
 WHERE j.schedule {any:names} AND j.state IN ('scheduled', 'awaiting', 'leased')
-"""
+""",
+    UnfinishedJob,
 )
 _RENAME_SCHEDULE_IN_JOBS: Final = Statement(
     """
@@ -120,39 +124,57 @@ def enqueue_runs(
         for due_run in decisions
         if due_run.scheduled_time
     }
-    with session.executor.transaction():
-        rows = try_lock_schedules(session, [decision.name for decision in decisions])
-        overlapping = find_schedules_with_unfinished_jobs(
-            session, [name for name, row in rows.items() if row.spec.no_overlap]
-        )
-        taken = _find_enqueued_runs(session, decisions)
-        closed = read_closed_owners(
-            session, {row.spec.job_owner or "" for row in rows.values()} - {""}
-        )
-        results = []
-        updated = []
-        jobs = []
-        for decision in decisions:
-            row, result = transitions.apply_decision(
-                rows.get(decision.name),
-                decision,
-                overlaps=decision.name in overlapping,
-                taken=(decision.name, decision.scheduled_time) in taken,
-                closed_owners=closed,
-            )
-            job_id = None
-            if row is not None and result is ScheduledRunStatus.ENQUEUED:
-                # A schedule that was saved again meanwhile already has current keys.
-                row = replace(row, spec=specs.get(row.spec, row.spec))
-                job_id = session.new_id()
-                jobs.append(row.job(job_id, scheduled_time=decision.scheduled_time, now=now))
-            updated += [] if row is None else [row]
-            results.append(ScheduledRunResult(decision.name, result, job_id))
-        update_schedules(session, updated)
-        insert_and_announce_jobs(session, jobs)
+    # A job that a run should wait for may end, and be deleted, before the run's job is inserted.
+    results = session.run_transaction_with_retries(
+        lambda _is_last_try: _apply_decisions(session, decisions, specs, now=now),
+        retry_on=UnknownParent,
+    )
     for decision, run_result in zip(decisions, results, strict=True):
         _log_skipped_runs(decision, run_result.result)
     return EnqueueRunsResult(rows=tuple(results), clock=session.clock())
+
+
+def _apply_decisions(
+    session: Session,
+    decisions: Sequence[ScheduleDecision],
+    specs: Mapping[ScheduleSpec, ScheduleSpec],
+    *,
+    now: datetime,
+) -> list[ScheduledRunResult]:
+    """Lock the schedules, and write their rows and jobs. ``specs`` has their current options."""
+    rows = try_lock_schedules(session, [decision.name for decision in decisions])
+    unfinished_jobs = read_unfinished_jobs(
+        session, [name for name, row in rows.items() if row.spec.no_overlap]
+    )
+    taken = _find_enqueued_runs(session, decisions)
+    closed = read_closed_owners(session, {row.spec.job_owner or "" for row in rows.values()} - {""})
+    results = []
+    updated = []
+    jobs = []
+    for decision in decisions:
+        unfinished = unfinished_jobs.get(decision.name, ())
+        row, result = transitions.apply_decision(
+            rows.get(decision.name),
+            decision,
+            unfinished=unfinished,
+            taken=(decision.name, decision.scheduled_time) in taken,
+            closed_owners=closed,
+        )
+        job_id = None
+        if row is not None and result is ScheduledRunStatus.ENQUEUED:
+            # A schedule that was saved again meanwhile already has current keys.
+            row = replace(row, spec=specs.get(row.spec, row.spec))
+            job_id = session.new_id()
+            jobs.append(
+                row.job(
+                    job_id, scheduled_time=decision.scheduled_time, now=now, unfinished=unfinished
+                )
+            )
+        updated += [] if row is None else [row]
+        results.append(ScheduledRunResult(decision.name, result, job_id))
+    update_schedules(session, updated)
+    insert_and_announce_jobs(session, jobs)
+    return results
 
 
 def _log_skipped_runs(decision: ScheduleDecision, result: ScheduledRunStatus) -> None:
@@ -176,11 +198,10 @@ def _log_skipped_runs(decision: ScheduleDecision, result: ScheduledRunStatus) ->
 
 
 def insert_and_announce_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
-    """Insert jobs that are due now, and notify the pumps once that is committed."""
+    """Insert jobs of schedules, and notify the pumps once that is committed."""
     if jobs:
-        insert_simple_jobs(session, [telemetry.add_creation_span(job) for job in jobs])
+        enqueue(session, [telemetry.add_creation_span(job) for job in jobs])
         open_check_ins(session, jobs)
-        announce_due_jobs(session, [(job.queue, job.priority) for job in jobs])
 
 
 def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:
@@ -188,17 +209,15 @@ def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:
     session.executor.execute(_RENAME_SCHEDULE_IN_JOBS, {"old": old, "new": new})
 
 
-def find_schedules_with_unfinished_jobs(session: Session, names: Iterable[str]) -> set[str]:
-    """Return the names of the given schedules that have an unfinished job."""
+def read_unfinished_jobs(session: Session, names: Iterable[str]) -> dict[str, list[UnfinishedJob]]:
+    """Return the unfinished jobs of these schedules, by the names of those that have any."""
     sorted_names = sorted(names)
     if not sorted_names:
-        return set()
-    return {
-        name
-        for (name,) in session.executor.fetch(
-            _SELECT_SCHEDULES_WITH_UNFINISHED_JOBS, {"names": sorted_names}
-        )
-    }
+        return {}
+    jobs = defaultdict(list)
+    for job in session.executor.fetch(_SELECT_UNFINISHED_JOBS, {"names": sorted_names}):
+        jobs[job.schedule].append(job)
+    return dict(jobs)
 
 
 def _find_enqueued_runs(

@@ -13,6 +13,7 @@ from backwave_django.core.schedules.schedule import (
     ScheduledRunResult,
     ScheduledRunStatus,
     SchedulePage,
+    UnfinishedJob,
 )
 from tests.support.memory_store.enqueueing import enqueue
 from tests.support.memory_store.rows import ActionRow
@@ -156,7 +157,7 @@ class ScheduleActions:
         if row is None:
             return self._audit_and_build_result("trigger", name, {}, {}, _GONE)
         result, detail = rows.trigger_check_result(
-            row, overlaps=_has_unfinished_job(self._tables, name)
+            row, overlaps=bool(_list_unfinished_jobs(self._tables, name))
         )
         if result is not ActionResult.DONE:
             return self._audit_and_build_result("trigger", name, {}, {}, (result, detail))
@@ -225,7 +226,7 @@ def _apply_decision(
     updated, result = rows.apply_decision(
         row,
         decision,
-        overlaps=_has_unfinished_job(tables, name),
+        unfinished=_list_unfinished_jobs(tables, name),
         taken=_is_run_enqueued(tables, name, decision.scheduled_time),
         closed_owners=tables.closed_owners,
     )
@@ -243,16 +244,20 @@ def _enqueue_run(
     tables: Tables, row: ScheduleRow, *, scheduled_time: datetime | None, now: datetime
 ) -> UUID:
     job_id = tables.ids()
-    enqueue(tables, [row.job(job_id, scheduled_time=scheduled_time, now=now)])
+    unfinished = _list_unfinished_jobs(tables, row.name)
+    enqueue(
+        tables, [row.job(job_id, scheduled_time=scheduled_time, now=now, unfinished=unfinished)]
+    )
     return job_id
 
 
-def _has_unfinished_job(tables: Tables, name: str) -> bool:
-    return any(
-        job.new.schedule == name
+def _list_unfinished_jobs(tables: Tables, name: str) -> list[UnfinishedJob]:
+    return [
+        UnfinishedJob(name, job.new.id, job.new.scheduled_for, job.created_at)
         for state in UNFINISHED_STATES
         for job in tables.by_state[state].values()
-    )
+        if job.new.schedule == name
+    ]
 
 
 def _is_run_enqueued(tables: Tables, name: str, scheduled_time: datetime | None) -> bool:

@@ -18,7 +18,7 @@ from backwave_django.monitor.schedules import read_manual_runs, read_recent_runs
 from backwave_django.monitor.stats.shares import read_waiting_shares
 from backwave_django.store import default_store
 from backwave_django.store.reads import pagination
-from backwave_django.store.schedules.runs import find_schedules_with_unfinished_jobs
+from backwave_django.store.schedules.runs import read_unfinished_jobs
 from tests.support.builders import (
     ACTOR,
     DAY,
@@ -118,7 +118,7 @@ def counts_of_operations():
         "runs": lambda: read_recent_runs(["nightly"]),
         # This sorts all manual runs of a schedule, but must not read its scheduled runs.
         "manual runs": lambda: read_manual_runs(Schedule(name="hourly")),
-        "overlap": lambda: find_schedules_with_unfinished_jobs(store, ["nightly"]),
+        "overlap": lambda: read_unfinished_jobs(store, ["nightly"]),
         "failures": worst_failures,
     }
     counts = {name: count_of(call) for name, call in calls.items()}

@@ -24,6 +24,7 @@ from tests.support.builders import (
     T0,
     claim_request,
     edges_to,
+    gave_up,
     new_job,
     schedule_spec,
     succeeded,
@@ -176,6 +177,24 @@ def test_no_overlap_skips_the_run_and_says_so(store: Store, observe: Observe) ->
     store.report([succeeded(job)], now=T0 + 2 * HOUR)
     assert turn(store, now=T0 + 3 * HOUR) == [("nightly", ENQUEUED)]
     assert ticks(observe()) == [T0 + HOUR, T0 + 3 * HOUR]
+
+
+@pytest.mark.parametrize("end", [succeeded, gave_up])
+def test_no_overlap_lets_one_run_wait_for_a_catch_up(store: Store, observe: Observe, end) -> None:
+    # A job's creation time is the store's own, which lies between these two.
+    long_ago = T0.replace(year=2000)
+    declare(store, schedule_spec(no_overlap=True, catch_up="coalesce"), now=long_ago)
+    assert turn(store, now=long_ago + HOUR) == [("nightly", ENQUEUED)]
+    (catch_up,) = store.claim(claim_request(lease_duration=DAY), now=T0).jobs
+
+    assert turn(store, now=T0) == [("nightly", ENQUEUED)]
+    assert not store.claim(claim_request(), now=T0).jobs
+    assert turn(store, now=T0 + HOUR) == [("nightly", OVERLAPPED)]
+
+    store.report([end(catch_up)], now=T0 + HOUR)
+    (waited,) = store.claim(claim_request(lease_duration=DAY), now=T0 + HOUR).jobs
+    assert waited.scheduled_for == T0
+    assert turn(store, now=T0 + 2 * HOUR) == [("nightly", OVERLAPPED)]
 
 
 def test_a_job_made_by_hand_counts_as_an_earlier_one(store: Store, observe: Observe) -> None:
