@@ -62,16 +62,12 @@ _UNSERVED_QUEUE_WARNING: Final = (
     'QUEUES of a group in BACKWAVE["GROUPS"]'
 )
 #: The options of an enqueue in which people write the name of a parameter, but mean its value.
-_LITERAL_OPTIONS: Final = frozenset({"unique", "about", "tags"})
+_LITERAL_OPTIONS: Final = frozenset({"about", "tags"})
 _PARAMETER_NAME_WARNING: Final = (
     "%s is enqueued with %s= that names the parameter %s, but options() takes the string as it "
     "is: pass the value, as in %s"
 )
 _PLACEHOLDER_PATTERN: Final = re.compile(r"\{[A-Za-z_][\w.]*\}")
-_PLACEHOLDER_WARNING: Final = (
-    "%s is enqueued with a unique= that contains a {placeholder}, so all such jobs share one key: "
-    "make it an f-string"
-)
 
 
 class _EnqueueableJobType(Protocol):
@@ -341,6 +337,8 @@ class BoundOptions[**P, R]:
         if options is NO_OPTIONS and rule is None:
             return NewJob(**fields, queue=job_type.queue, priority=job_type.priority)
         _warn_if_queue_is_unserved(wire_name, options.queue)
+        if options.unique:
+            _refuse_unfilled_key(job_type, options.unique, (*args, *kwargs.values()))
         now = now or _read_database_clock
         due_at = options.due_at(now)
         return NewJob(
@@ -361,23 +359,38 @@ class BoundOptions[**P, R]:
 
 def _warn_of_parameter_names(job_type: _EnqueueableJobType, options: Options) -> None:
     names = job_type.parameters.names
-    key = options.unique
-    meant_by_key = api_suggestions.find_meant_parameters(key, names)
-    if isinstance(key, str) and _PLACEHOLDER_PATTERN.search(key) and not meant_by_key:
-        warn_once(_PLACEHOLDER_WARNING, job_type.wire_name)
     meant_by_tags = [
         name
         for tag, value in options.tags.items()
         for name in api_suggestions.find_parameters_meant_by_tag(tag, value, names)
     ]
     for option, meant, example in (
-        ("unique", meant_by_key, 'unique=f"{job}:{{{name}}}"'),
         ("about", api_suggestions.find_meant_parameters(options.about, names), "about=str({name})"),
         ("tags", meant_by_tags, 'tags={{"{name}": {name}}}'),
     ):
         for name in meant:
-            spelling = example.format(job=job_type.wire_name, name=name)
+            spelling = example.format(name=name)
             warn_once(_PARAMETER_NAME_WARNING, job_type.wire_name, option, name, spelling)
+
+
+def _refuse_unfilled_key(
+    job_type: _EnqueueableJobType, key: str, arguments: tuple[Any, ...]
+) -> None:
+    """Raise ``InvalidOption`` if ``key`` has a name or a placeholder where a value was meant.
+
+    All jobs would share such a key, so only one of them would run. Text that an argument contains
+    is a value, whatever it looks like.
+    """
+    names = api_suggestions.find_meant_parameters(key, job_type.parameters.names)
+    for text in _PLACEHOLDER_PATTERN.findall(key) or names:
+        if text in repr(arguments):
+            continue
+        meant = names[0] if names else text.strip("{}")
+        hint = (
+            "is taken as it is, so all such jobs would share one key: pass the value in an "
+            f'f-string, as in unique=f"{job_type.wire_name}:{{{meant}}}"'
+        )
+        raise InvalidOption("unique", key, hint)
 
 
 def _refuse_parameter_name_as_owner(job_type: _EnqueueableJobType, owner: object) -> None:

@@ -131,11 +131,8 @@ def test_other_refused_guesses_get_their_spelling(options, spelling):
 def test_guess_in_the_options_of_an_enqueue_is_logged_once(caplog, guess):
     job = declare()
     for _ in range(2):
-        job.options(
-            unique=guess, if_duplicate="allow_after_failure", about=guess, tags={"customer": guess}
-        )
+        job.options(about=guess, tags={"customer": guess})
     assert [line.rpartition(" as in ")[2] for line in caplog.messages] == [
-        'unique=f"guess.sync:{customer_id}"',
         "about=str(customer_id)",
         'tags={"customer_id": customer_id}',
     ]
@@ -163,11 +160,30 @@ def test_spelling_of_a_limit_keeps_its_prefix():
     assert 'Limit("crm:*", ..., by="customer_id")' in hint
 
 
-@pytest.mark.parametrize("key", ["sync:{customer.pk}", "sync:{pk}"])
-def test_unique_key_that_lacks_its_f_prefix_is_logged(caplog, key):
-    declare().options(unique=key, if_duplicate="allow_after_failure")
-    (message,) = caplog.messages
-    assert "f-string" in message
+@pytest.mark.parametrize(
+    ("key", "meant"),
+    [*((guess, "customer_id") for guess in GUESSES), ("sync:{customer.pk}", "customer.pk")],
+)
+def test_unique_key_of_an_enqueue_that_lacks_its_value_is_refused(db, key, meant):
+    job = declare().options(unique=key, if_duplicate="allow_after_failure")
+    spelling = re.escape(f'unique=f"guess.sync:{{{meant}}}"')
+    for enqueue in (
+        lambda: job.enqueue(1),
+        lambda: job.enqueue(customer_id=1),
+        lambda: job.enqueue_many([(1,), (2,)]),
+        lambda: job.on_commit(1),
+        lambda: backwave.chain(job.s(1), job.s(2)).enqueue(),
+    ):
+        with pytest.raises(backwave.InvalidOption, match=spelling):
+            enqueue()
+    assert not Job.objects.exists()
+
+
+@pytest.mark.parametrize("text", ["region", "Dear {customer_id}", "/users/{pk}/", "$region"])
+def test_unique_key_may_have_any_text_of_an_argument(db, caplog, text):
+    job = declare().options(unique=text, if_duplicate="allow")
+    assert job.enqueue(text) == job.enqueue(1, region={"texts": [text]})
+    assert not caplog.messages
 
 
 def test_tag_whose_value_happens_to_be_a_parameters_name_gets_no_warning(caplog):
