@@ -59,7 +59,7 @@ options.priority          y y y y y y y . . y y . . y
 options.tags              y y y y y y y . . y y . . y
 options.about             y y y y y y y . . y y . . y
 options.owner             y y y y y y y . . y y . . y
-options.even_if_closed    y y y y y y R . . y y . . R
+options.even_if_closed    y y y y y y y . . y y . . y
 options.retry             y y y y y y R . . y y . . R
 options.max_attempts      y y y y y y R . . y y . . R
 options.timeout           y y y y y y R . . y y . . R
