@@ -9,7 +9,6 @@ import shlex
 import shutil
 import sys
 import tempfile
-from collections.abc import Sequence
 from pathlib import Path
 
 import nox
@@ -21,11 +20,8 @@ from steps import LOGS, folder_of  # noqa: E402
 
 LOCK = ROOT / ".ci" / "lock.txt"
 PROJECT = nox.project.load_toml(ROOT / "pyproject.toml")["project"]
-PYTHONS = re.findall(r"Python :: (\d+\.\d+)", "\n".join(PROJECT["classifiers"]))
-#: The newest Python of CI's steps. Raise it once the matrix has passed on a later one.
-NEWEST = "3.14"
-OLDEST = PYTHONS[0]
-NEXT = f"3.{int(PYTHONS[-1].removeprefix('3.')) + 1}"
+PYTHON = (ROOT / ".python-version").read_text().strip()
+NEXT = f"3.{int(PYTHON.removeprefix('3.')) + 1}"
 #: Programs that some tests need, each with its packages in Debian.
 PROGRAMS = {name: name for name in ("chromium", "faketime", "git", "pgbouncer", "prometheus")} | {
     "chromedriver": "chromium-driver",
@@ -50,19 +46,8 @@ CLUSTERS = {
     "mariadb": {"haproxy": "haproxy", "galera": "galera-4"},
 }
 ON_EACH_DATABASE = [nox.param(name, id=name) for name in ("sqlite", "postgresql", "mariadb")]
-#: Each database meets the oldest and the newest Django, and each Python is used at least once.
-#: The last column is a server from conda-forge. CI has PostgreSQL 14 and 18, and 17 is used below.
-SETUPS = [
-    ("sqlite", "5.2", "3.14", None),
-    ("sqlite", "6.0", "3.12", None),
-    ("sqlite", "6.1", "3.15", None),
-    ("postgresql", "5.2", "3.12", "postgresql=16"),
-    ("postgresql", "6.1", "3.13", "postgresql=15"),
-    ("mariadb", "5.2", "3.11", None),
-    ("mariadb", "6.1", "3.14", None),
-    ("mysql", "5.2", "3.13", "mysql-server=8.4"),
-    ("mysql", "6.1", "3.12", "mysql-server=8.4"),
-]
+#: The matrix's servers from conda-forge. CI has PostgreSQL 15 and 18, and 17 is used below.
+SERVERS = {"postgresql": "postgresql=16", "mysql": "mysql-server=8.4"}
 CORES = os.cpu_count() or 2
 STORE = ("tests/system/conformance", "tests/store")
 CELERY_POOLS = "tests/system/processes/features/test_celery_pools.py"
@@ -152,15 +137,7 @@ def follow_readme(session: nox.Session, heading: str, *arguments: str) -> str:
     return output
 
 
-def oldest_dependencies() -> list[str]:
-    """Return the dependencies of users, each at the lowest version that the project allows."""
-    extras = PROJECT["optional-dependencies"]
-    wanted: Sequence[str] = PROJECT["dependencies"] + extras["postgres"] + extras["tasks"]
-    pydantic = [each for each in extras["test"] if each.startswith("pydantic")]
-    return [each.replace(">=", "==") for each in (*wanted, *pydantic)]
-
-
-@nox.session(python=OLDEST, tags=["first"])
+@nox.session(python=PYTHON, tags=["first"])
 def lint(session: nox.Session) -> None:
     """Check the format, the linter's rules and the layers, and look for dead code."""
     install(session)
@@ -170,7 +147,7 @@ def lint(session: nox.Session) -> None:
     session.run("python", "-m", "tests.tools.dead_code")
 
 
-@nox.session(python=OLDEST, tags=["first"])
+@nox.session(python=PYTHON, tags=["first"])
 def types(session: nox.Session) -> None:
     """Check the types of the source, and of the public API as a user's code sees it."""
     install(session)
@@ -179,7 +156,7 @@ def types(session: nox.Session) -> None:
     session.run("python", "-m", "tests.tools.check_example_types")
 
 
-@nox.session(python=OLDEST, tags=["first"])
+@nox.session(python=PYTHON, tags=["first"])
 def package(session: nox.Session) -> None:
     """Build the package, and check that no migration is missing."""
     install(session)
@@ -187,7 +164,7 @@ def package(session: nox.Session) -> None:
     session.run("python", ".ci/release.py")
 
 
-@nox.session(python=OLDEST, tags=["ci", "background"])
+@nox.session(python=PYTHON, tags=["ci", "background"])
 def readme(session: nox.Session) -> None:
     """Run the README's two lines in a clean copy: the demo and the everyday tier."""
     machine.install_from_debian({"ensurepip": "python3-venv"})  # Debian's Python lacks it.
@@ -213,7 +190,7 @@ def readme(session: nox.Session) -> None:
         session.error(f"{sorted(unlocked)} are not in .ci/lock.txt; run .ci/lock")
 
 
-@nox.session(python=NEWEST, tags=["ci"])
+@nox.session(python=PYTHON, tags=["ci"])
 @nox.parametrize("database", ON_EACH_DATABASE)
 def ci(session: nox.Session, database: str) -> None:
     """Run the ci tier on one database."""
@@ -222,7 +199,7 @@ def ci(session: nox.Session, database: str) -> None:
     run(session, "--tier=ci", f"--database={database}")
 
 
-@nox.session(python=NEWEST, tags=["long"])
+@nox.session(python=PYTHON, tags=["long"])
 @nox.parametrize("database", ON_EACH_DATABASE)
 def long(session: nox.Session, database: str) -> None:
     """Run the long tier on one database."""
@@ -232,7 +209,7 @@ def long(session: nox.Session, database: str) -> None:
     run_process_tests(session, "--tier=long", f"--database={database}")
 
 
-@nox.session(python=NEWEST, tags=["first"])
+@nox.session(python=PYTHON, tags=["first"])
 def coverage(session: nox.Session) -> None:
     """Check that the core's own tests take each of its branches."""
     install(session)
@@ -246,61 +223,38 @@ def coverage(session: nox.Session) -> None:
     )
 
 
-@nox.session(python=OLDEST, tags=["ci"])
+@nox.session(python=PYTHON, tags=["ci"])
 def oldest(session: nox.Session) -> None:
-    """Test the store on PostgreSQL 14, and the users of each dependency with its oldest version."""
-    install(session, *oldest_dependencies(), extras="test")
-    if programs := machine.from_conda("postgresql=14"):
-        session.env["POSTGRES_BIN"] = str(programs)
-    else:
-        session.warn("This is not PostgreSQL 14, because micromamba is not installed.")
-    others = [f"tests/jobs/{name}" for name in ("payload", "runtime", "tasks", "typed_values")]
+    """Test the store on PostgreSQL 15, the oldest version that Django supports."""
+    install(session, extras="test")
+    use_server(session, "postgresql=15")
     store = (*STORE, "--ignore=tests/store/plans", "--quick")  # The matrix reads the plans.
-    run_tests(session, "--database=postgresql", *store, part="store")
-    run_tests(session, "--database=sqlite", "--tier=everyday", "tests/core/test_cron.py", *others)
+    run_tests(session, "--database=postgresql", *store)
 
 
-@nox.session(python=OLDEST)
-@nox.parametrize(
-    "version",
-    [nox.param("5.5", id="5.5", tags=["ci"]), nox.param("5.6", id="5.6", tags=["matrix"])],
-)
-def celery(session: nox.Session, version: str) -> None:
-    """Test the broker, and a few real workers, with an older Celery than the lock file's."""
-    install(session, f"celery=={version}.*", f"kombu=={version}.*", extras="test")
-    run_tests(session, "--database=sqlite", "--quick", "tests/celery_broker", part="quick")
-    run_tests(session, "--database=sqlite", CELERY_POOLS)
-
-
-@nox.session(tags=["matrix"])
-@nox.parametrize(
-    "database,django,python,server",
-    [nox.param(*setup, id=f"{setup[0]}-{setup[1]}") for setup in SETUPS],
-)
-def quick(session: nox.Session, database: str, django: str, server: str | None) -> None:
-    """Run all quick tests on one database with one Django."""
-    if server:
-        use_server(session, server)
-    if (database, django) == ("mariadb", "6.1"):
+@nox.session(python=PYTHON, tags=["matrix"])
+@nox.parametrize("database", [*ON_EACH_DATABASE, nox.param("mysql", id="mysql")])
+def quick(session: nox.Session, database: str) -> None:
+    """Run all quick tests on one database."""
+    if database in SERVERS:
+        use_server(session, SERVERS[database])
+    if database == "mariadb":
         session.env["TEST_SNAPSHOT_ISOLATION"] = "1"  # This is the default in MariaDB 11.8.
-    install_with_programs(session, f"Django=={django}.*", database=database)
+    install_with_programs(session, database=database)
     run_tests(session, f"--database={database}", "--quick", "tests")
 
 
-@nox.session(tags=["matrix"])
-@nox.parametrize(
-    "python,database",
-    [nox.param(OLDEST, "sqlite", id="sqlite"), nox.param(NEWEST, "mariadb", id="mariadb")],
-)
+@nox.session(python=PYTHON, tags=["matrix"])
+@nox.parametrize("database", [nox.param(name, id=name) for name in ("sqlite", "mariadb")])
 def slow(session: nox.Session, database: str) -> None:
-    """Run all slow tests, most of which CI runs only on PostgreSQL with the newest Django."""
+    """Run all slow tests, most of which CI runs only on PostgreSQL."""
     install_with_programs(session, database=database)
     run_process_tests(session, f"--database={database}", "--slow", "tests")
 
 
 @nox.session(tags=["matrix"])
 @nox.parametrize(
-    "python,of", [nox.param(NEXT if of == "python" else NEWEST, of, id=of) for of in PRERELEASES]
+    "python,of", [nox.param(NEXT if of == "python" else PYTHON, of, id=of) for of in PRERELEASES]
 )
 def prereleases(session: nox.Session, of: str) -> None:
     """Run quick tests with the next Python, or the newest prerelease of a library."""
@@ -317,7 +271,7 @@ def prereleases(session: nox.Session, of: str) -> None:
     run_tests(session, "--database=sqlite", "--quick", *paths)
 
 
-@nox.session(python=NEWEST, tags=["matrix"])
+@nox.session(python=PYTHON, tags=["matrix"])
 @nox.parametrize("version", ["2.20.0", "2.*"])
 def sentry(session: nox.Session, version: str) -> None:
     """Test the Sentry integration with version 2 of the SDK. The lock file has version 3."""
@@ -325,23 +279,16 @@ def sentry(session: nox.Session, version: str) -> None:
     run_tests(session, "--database=postgresql", "--tier=all", "tests/sentry")
 
 
-@nox.session(python=OLDEST, tags=["matrix"])
-def lower_bounds(session: nox.Session) -> None:
-    """Run the everyday tier with the oldest version of each dependency."""
-    install(session, *oldest_dependencies(), extras="test")
-    run_on_bundled_databases(session)
-
-
-@nox.session(python=OLDEST, tags=["matrix"])
+@nox.session(python=PYTHON, tags=["matrix"])
 def oldest_postgresql(session: nox.Session) -> None:
-    """Run the tests of the store that CI leaves out on PostgreSQL 14, such as those of plans."""
-    use_server(session, "postgresql=14")
+    """Run the tests of the store that CI leaves out on PostgreSQL 15, such as those of plans."""
+    use_server(session, "postgresql=15")
     install(session, extras="test")
     run_tests(session, "--database=postgresql", "--slow", *STORE, part="slow")
     run_tests(session, "--database=postgresql", "--quick", "tests/store/plans", part="plans")
 
 
-@nox.session(python=NEWEST, tags=["matrix"])
+@nox.session(python=PYTHON, tags=["matrix"])
 def mysql(session: nox.Session) -> None:
     """Run CI's slow tests of MariaDB, the costs of maintenance and Celery's pools on MySQL 8.4."""
     use_server(session, "mysql-server=8.4")
@@ -351,7 +298,7 @@ def mysql(session: nox.Session) -> None:
     run_tests(session, "--database=mysql", CELERY_POOLS, part="celery")
 
 
-@nox.session(python=NEWEST, tags=["matrix"])
+@nox.session(python=PYTHON, tags=["matrix"])
 def current_mariadb(session: nox.Session) -> None:
     """Run the ci tier on MariaDB 11.8."""
     if os.geteuid() != 0:
@@ -361,7 +308,7 @@ def current_mariadb(session: nox.Session) -> None:
         run_tests(session, "--tier=ci", "--database=mariadb")
 
 
-@nox.session(python="3.14t", tags=["matrix"])
+@nox.session(python=f"{PYTHON}t", tags=["matrix"])
 def free_threaded(session: nox.Session) -> None:
     """Test pumps, and run a torture, on Python without the GIL."""
     # psycopg-binary and the private PostgreSQL have no wheels for this build.
@@ -380,7 +327,7 @@ def free_threaded(session: nox.Session) -> None:
     run_on_bundled_databases(session, "tests/pumps", "tests/system/torture/test_torture.py")
 
 
-@nox.session(python="3.13", tags=["matrix"])
+@nox.session(python=PYTHON, tags=["matrix"])
 def applications(session: nox.Session) -> None:
     """Move three published applications from Celery's broker, and use them."""
     machine.install_from_debian(PROGRAMS)
@@ -388,7 +335,7 @@ def applications(session: nox.Session) -> None:
     session.run("python", "-m", "tests.system.applications", f"--python={session.bin}/python")
 
 
-@nox.session(python=OLDEST, tags=["matrix"])
+@nox.session(python=PYTHON, tags=["matrix"])
 def macos_types(session: nox.Session) -> None:
     """Check that the source uses nothing that macOS lacks."""
     install(session)

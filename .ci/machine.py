@@ -7,6 +7,7 @@ is installed. A test that lacks a program is skipped, and pytest names it at the
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -57,16 +58,15 @@ def from_conda(*packages: str) -> Path | None:
 
 
 def find_python(version: str) -> str | None:
-    """Return the path of a Python. Builds of pyenv come last, because they are not optimised."""
+    """Return the path of a Python, preferring the one that runs CI."""
     name = f"python{version}"
 
     def candidates() -> Iterator[str | Path | None]:
-        yield f"/usr/bin/{name}"
+        yield Path(sys.base_prefix) / "bin" / name
         package = "python-freethreading" if version.endswith("t") else "python"
         with suppress(RuntimeError):  # conda-forge gets a new Python late.
             yield (folder := from_conda(f"{package}={version.removesuffix('t')}")) and folder / name
         yield shutil.which(name)
-        yield from Path.home().glob(f".pyenv/versions/{version}*/bin/{name}")
 
     found = (each for each in candidates() if each and shutil.which(each))
     return next((str(each) for each in found if _run(each, "-c", "import sqlite3")), None)

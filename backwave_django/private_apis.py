@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Final
 
-import django
 from msgspec import Struct
 
 from backwave_django.core.errors import ConfigurationError
@@ -29,8 +28,6 @@ class PrivateLibraryApi(Struct, frozen=True):
     name: str
     #: What happens if the library no longer has it.
     consequence: str
-    #: The first version of Django that has it.
-    since_django: tuple[int, int] = (0, 0)
 
     def __str__(self) -> str:
         return f"{self.owner.replace(':', '.')}.{self.name}"
@@ -41,7 +38,7 @@ class PrivateLibraryApi(Struct, frozen=True):
         The result is false if this process has not imported the owner's module.
         """
         module, _, owner_name = self.owner.partition(":")
-        if (owner := sys.modules.get(module)) is None or self.since_django > django.VERSION[:2]:
+        if (owner := sys.modules.get(module)) is None:
             return False
         return not has_class_or_instance_attribute(
             getattr(owner, owner_name, None) if owner_name else owner, self.name
@@ -181,7 +178,6 @@ PRIVATE_NAMES: Final = (
         "django.core.mail:EmailMessage",
         "_connection",
         "mail that names its own connection may not be stored",
-        since_django=(6, 1),
     ),
     *_apis_from_paths(
         "mail cannot be enqueued for the SMTP backend",

@@ -3,7 +3,6 @@
 from pathlib import Path
 from typing import Any
 
-import django
 import environ  # type: ignore[import-untyped]  # it ships no types
 
 BASE_DIR = Path(__file__).resolve().parent
@@ -92,15 +91,9 @@ INVOICE_DIR = VAR_DIR / "invoices"
 DEFAULT_FROM_EMAIL = "shop@example.com"
 _FILE_MAILS = "django.core.mail.backends.filebased.EmailBackend"
 _TO_FILES = {"BACKEND": _FILE_MAILS, "OPTIONS": {"file_path": str(MAIL_DIR)}}
-if django.VERSION >= (6, 1):
-    MAILERS = {"default": _TO_FILES}
-else:
-    EMAIL_BACKEND = _FILE_MAILS
-    EMAIL_FILE_PATH = str(MAIL_DIR)
+MAILERS = {"default": _TO_FILES}
 
 TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
-if django.VERSION < (6, 0):
-    INSTALLED_APPS.append("django_tasks")
 
 BACKWAVE: dict[str, Any] = {
     "GROUPS": {
@@ -112,15 +105,11 @@ BACKWAVE: dict[str, Any] = {
 
 # With people to tell, the shop mails them its problems, and sends all other mail through jobs.
 if _ADMINS := env.list("SHOP_ADMINS", default=[]):
-    ADMINS = [address if django.VERSION >= (6, 0) else ("", address) for address in _ADMINS]
+    ADMINS = _ADMINS
     BACKWAVE["ALERTS"] = "admins"
     _JOB_MAILS = "backwave_django.mail.EmailBackend"
-    if django.VERSION >= (6, 1):
-        _TO_JOBS = {"BACKEND": _JOB_MAILS, "OPTIONS": {"using": "files", "queue": "mail"}}
-        MAILERS = {"default": _TO_JOBS, "files": _TO_FILES}
-    else:
-        EMAIL_BACKEND = _JOB_MAILS
-        BACKWAVE["MAIL"] = {"BACKEND": _FILE_MAILS, "QUEUE": "mail"}
+    _TO_JOBS = {"BACKEND": _JOB_MAILS, "OPTIONS": {"using": "files", "queue": "mail"}}
+    MAILERS = {"default": _TO_JOBS, "files": _TO_FILES}
 
 LOGGING = {
     "version": 1,

@@ -37,7 +37,7 @@ jobs:
           fetch-depth: 0  # Tests run the code of earlier releases.
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       - run: python -m pip install -q -e ".[dev]" -c .ci/lock.txt
       - run: python testproject/manage.py demo --orders 150
       - run: python -m pytest -q tests/system/projects/test_startproject.py

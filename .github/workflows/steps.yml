@@ -14,6 +14,7 @@ jobs:
       steps: ${{ steps.list.outputs.steps }}
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
       - id: list
         env:
           TAG: ${{ inputs.tag }}
@@ -32,6 +33,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0  # Tests run the code of earlier releases.
+      - uses: actions/setup-python@v6
       - uses: mamba-org/setup-micromamba@v2
       # As root, because steps install programs, and some tests cut networks in namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run "$STEP"

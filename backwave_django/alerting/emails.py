@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
-import django
 from django.conf import settings
 from django.core import mail
 from django.core.mail.backends.base import BaseEmailBackend
@@ -52,7 +51,7 @@ def mail_admins(reports: Sequence[Report[Alert]], *, now: datetime) -> None:
 def _open_backend_of_error_emails() -> BaseEmailBackend:
     """Return the backend that ``LOGGING`` names for emails to the admins, or else the default."""
     handlers = find_admin_email_handlers("backwave") + find_admin_email_handlers("django.request")
-    if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
+    if hasattr(settings, "MAILERS"):
         aliases = (handler.using for handler in handlers if handler.using)  # type: ignore[attr-defined]
         return mail.mailers[next(aliases, "default")]
     paths = (handler.email_backend for handler in handlers if handler.email_backend)

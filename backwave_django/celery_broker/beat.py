@@ -6,7 +6,6 @@ import copy
 from collections.abc import Iterator
 from typing import Any, Final
 
-import celery
 from celery import beat
 from celery import schedules as rules
 from celery.app import backends
@@ -60,16 +59,6 @@ def _backend_needs_cleanup(app: Any) -> bool:
     return backend is not DisabledBackend and not backend.supports_autoexpire
 
 
-def _get_rule_timezone(rule: Any, app: Any) -> Any:
-    """Return the time zone of a beat rule.
-
-    That is the app's time zone. Before Celery 5.7, a rule's ``nowfun`` can set another.
-    """
-    if getattr(rule, "nowfun", None) is None or celery.VERSION >= (5, 7):
-        return app.timezone
-    return rule.nowfun().tzinfo or app.timezone
-
-
 class _BeatEntryPublisher(beat.Scheduler):
     """Publishes an entry through ``apply_entry``, which monitoring libraries wrap."""
 
@@ -118,7 +107,7 @@ def publish_beat_entry(name: str) -> None:
     entry = beat.ScheduleEntry(**{**fields, "name": name, "options": options, "app": app})
     # Celery runs an entry if both the day of the month and the weekday match, but cron if either
     # does. So a schedule with a day of the month leaves out the weekday, which is checked here.
-    zone = _get_rule_timezone(entry.schedule, app)
+    zone = app.timezone
     weekday = (ctx.scheduled_for or ctx.due_at).astimezone(zone).isoweekday() % _DAYS_PER_WEEK
     is_manual_run = ctx.scheduled_for is None
     if is_manual_run or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
@@ -146,7 +135,7 @@ def declare_beat_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[t
                 cron,
                 job=publisher.options(queue=queue).s(name),
                 every=None if cron else rule.run_every,
-                timezone=str(_get_rule_timezone(rule, app)) if has_zone or rule.nowfun else None,
+                timezone=str(app.timezone) if has_zone or rule.nowfun else None,
                 catch_up="coalesce",
             )
             schedules.add(declared)

@@ -43,7 +43,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.backends import backend_for_connection
 
 #: The tracer is not a public interface, so each of these versions is tested.
-TESTED_CELERY_VERSIONS: Final = ((5, 5), (5, 6), (5, 7))
+TESTED_CELERY_VERSION: Final = (5, 7)
 #: Pumps ignore the settings in ``_IGNORED_SETTINGS_PATTERN``. The exceptions are those in
 #: ``_SUPPORTED_SETTINGS_PATTERN`` and, with the prefork pool, in ``_PREFORK_SETTINGS_PATTERN``.
 _IGNORED_SETTINGS_PATTERN: Final = (
@@ -131,12 +131,8 @@ def _check_project() -> Iterator[CheckMessage]:
                 hint='Use "celery:" followed by a task name. * is a wildcard.',
                 id="backwave.W049",
             )
-    if has_apps and tuple(celery.VERSION[:2]) not in TESTED_CELERY_VERSIONS:
-        yield Warning(
-            f"Backwave is not tested with Celery {celery.__version__}.",
-            hint="Run: pip install 'backwave-django[celery]'.",
-            id="backwave.W040",
-        )
+    if has_apps:
+        yield from _check_celery_version()
     assert isinstance(registry.source, CeleryTaskSource), "install() has set it"
     for name, problem in registry.source.refused:
         yield Error(
@@ -356,4 +352,19 @@ def _check_external_beat_scheduler(app: Any) -> Iterator[CheckMessage]:
             "Pumps do not run the schedules of your own scheduler or of django-celery-beat.",
             hint=hint,
             id="backwave.I040",
+        )
+
+
+def _check_celery_version() -> Iterator[CheckMessage]:
+    version = tuple(celery.VERSION[:2])
+    hint = "Run: pip install 'backwave-django[celery]'."
+    if version < TESTED_CELERY_VERSION:
+        yield Error(
+            f"Celery {celery.__version__} is too old for Backwave.", hint=hint, id="backwave.E130"
+        )
+    elif version > TESTED_CELERY_VERSION:
+        yield Warning(
+            f"Backwave is not tested with Celery {celery.__version__}.",
+            hint=hint,
+            id="backwave.W040",
         )

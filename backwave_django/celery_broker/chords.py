@@ -20,7 +20,6 @@ from backwave_django.celery_broker.connections import call_outside_event_loop, j
 from backwave_django.celery_broker.messages import shorten_with_hash
 from backwave_django.celery_broker.task_attempts import current_task_attempt
 from backwave_django.celery_broker.unreached import fail_chord_body, mark_errbacks_as_called
-from backwave_django.core.errors import UsageError
 from backwave_django.jobs.enqueue.owners import current_owner
 from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
@@ -40,27 +39,16 @@ class ChordBackend(KeyValueStoreBackend):
         """Prepare for a chord whose members are about to be sent.
 
         This saves a header with nested groups, because the body of such a chord gets nested lists.
-        Raises ``UsageError`` if Celery would mix their results up.
         """
         group_id, members = header_result_args[:2]
-        if type(members) in {list, tuple}:  # Celery's lazy list must stay unread.
-            group_ids = [member.id for member in members if isinstance(member, GroupResult)]
-            # Before 5.7, each of these groups gets the ID of the chord.
-            if len(set(group_ids)) < len(group_ids) and _takes_results(body):
-                raise UsageError(
-                    "two members of a chord end in groups, whose results Celery before 5.7 mixes "
-                    "up: add a task after each of those groups"
-                )
-            if group_ids:
-                self.app.GroupResult(*header_result_args).save(backend=self)
+        is_lazy = type(members) not in {list, tuple}  # Celery's lazy list must stay unread.
+        if not is_lazy and any(isinstance(member, GroupResult) for member in members):
+            self.app.GroupResult(*header_result_args).save(backend=self)
         call_outside_event_loop(partial(tables.restart_ended_chord, shorten_with_hash(group_id)))
         _chords_being_sent[group_id, current_task_attempt.get()] = body
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Set how many members a chord's body waits for, if the caller is sending that chord.
-
-        Before 5.7, a group that ends a member sets its own size too, maybe before the sender does.
-        """
+        """Set how many members a chord's body waits for, if the caller is sending that chord."""
         if (group_id, current_task_attempt.get()) in _chords_being_sent:
             call_outside_event_loop(
                 partial(tables.set_chord_size, shorten_with_hash(group_id), chord_size)

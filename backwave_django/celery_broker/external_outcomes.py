@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo
-from celery import VERSION, exceptions, signals, states
+from celery import exceptions, signals, states
 from celery.backends.base import DisabledBackend
 from msgspec.structs import replace
 
@@ -169,14 +169,11 @@ def _report_unregistered_task(request: Any, _event: OutcomeEvent) -> None:
 
 def _report_time_limit(request: Any, _event: OutcomeEvent) -> None:
     seconds = get_time_limits(request.task, request.time_limits).hard
-    info = _make_exception_info(error := exceptions.TimeLimitExceeded(seconds))
+    info = _make_exception_info(exceptions.TimeLimitExceeded(seconds))
     # A Celery worker makes both of these calls, and each stores the failure. So the errbacks are
     # called twice, here as in a worker.
     request.on_failure(info, return_ok=True)
     request.on_timeout(False, seconds)  # noqa: FBT003 - Celery's
-    is_requeued = request.task.acks_late and not request.task.acks_on_failure_or_timeout
-    if VERSION < (5, 7) and not is_requeued:  # Later versions send the signal in on_timeout.
-        _send_task_failure_signal(request, error, info)
 
 
 def _report_failure(request: Any, event: OutcomeEvent) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from celery import VERSION, Task, group
+from celery import Task, group
 from celery.app import pop_current_task, push_current_task
 from kombu.utils.functional import maybe_list
 
@@ -35,7 +35,6 @@ def replace_and_link_last_task(task: Any, sig: Any) -> Any:
     last = _get_last_step(sig)
     own_callbacks = sig.options.pop("link", None) if sig.subtask_type == "chain" else None
     callbacks = [*(maybe_list(own_callbacks) or ()), *(maybe_list(request.callbacks) or ())]
-    # If we added a last task, Celery 5.5 and 5.6 would refuse the task's callbacks.
     if isinstance(last, group) and (callbacks or (request.chord and not request.chain)):
         raise UsageError(
             f"the replacement of {task.name} ends in a group, so Celery would give wrong results "
@@ -52,7 +51,7 @@ def replace_and_link_last_task(task: Any, sig: Any) -> Any:
 
 def _gets_last_task(replacement: Any) -> bool:
     """Return whether Celery adds a task that collects the results of a replacement's last group."""
-    if VERSION >= (5, 7) and replacement.subtask_type == "chain" and replacement.tasks:
+    if replacement.subtask_type == "chain" and replacement.tasks:
         return isinstance(replacement.tasks[-1], group)
     return isinstance(replacement, group)
 

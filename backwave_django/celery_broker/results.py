@@ -24,7 +24,6 @@ from backwave_django.celery_broker.connections import (
     is_test_harness_active,
     jobs_connection,
 )
-from backwave_django.celery_broker.errbacks import patch_errbacks
 from backwave_django.celery_broker.task_attempts import get_running_attempt
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
@@ -59,7 +58,6 @@ def patch_result_backend(backend: Any) -> None:
     if "mark_as_done" not in vars(backend):
         backend.mark_as_done = partial(_mark_as_done_with_follow_ups, backend.mark_as_done)
         backend.mark_as_failure = partial(_mark_as_failure_and_note_it, backend.mark_as_failure)
-        patch_errbacks(backend)
         for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
             setattr(backend, name, partial(_mark_result_now_or_after_hooks, getattr(backend, name)))
         backend.store_result = partial(

@@ -1,9 +1,4 @@
-"""The time limits of a Celery task: those of its call, or else its own, or else the settings'.
-
-Celery 5.7 copies the settings to each task, but earlier versions leave them to the worker's pool.
-They are not copied here, because ``delay()`` would then refuse a task whose own hard limit is below
-the soft limit of the settings.
-"""
+"""The time limits of a Celery task: those of its call, or else its own, or else the settings'."""
 
 from __future__ import annotations
 

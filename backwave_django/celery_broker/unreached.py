@@ -12,7 +12,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final
 
-from celery import VERSION, maybe_signature, states
+from celery import maybe_signature, states
 from celery.app.task import Context
 from kombu.utils.functional import maybe_list
 
@@ -46,7 +46,7 @@ def fail_chord_body(backend: Any, group_id: str, body: Any, error: Exception) ->
             tables.try_create_marker(_inner_errback_key(outer_id, errback))
     fail_unreached_tasks(backend, steps, error)
     body.set(link_error=errbacks)  # Celery looks only there.
-    # From 5.6 on, Celery revokes the members of a body that is a group. We take those revocations
+    # Celery revokes the members of a body that is a group. We take those revocations
     # back, because a requeue could otherwise never run the body.
     members = _iter_unreached_tasks([body], backend.app) if body.subtask_type == "group" else ()
     keys = [revocation_key(request.id) for request in members]
@@ -133,7 +133,5 @@ def _find_errbacks(signature: Any) -> list[Any]:
         case "chord" if signature.body is not None:
             return _find_errbacks(signature.body)
         case "chain" if signature.tasks:
-            return _find_errbacks(signature.tasks[0])
-        case "group" if signature.tasks and VERSION < (5, 7):  # Later versions look there too.
             return _find_errbacks(signature.tasks[0])
     return []

@@ -14,7 +14,7 @@ from threading import current_thread, main_thread
 from types import SimpleNamespace
 from typing import Any, Final
 
-from celery import VERSION, signals
+from celery import signals
 from celery.app.log import TaskFormatter
 from celery.fixups.django import DjangoFixup
 from celery.result import denied_join_result
@@ -32,8 +32,6 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.registry import PreforkPoolSettings, ShutdownNotifier
 from backwave_django.logs import FALLBACK_HANDLER
 
-#: The sender of the signals of a pool's process.
-_POOL_PROCESS_SENDER: Final = HOSTNAME if VERSION >= (5, 7) else None
 #: The file descriptor, because ``sys.stderr`` may lead to a logger.
 _STDERR_FD: Final = 2
 
@@ -164,7 +162,7 @@ def get_prefork_settings(app: Any) -> PreforkPoolSettings | None:
     """
     if BrokerOptions.from_transport_options(app.conf.broker_transport_options).pool != "prefork":
         return None
-    is_auto = VERSION >= (5, 7) and sysinfo.is_auto_concurrency(app.conf.worker_concurrency)
+    is_auto = sysinfo.is_auto_concurrency(app.conf.worker_concurrency)
     processes = (
         sysinfo.cpu_budget().count if is_auto else _read_int_setting(app, "worker_concurrency")
     )
@@ -224,7 +222,7 @@ def worker_lifecycle(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[S
 
     if runs_tasks:
         app.loader.init_worker_process()
-        signals.worker_process_init.send(sender=_POOL_PROCESS_SENDER)
+        signals.worker_process_init.send(sender=HOSTNAME)
     if is_main:
         signals.worker_ready.send(sender=worker)
     try:
@@ -233,8 +231,6 @@ def worker_lifecycle(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[S
     finally:
         announce_shutdown()
         if runs_tasks:
-            signals.worker_process_shutdown.send(
-                sender=_POOL_PROCESS_SENDER, pid=os.getpid(), exitcode=0
-            )
+            signals.worker_process_shutdown.send(sender=HOSTNAME, pid=os.getpid(), exitcode=0)
         if is_main:
             signals.worker_shutdown.send(sender=worker)

@@ -5,6 +5,7 @@ of its check; the other ids, and the warnings, belong to the rest of the project
 """
 
 from backwave_django.checks import (  # noqa: F401 - Importing them registers their checks.
+    celery,
     databases,
     declarations,
     job_options,
@@ -12,5 +13,4 @@ from backwave_django.checks import (  # noqa: F401 - Importing them registers th
     mail,
     production,
     settings,
-    tasks,
 )

@@ -19,7 +19,6 @@ from backwave_django.pumps.limitations import SERVER_CHECK_TAG, connections_need
 
 SUPPORTED_VENDORS: Final = ("postgresql", "mysql", "sqlite")
 #: The first SQLite with RETURNING.
-MIN_SQLITE_VERSION = (3, 35)
 #: Python's default is 5 s, which a pool full of short transactions already exceeds.
 MIN_SQLITE_TIMEOUT_SECONDS: Final = 20
 #: The first psycopg with raw cursors.
@@ -66,18 +65,7 @@ def check_database_server(
         from backwave_django.checks.mysql import check_mysql_server  # noqa: PLC0415
 
         return list(check_mysql_server(connection))
-    if connection.vendor != "sqlite":
-        return []  # Django refuses a PostgreSQL that is too old for us
-    version = connection.get_database_version()
-    if version >= MIN_SQLITE_VERSION:
-        return []
-    return [
-        checks.Error(
-            f"SQLite {'.'.join(map(str, version))} has no RETURNING clause.",
-            hint="Use a Python that is built with SQLite 3.35 or newer.",
-            id="backwave.E032",
-        )
-    ]
+    return []  # Django refuses a PostgreSQL or SQLite that is too old for us.
 
 
 @checks.register(checks.Tags.database, SERVER_CHECK_TAG)

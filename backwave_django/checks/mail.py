@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from typing import Any
 
-import django
 from django.conf import settings
 from django.core import checks
 
@@ -51,7 +50,7 @@ def check_email_backend_settings(config: conf.Config) -> CheckMessages:
 @checks.register(CHECK_TAG, deploy=True)
 def check_mail_is_delivered(**_kwargs: object) -> list[checks.CheckMessage]:
     """Report a development backend behind the default mailer, which hides it from Django."""
-    mailers: Any = getattr(settings, "MAILERS", {}) if django.VERSION >= (6, 1) else {}
+    mailers: Any = getattr(settings, "MAILERS", {})
     default = mailers.get("default", {})
     alias = default.get("OPTIONS", {}).get("using")
     backend = mailers.get(alias, {}).get("BACKEND")
@@ -77,7 +76,7 @@ def _iter_mail_backend_settings(config: conf.Config) -> Iterator[tuple[str, bool
 
     It holds the setting's name, whether it names a backend that delivers the mail, and the queue.
     """
-    if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
+    if hasattr(settings, "MAILERS"):
         mailers: Any = settings.MAILERS
         other_aliases = {
             alias
@@ -114,13 +113,12 @@ def check_alert_recipients(config: conf.Config) -> CheckMessages:
 @register_config_check
 def check_emails_for_failed_tasks(_config: conf.Config) -> CheckMessages:
     """Warn if the admins get an email for each failed task, on top of the alert for them all."""
-    name = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
     gets_alerts = conf.get_alert_recipient() == ADMINS and settings.ADMINS
-    if gets_alerts and registry.uses_django_tasks and find_admin_email_handlers(name):
+    if gets_alerts and registry.uses_django_tasks and find_admin_email_handlers("django.tasks"):
         yield checks.Warning(
             "Django emails ADMINS about each failed task, although alerts report them together.",
             hint=(
-                f'In LOGGING, give the "{name}" logger "propagate": False and a handler that '
+                'In LOGGING, give the "django.tasks" logger "propagate": False and a handler that '
                 "sends no email. To keep these emails, silence this check."
             ),
             id="backwave.W025",

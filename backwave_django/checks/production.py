@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-import django
 from django.core import checks
 from django.db import Error, connections
 
@@ -67,9 +66,9 @@ def check_servers_for_poolers(
 def _may_be_djangos_default(databases: Sequence[str] | None) -> bool:
     """Return whether a check could have received these aliases without ``--database``.
 
-    Django 6.1 passes all aliases in that case, but skips the checks that have the database tag.
+    Django passes all aliases in that case, but skips the checks that have the database tag.
     """
-    return django.VERSION >= (6, 1) and list(databases or ()) == list(connections)
+    return list(databases or ()) == list(connections)
 
 
 def _describe_pooler(alias: str) -> checks.CheckMessage:

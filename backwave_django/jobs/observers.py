@@ -32,7 +32,7 @@ from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import is_task
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
     type Observed = str | JobType[..., Any] | Task[..., Any]
 

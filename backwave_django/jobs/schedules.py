@@ -46,7 +46,7 @@ from backwave_django.jobs.validators import check_key
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
 
 logger = SafeLogger("backwave")

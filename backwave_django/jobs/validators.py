@@ -30,7 +30,7 @@ from backwave_django.core.strings import is_storable, strip_invisible
 if TYPE_CHECKING:
     from typing import TypeIs
 
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
 
 _VALID_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)

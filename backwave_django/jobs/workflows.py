@@ -42,7 +42,7 @@ from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_enum_member, check_key
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
     type After = JobHandle | UUID | Sequence[JobHandle | UUID]
     type Part = Signature | Graph

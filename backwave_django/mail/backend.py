@@ -8,7 +8,6 @@ from email.utils import format_datetime
 from inspect import currentframe
 from typing import Any, Final
 
-import django
 from django.conf import settings
 from django.core import mail
 from django.core.mail.backends.base import BaseEmailBackend
@@ -179,7 +178,7 @@ def get_delivery_backend(using: str | None) -> BaseEmailBackend:
     Raises ``ConfigurationError`` if it is Backwave's.
     """
     backend: BaseEmailBackend
-    if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
+    if hasattr(settings, "MAILERS"):
         backend = mail.mailers[using or "default"]
         if using is None and isinstance(backend, EmailBackend) and backend.using:
             backend = mail.mailers[backend.using]  # The job is older than the setting.

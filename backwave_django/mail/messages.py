@@ -9,11 +9,9 @@ import sys
 from copy import copy
 from datetime import date, datetime, time
 from email.message import Message, MIMEPart
-from email.mime.base import MIMEBase
 from inspect import getattr_static, isroutine
 from typing import Any, Final
 
-import django
 from django.core.mail import EmailAlternative, EmailAttachment, EmailMessage, EmailMultiAlternatives
 from django.utils import timezone
 
@@ -194,12 +192,8 @@ def _deserialize_attachment(content: Any, *name_and_mimetype: Any) -> Any:
     if not isinstance(content, bytes):
         return deserialize_value(content)
     # An earlier release stored the bytes of a MIME part.
-    if django.VERSION >= (6, 0):
-        part_class: Any = MIMEPart
-        return email.message_from_bytes(content, part_class, policy=email.policy.default)
-    part = MIMEBase("application", "octet-stream")  # Django 5.2 takes only this class.
-    vars(part).update(vars(email.message_from_bytes(content)))
-    return part
+    part_class: Any = MIMEPart
+    return email.message_from_bytes(content, part_class, policy=email.policy.default)
 
 
 def _deserialize_content(stored: Any) -> Any:

@@ -9,10 +9,7 @@ from functools import partial
 from smtplib import SMTP, SMTPDataError, SMTPRecipientsRefused, SMTPSenderRefused
 from typing import Any, Final
 
-import django
-from django.conf import settings
 from django.core.mail import EmailMessage
-from django.core.mail import message as django_message
 from django.core.mail.backends.smtp import EmailBackend
 
 from backwave_django.core.signals import GiveUp
@@ -46,11 +43,7 @@ def check_addresses(backend: Any, message: EmailMessage) -> None:
     ):
         return
     for address in (message.from_email, *message.recipients()):
-        if django.VERSION >= (6, 0):
-            backend.prep_address(address)
-        else:
-            encoding = message.encoding or settings.DEFAULT_CHARSET
-            django_message.sanitize_address(address, encoding)
+        backend.prep_address(address)
 
 
 def is_permanent_refusal(error: Exception) -> bool:

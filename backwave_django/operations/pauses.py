@@ -23,7 +23,7 @@ from backwave_django.store.opening import atomic
 from backwave_django.store.pooled import releases_pooled_connection
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
 
 @releases_pooled_connection

@@ -17,7 +17,7 @@ from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
 
 @releases_pooled_connection

@@ -285,7 +285,7 @@ def _apply_filters(logger: logging.Logger, record: logging.LogRecord) -> logging
             raise
         note = f"<withheld, because a filter raised {type(error).__name__}>"
         return logging.LogRecord(record.name, record.levelno, "", 0, note, None, None)
-    if isinstance(result, logging.LogRecord):  # From Python 3.12, a filter may return a new one.
+    if isinstance(result, logging.LogRecord):  # A filter may return a new one.
         return result
     return record if result else None
 

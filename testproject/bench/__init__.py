@@ -94,12 +94,12 @@ Workloads:
 Peers:
   procrastinate, pgqueuer, awa, oban
                      run orm and mail on asyncio's default threads, and also have the workload
-                     await; oban needs Python 3.12
+                     await
   PEER-pool, PEER-async-orm
                      one of those four with a thread for each slot, or with Django's async ORM
   huey               with its PostgreSQL storage
   django-tasks-db, django-ox
-                     need Python 3.12
+                     as backends of Django's tasks
   dramatiq           on a private redis-server
   celery             tasks with stored results, on a private redis-server
   celery-tuned       the same without results, with a time limit and with four processes

@@ -1,21 +1,15 @@
 """The same with Django's own decorator: a task is a job like the others."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-import django
 from django.conf import settings
+from django.tasks import task
 from django.template.loader import render_to_string
 from django.utils import timezone
 
 import backwave_django as backwave
 from testproject.shop.jobs import SOON, about_order, order_of
 from testproject.shop.models import Invoice
-
-if TYPE_CHECKING or django.VERSION >= (6, 0):
-    from django.tasks import task
-else:
-    from django_tasks import task
 
 
 @task

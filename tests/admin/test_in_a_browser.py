@@ -5,7 +5,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
-import django
 import pytest
 from django.apps import apps
 from django.db import OperationalError
@@ -351,7 +350,7 @@ def test_dashboard_is_stale_and_sends_no_mail_while_the_database_is_down(
         text = page.run("document.body.innerText")
         return [words for words in ("Nothing needs", "data is stale") if words in text]
 
-    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    settings.ADMINS = ["ada@example.com"]
     pump()
     page.open(live_server.url + PAGE)
     assert banners() == ["Nothing needs"]

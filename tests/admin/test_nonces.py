@@ -2,7 +2,6 @@
 
 import re
 
-import django
 import pytest
 from pytest_django.live_server_helper import LiveServer
 
@@ -12,7 +11,6 @@ from tests.tools.admin_tour.pages import url
 
 pytestmark = [
     pytest.mark.cost("slow"),
-    pytest.mark.skipif(django.VERSION < (6, 1), reason="Django's admin has no nonces yet"),
 ]
 
 

@@ -526,9 +526,10 @@ def test_a_check_names_a_mistyped_task_outside_the_transaction(db, conf):
     assert [("'mill.ad'" in each) for each in found] == [True]
 
 
-def test_a_check_names_an_untested_version_of_celery(db, monkeypatch):
-    monkeypatch.setattr("celery.VERSION", (9, 0, 0))
-    assert "backwave.W040" in [each.id for each in checks.run_checks(tags=["backwave"])]
+@pytest.mark.parametrize(("version", "code"), [((9, 0, 0), "W040"), ((5, 6, 3), "E130")])
+def test_a_check_names_an_untested_version_of_celery(db, monkeypatch, version, code):
+    monkeypatch.setattr("celery.VERSION", version)
+    assert f"backwave.{code}" in [each.id for each in checks.run_checks(tags=["backwave"])]
 
 
 def test_the_mill_passes_the_checks(db):

@@ -1,7 +1,7 @@
 """A canvas gives the right result, fails, or is refused. It is never left pending by a failure."""
 
 import pytest
-from celery import VERSION, chord, group, signals
+from celery import chord, group, signals
 from celery.result import GroupResult
 
 import backwave_django as backwave
@@ -167,12 +167,7 @@ def test_a_replacement_may_end_in_a_group_if_a_chain_goes_on_or_nothing_awaits_i
 
 def test_two_members_that_end_in_groups_are_refused_where_celery_would_mix_them_up(t):
     canvas = chord([t.const(0) | t.pair(), t.const(0) | group(t.const(3), t.const(4))], t.echo())
-    if VERSION >= (5, 7):
-        assert canvas.delay().get() == [[1, 2], [3, 4]]
-    else:
-        with pytest.raises(backwave.UsageError, match="add a task after"):
-            canvas.delay()
-        assert not Job.objects.exists()
+    assert canvas.delay().get() == [[1, 2], [3, 4]]
 
 
 def test_two_members_may_end_in_groups_if_the_body_takes_no_results(t, harness):

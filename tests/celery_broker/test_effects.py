@@ -26,7 +26,6 @@ from tests.support.paths import ROOT
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-needs_celery_5_7 = pytest.mark.skipif(celery.VERSION < (5, 7), reason="5.7 has added the setting")
 #: The tests of these settings need a worker's processes.
 SHOWN_ELSEWHERE = {
     "worker_concurrency": "system/processes/features/test_celery_pools.py",
@@ -84,15 +83,6 @@ def test_the_hard_time_limit_ends_a_task(make_app, pumps):
         assert repr(end_of(result)) == "TimeLimitExceeded(0.2)"
 
 
-@pytest.mark.skipif(celery.VERSION >= (5, 7), reason="It copies the setting to each task")
-@pytest.mark.parametrize("seconds", [0, "0", 999_999_999], ids=repr)
-def test_a_time_limit_that_means_none_lets_a_task_run(make_app, pumps, seconds):
-    app = make_app(task_time_limit=seconds, task_soft_time_limit=seconds)
-    result = declare(app, note).delay("done")
-    with pumps():
-        assert end_of(result) == "done"
-
-
 @pytest.mark.parametrize("seconds", [0.2, "0.2"], ids=repr)
 def test_the_soft_time_limit_interrupts_a_task(make_app, pumps, seconds):
     task = declare(make_app(task_soft_time_limit=seconds), hang)
@@ -122,24 +112,6 @@ def test_each_time_limit_falls_back_separately(make_app, pumps):
     results = [task.delay(), task.apply_async(time_limit=500)]
     with pumps():
         assert {type(end_of(each)) for each in results} == {exceptions.SoftTimeLimitExceeded}
-
-
-@pytest.mark.skipif(celery.VERSION >= (5, 7), reason="Celery 5.7 itself refuses to send the task")
-def test_a_hard_limit_below_the_soft_one_of_the_settings_is_accepted(make_app, pumps):
-    task = declare(make_app(task_soft_time_limit=600), hang, time_limit=0.2)
-    registry.load()
-    result = task.delay()
-    with pumps():
-        assert type(end_of(result)) is exceptions.TimeLimitExceeded
-
-
-@pytest.mark.skipif(celery.VERSION >= (5, 7), reason="Celery 5.7 sends the setting with each call")
-def test_a_call_keeps_a_limit_that_equals_the_setting(make_app, pumps, settings):
-    options = {"celery:forge.hang": {"timeout": 600}}
-    settings.BACKWAVE = settings.BACKWAVE | {"JOB_OPTIONS": options}
-    result = declare(make_app(task_time_limit=0.2), hang).apply_async(time_limit=0.2)
-    with pumps():
-        assert type(end_of(result)) is exceptions.TimeLimitExceeded
 
 
 @pytest.mark.parametrize("setting", ["task_time_limit", "task_soft_time_limit"])
@@ -179,7 +151,6 @@ def test_a_task_that_is_not_acknowledged_at_its_limit_runs_again(make_app, pumps
     assert len(NOTES) == runs
 
 
-@needs_celery_5_7
 def test_retry_on_worker_lost_repeats_a_lost_task(make_app, harness):
     result = declare(make_app(task_retry_on_worker_lost=True), note).delay("again")
     harness.crash_pump()
@@ -274,7 +245,6 @@ def test_a_result_is_purged_once_it_has_expired(make_app, harness):
     assert states_after(harness, results, minutes=10) == ["PENDING"]
 
 
-@needs_celery_5_7
 def test_a_failure_has_an_expiry_of_its_own(make_app, harness):
     app = make_app(result_failure_expires=600)
     results = [declare(app, each).delay() for each in (note, fail)]

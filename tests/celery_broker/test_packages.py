@@ -122,21 +122,6 @@ def test_post_office_results_and_beat_run_unedited(tmp_path, postgres_server):
     assert "Subject: Your receipt" in sent.read_text()
 
 
-@pytest.mark.database("sqlite")
-@pytest.mark.parametrize("version", ["5.5", "5.6"])
-@pytest.mark.cost("long")
-def test_each_older_version_of_celery_passes(tmp_path, version):
-    install(tmp_path, f"celery=={version}.*")
-    environ = {name: value for name, value in os.environ.items() if not name.startswith("TESTS_")}
-    environ["PYTHONPATH"] = str(tmp_path)
-    shown = python("-m", "celery", "--version", cwd=ROOT, environ=environ)
-    assert shown.startswith(version)
-    # Two runs that end together would both clean pytest's shared directory.
-    own = f"--basetemp={tmp_path / 'temporary'}"
-    tests = [f"tests/celery_broker/test_{each}.py" for each in ("broker", "privacy", "zones")]
-    python("-m", "pytest", "-q", own, *tests, cwd=ROOT, environ=environ)
-
-
 GUIDE_SITE = """
 from celery import Celery
 

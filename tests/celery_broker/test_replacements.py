@@ -3,7 +3,7 @@
 from unittest import mock
 
 import pytest
-from celery import VERSION, Task, chain, chord, exceptions, group
+from celery import Task, chain, chord, exceptions, group
 
 from backwave_django import operations
 from backwave_django.models import Job
@@ -82,7 +82,7 @@ def test_chord_fails_if_a_replacement_ends_in_a_group(make_app, harness, replace
     build_call, expected = PLACES["in a chord"]
     result = build_call(*declare_tasks(make_app(), ENDING_IN_A_GROUP[replacement])).delay()
     harness.advance(5 * MINUTE)
-    if replacement == "chain" and VERSION >= (5, 7):  # Celery adds a last task.
+    if replacement == "chain":  # Celery adds a last task.
         assert result.result == expected
     else:
         assert "add a task after that group" in str(result.result)

@@ -3,7 +3,6 @@
 import re
 from fnmatch import fnmatchcase
 
-import celery
 import pytest
 from celery.app.defaults import DEFAULTS, NAMESPACES
 from celery.utils import sysinfo
@@ -101,7 +100,6 @@ def test_the_guide_has_a_replacement_for_all_that_the_check_names():
     assert {name for name in named if not any(fnmatchcase(name, each) for each in listed)} == set()
 
 
-@pytest.mark.skipif(celery.VERSION < (5, 7), reason="Celery 5.7 has added the value")
 @pytest.mark.parametrize("value", ["auto", " AUTO "])
 def test_automatic_concurrency_is_the_number_that_celery_chooses(app, conf, monkeypatch, value):
     monkeypatch.setattr(sysinfo, "available_cpu_count", lambda: 64)

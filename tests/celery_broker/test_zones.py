@@ -3,7 +3,6 @@
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
-import celery
 import pytest
 from celery.schedules import crontab
 
@@ -28,7 +27,7 @@ def test_a_nowfun_gives_a_crontab_the_zone_that_it_has_in_celery(app, db, monkey
         sync_schedules(default_store(), now=harness.now)
         harness.advance(hours=18)
     due_at = Job.objects.get(wire_name="celery:mill.note").due_at
-    assert due_at == SUNDAY + timedelta(hours=9 if celery.VERSION < (5, 7) else 17)
+    assert due_at == SUNDAY + timedelta(hours=17)
     answers = []
     for seconds in (-1, 1):
         now = due_at + timedelta(seconds=seconds)

@@ -325,14 +325,6 @@ def test_the_server_of_these_tests_is_new_enough():
     assert check_database_server(databases=list(connections)) == []
 
 
-@pytest.mark.database("sqlite")
-@pytest.mark.django_db
-def test_sqlite_without_returning_is_an_error(monkeypatch):
-    monkeypatch.setattr(database_checks, "MIN_SQLITE_VERSION", (99, 0))
-    assert ids(check_database_server(databases=["default"])) == ["backwave.E032"]
-    assert check_database_server() == []
-
-
 @pytest.mark.parametrize("version", ["2.9.10 (dt dec pq3 ext lo64)", "3.1.20"])
 def test_driver_that_pumps_cannot_use_is_an_error(databases, monkeypatch, version):
     databases(ENGINE="django.db.backends.postgresql")

@@ -1,4 +1,3 @@
-import django
 import pytest
 from cryptography.fernet import Fernet
 from django.core import checks
@@ -59,7 +58,6 @@ def test_queued_mail_without_keys_is_named_on_deploy(settings):
     assert plain_mail_levels() == []
 
 
-@pytest.mark.skipif(django.VERSION < (6, 1), reason="it has no such check of its own")
 def test_queued_mail_that_is_only_printed_fails_on_deploy(settings):
     def levels(*, deploy=True):
         messages = checks.run_checks(tags=["backwave"], include_deployment_checks=deploy)
@@ -121,5 +119,5 @@ def test_settings_of_a_pooler_bring_up_pgbouncers_version(
     assert levels(databases=[]) == [checks.INFO] * is_named
     # The server knows better. But from Django 6.1 on, a check also gets these arguments if no
     # database was named, and so must go by the settings.
-    is_still_named = is_named and django.VERSION >= (6, 1)
+    is_still_named = is_named
     assert levels(databases=["default"]) == [checks.INFO] * is_still_named

@@ -9,6 +9,7 @@ import pytest
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import CommandError, call_command
 from django.db import connections, models
+from django.tasks import task
 
 import backwave_django as backwave
 from backwave_django import api_suggestions, conf
@@ -22,7 +23,6 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime.direct_call import direct_call_context
 from backwave_django.testing import Harness
 from testproject.bench.models import Row
-from tests.support.tasks.framework import task
 
 Status = models.TextChoices("Status", "PAID")
 Rank = models.IntegerChoices("Rank", "LOW")

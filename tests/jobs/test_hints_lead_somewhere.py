@@ -9,6 +9,7 @@ from functools import reduce
 import pytest
 from asgiref.sync import async_to_sync
 from django.core.management import get_commands, load_command_class
+from django.tasks import task
 
 import backwave_django as backwave
 from backwave_django import api_suggestions, conf
@@ -18,7 +19,6 @@ from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.jobs.runtime.direct_call import direct_call_context
 from backwave_django.testing import Harness
 from tests.support.paths import ROOT
-from tests.support.tasks.framework import task
 
 TABLES = {name: table for name, table in vars(api_suggestions).items() if "_SUGGESTIONS" in name}
 #: Each name that some table refuses, to try on each object whichever table it uses.

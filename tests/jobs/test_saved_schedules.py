@@ -8,6 +8,7 @@ import pytest
 from django.db import connections, transaction
 from django.db.models import Count
 from django.db.models.signals import post_init
+from django.tasks import task
 from django.urls import reverse
 from django.utils import translation
 
@@ -23,7 +24,6 @@ from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html, confirm_action
 from tests.support import factories as f
 from tests.support.pumps.running import RunningNode
-from tests.support.tasks.framework import task
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.django_db

@@ -7,12 +7,12 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from django.db.models import IntegerChoices
+from django.tasks import task
 
 import backwave_django as backwave
 from backwave_django.core.lifecycle.job import IfDuplicate, IfDuplicateName
 from backwave_django.core.schedules.schedule import CatchUp, CatchUpName
 from backwave_django.models import Job, Schedule
-from tests.support.tasks.framework import task
 
 
 class Priority(IntegerChoices):

@@ -8,7 +8,6 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-import django
 import pytest
 from aiosmtpd.controller import Controller
 from hypothesis import HealthCheck
@@ -70,16 +69,10 @@ class FakeSmtpServer:
 
 
 def send_through_jobs(settings, backend, *, queue="mail", **options):
-    if django.VERSION >= (6, 1):
-        settings.MAILERS = {
-            "default": {"BACKEND": BACKWAVE_BACKEND, "OPTIONS": {"using": "real", "queue": queue}},
-            "real": {"BACKEND": backend, "OPTIONS": options},
-        }
-        return
-    settings.EMAIL_BACKEND = BACKWAVE_BACKEND
-    settings.BACKWAVE = {**settings.BACKWAVE, "MAIL": {"BACKEND": backend, "QUEUE": queue}}
-    for name, value in options.items():
-        setattr(settings, f"EMAIL_{name.upper()}", value)
+    settings.MAILERS = {
+        "default": {"BACKEND": BACKWAVE_BACKEND, "OPTIONS": {"using": "real", "queue": queue}},
+        "real": {"BACKEND": backend, "OPTIONS": options},
+    }
 
 
 @contextmanager

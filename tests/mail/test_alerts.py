@@ -7,7 +7,6 @@ from contextlib import suppress
 from datetime import timedelta
 from io import StringIO
 
-import django
 import pytest
 from asgiref.sync import sync_to_async
 from django.core.handlers.wsgi import WSGIHandler
@@ -258,7 +257,7 @@ def test_one_of_several_checkers_is_elected(transactional_db):
 
 def test_cron_mails_the_admins_without_a_job(harness, set_alerts, smtp, settings):
     set_alerts("Admins ")
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     idle.enqueue()
     for _ in range(3):
         harness._clock.move_to(harness.now + timedelta(minutes=30))
@@ -272,17 +271,14 @@ def test_cron_mails_the_admins_without_a_job(harness, set_alerts, smtp, settings
 
 def test_silent_mail_server_does_not_hold_up_the_checks(checks, set_alerts, settings, monkeypatch):
     set_alerts("admins")
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     monkeypatch.setattr("backwave_django.mail.smtp.TIMEOUT_SECONDS", 0.05)
     backend = "django.core.mail.backends.smtp.EmailBackend"
     idle.enqueue()
     with socket.create_server(("127.0.0.1", 0)) as server:
         host, port = server.getsockname()
-        if django.VERSION >= (6, 1):
-            options = {"host": host, "port": port}
-            settings.MAILERS = {"default": {"BACKEND": backend, "OPTIONS": options}}
-        else:
-            settings.EMAIL_BACKEND, settings.EMAIL_HOST, settings.EMAIL_PORT = backend, host, port
+        options = {"host": host, "port": port}
+        settings.MAILERS = {"default": {"BACKEND": backend, "OPTIONS": options}}
         with pytest.raises(DeliveryFailed, match="timed out"):
             checks(2)
 
@@ -299,12 +295,9 @@ class QuietBackend(SMTPBackend):
 
 def test_alert_stays_in_the_outbox_if_the_backend_fails_silently(checks, set_alerts, settings):
     set_alerts("admins")
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     backend = f"{__name__}.QuietBackend"
-    if django.VERSION >= (6, 1):
-        settings.MAILERS = {"default": {"BACKEND": backend, "OPTIONS": {"host": "127.0.0.1"}}}
-    else:
-        settings.EMAIL_BACKEND = backend
+    settings.MAILERS = {"default": {"BACKEND": backend, "OPTIONS": {"host": "127.0.0.1"}}}
     idle.enqueue()
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
@@ -399,7 +392,7 @@ def test_process_with_pumps_checks(transactional_db, monkeypatch):
 def test_workers_mail_the_admins_by_default(transactional_db, monkeypatch, settings, mailoutbox):
     monkeypatch.setattr(alerting, "ALERT_POLL_SECONDS", 0.05)
     monkeypatch.setattr(notices, "ALERT_CHECK_INTERVAL", timedelta(0))
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     settings.BACKWAVE = {}
     broken[0].enqueue()
     with RunningNode():
@@ -412,7 +405,7 @@ def test_workers_mail_the_admins_by_default(transactional_db, monkeypatch, setti
 
 @pytest.fixture
 def only_admins(settings):
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     settings.BACKWAVE = {}
 
 
@@ -431,12 +424,9 @@ def test_alerts_take_the_same_way_as_djangos_error_emails(
     checks, settings, monkeypatch, capsys, logger
 ):
     console = "django.core.mail.backends.console.EmailBackend"
-    if django.VERSION >= (6, 1):
-        default = {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}
-        settings.MAILERS = {"default": default, "ops": {"BACKEND": console}}
-        handler = AdminEmailHandler(using="ops")
-    else:
-        handler = AdminEmailHandler(email_backend=console)
+    default = {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}
+    settings.MAILERS = {"default": default, "ops": {"BACKEND": console}}
+    handler = AdminEmailHandler(using="ops")
     monkeypatch.setattr(logging.getLogger("django"), "propagate", True)
     monkeypatch.setattr(logging.getLogger(logger), "handlers", [AdminEmailHandler(), handler])
     idle.enqueue()

@@ -5,7 +5,6 @@ from contextlib import suppress
 from datetime import timedelta
 from io import StringIO
 
-import django
 import pytest
 from django.core.checks import run_checks
 from django.core.management import call_command
@@ -99,7 +98,7 @@ class Shop:
 
 @pytest.fixture
 def shop(harness, smtp, settings):
-    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    settings.ADMINS = ["ada@example.com"]
     groups = {"default": {"QUEUES": ["default"]}}
     settings.BACKWAVE = {**settings.BACKWAVE, "ALERTS": "admins", "GROUPS": groups}
     Schedule.objects.all().delete()
@@ -415,7 +414,7 @@ def test_check_warns_of_an_email_for_each_failed_task(
 ):
     if is_default:
         settings.BACKWAVE = {}
-    logger = logging.getLogger("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
+    logger = logging.getLogger("django.tasks")
     monkeypatch.setattr(logger.parent, "handlers", [AdminEmailHandler()])
     monkeypatch.setattr(logger, "propagate", propagates)
     assert ("backwave.W025" in [each.id for each in run_checks(tags=["backwave"])]) == propagates

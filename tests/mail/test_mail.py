@@ -6,9 +6,7 @@ import socket
 import subprocess
 import sys
 from email.message import MIMEPart
-from email.mime.image import MIMEImage
 
-import django
 import pytest
 from cryptography.fernet import Fernet
 from django.contrib.auth.forms import PasswordResetForm
@@ -38,11 +36,6 @@ def hello(to="ada@example.com", kind=mail.EmailMultiAlternatives, **more):
 
 
 def inline_image():
-    if django.VERSION < (6, 0):
-        image = MIMEImage(PNG, "png")
-        image["Content-ID"] = "<logo>"
-        image.add_header("Content-Disposition", "inline", filename="logo.png")
-        return image
     image = MIMEPart()
     image.set_content(PNG, "image", "png", disposition="inline", cid="<logo>", filename="logo.png")
     return image
@@ -90,8 +83,6 @@ def test_server_gets_what_it_would_get_without_jobs(smtp, run, size):
     message.attach("größe.pdf", os.urandom(size), "application/pdf")
     message.attach("wide.csv", "a,b".encode("utf-16-le"), "text/csv")
     message.attach("forwarded.eml", hello(), "message/rfc822")
-    if django.VERSION < (6, 0):
-        message.mixed_subtype = "related"
     html = hello(kind=mail.EmailMessage, body="<p>Hello</p>")
     html.content_subtype = "html"
     for each in (message, html):
@@ -208,7 +199,7 @@ def test_api_backends_get_fields_and_extra_attributes(harness, settings, caplog)
 
 
 def test_logged_failure_is_mailed_directly_and_enqueues_nothing(smtp, harness, settings):
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     logger, handler = logging.getLogger("backwave"), AdminEmailHandler()
     handler.setLevel(logging.ERROR)
     logger.addHandler(handler)
@@ -297,3 +288,15 @@ def test_encrypted_mail_is_erased_with_the_person_it_is_about(smtp, harness, set
     greet.options(about=ada).enqueue()
     harness.run_until_idle()
     assert smtp.recipients == [["staff@example.com"]]
+
+
+@pytest.mark.filterwarnings("ignore::django.utils.deprecation.RemovedInDjango70Warning")
+def test_project_without_mailers_sends_through_jobs(smtp, harness, settings):
+    del settings.MAILERS
+    settings.EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
+    settings.EMAIL_HOST, settings.EMAIL_PORT = "127.0.0.1", smtp.port
+    settings.BACKWAVE = {**settings.BACKWAVE, "MAIL": {"QUEUE": "letters"}}
+    mail.send_mail("Hello", "Hello", "shop@example.com", ["ada@example.com"])
+    assert (Job.objects.get().queue, smtp.accepted) == ("letters", [])
+    harness.advance(seconds=1)
+    assert smtp.recipients == [["ada@example.com"]]

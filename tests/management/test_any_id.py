@@ -2,13 +2,13 @@
 
 import pytest
 from django.core.management import CommandError
+from django.tasks import task
 
 import backwave_django as backwave
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support.factories import JobFactory, PumpFactory
 from tests.support.management.commands import run
-from tests.support.tasks.framework import task
 
 pytestmark = pytest.mark.django_db
 ACTIONS = ["backwave_cancel", "backwave_requeue", "backwave_delete"]

@@ -8,7 +8,6 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-import django
 import pytest
 
 import backwave_django
@@ -168,8 +167,6 @@ def test_search_finds_each_form_of_use(source, name):
 @pytest.mark.parametrize("api", PRIVATE_NAMES + PATCHES, ids=str)
 def test_library_still_has_the_name(api):
     module = api.owner.partition(":")[0]
-    if module == "django.tasks.base" and django.VERSION < (6, 0):
-        pytest.skip("Django has tasks from version 6.0")
     if module == "django.db.backends.mysql.base":
         pytest.importorskip("MySQLdb")
     import_module(module)

@@ -17,6 +17,7 @@ from cryptography.fernet import Fernet
 from django.core.mail import EmailMessage
 from django.core.mail.backends.base import BaseEmailBackend
 from django.core.management import call_command
+from django.tasks import task
 from hypothesis import HealthCheck, Phase, example, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
@@ -31,7 +32,6 @@ from tests.mail.conftest import send_through_jobs
 from tests.support.pumps.attempts import temporary_job_type
 from tests.support.sentry.inbox import IS_VERSION_2
 from tests.support.sentry.jobs import ONCE, TOKEN
-from tests.support.tasks.framework import task
 from tests.tools.admin_tour.pages import url
 
 pytestmark = [

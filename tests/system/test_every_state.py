@@ -13,7 +13,6 @@ from html import unescape
 from io import StringIO
 from urllib.parse import parse_qsl, urljoin, urlsplit
 
-import django
 import pytest
 from django.core import mail
 from django.core.management import call_command
@@ -134,7 +133,7 @@ def test_each_read_only_command_answers(jobs):
 
 
 def test_monitoring_and_alerts_agree(jobs, rf, settings):
-    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    settings.ADMINS = ["ada@example.com"]
     settings.BACKWAVE = {"ALERTS": "admins"}
     assert views.metrics(token=None)(rf.get("/")).status_code == 200
     status = json.loads(report("backwave_status", "--format=json"))

@@ -19,6 +19,7 @@ from django.core.mail import EmailMultiAlternatives
 from django.core.mail.backends.base import BaseEmailBackend
 from django.core.management import CommandError, call_command
 from django.db import transaction
+from django.tasks import task
 from django.utils.log import AdminEmailHandler
 
 import backwave_django as backwave
@@ -30,7 +31,6 @@ from tests.celery_broker.conftest import app  # noqa: F401 - a fixture
 from tests.mail.conftest import send_through_jobs
 from tests.sentry.conftest import inbox, init_sentry  # noqa: F401 - fixtures
 from tests.support.pumps.running import RunningNode
-from tests.support.tasks.framework import task
 from tests.tools.admin_tour.pages import url
 
 #: Each secret begins with this, and ends with the name of its place.
@@ -175,7 +175,7 @@ def test_no_secret_is_shown_logged_mailed_or_sent(
     init_sentry,  # noqa: F811 - a fixture
     inbox,  # noqa: F811 - a fixture
 ):
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     caplog.set_level(logging.DEBUG, logger="backwave")
     init_sentry(traces_sample_rate=1.0)
     with Harness(raises=False, virtual_now=True) as harness:
@@ -234,7 +234,7 @@ def test_error_in_a_worker_is_logged_mailed_and_sent_with_its_masked_traceback(
     init_sentry,  # noqa: F811 - a fixture
     inbox,  # noqa: F811 - a fixture
 ):
-    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     settings.BACKWAVE = {**settings.BACKWAVE, "ALERTS": None}
     mail_handler = AdminEmailHandler()
     mail_handler.setLevel(logging.ERROR)

@@ -3,12 +3,12 @@ from unittest.mock import ANY
 import pytest
 from cryptography.fernet import Fernet
 from django.db import transaction
+from django.tasks import task
 from django.test import TestCase
 
 import backwave_django as backwave
 from backwave_django.testing import Harness
 from testproject.bench.models import Row
-from tests.support.tasks.framework import task
 
 
 @backwave.job("asserted.send")

@@ -9,13 +9,13 @@ import pytest
 from django.contrib.auth.models import User
 from django.core.management import CommandError, call_command
 from django.db import transaction
+from django.tasks import task
 from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.core import bounds
 from backwave_django.models import Job, OperatorAction, Queue
 from backwave_django.testing import Harness
-from tests.support.tasks.framework import task
 
 HOUR = timedelta(hours=1)
 MAIL = backwave.QueueHandle("mail")

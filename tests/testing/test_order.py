@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 import pytest
+from django.tasks import task
 from django.utils import timezone
 
 import backwave_django as backwave
@@ -11,7 +12,6 @@ from backwave_django.jobs.declare import manifest
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support.pumps.attempts import temporary_job_type
-from tests.support.tasks.framework import task
 
 seen = []
 

@@ -4,7 +4,6 @@ import logging
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-import django
 import pytest
 from django.core import mail
 from django.db import transaction
@@ -32,7 +31,7 @@ class MailHandler(logging.Handler):
 def project_with(backend):
     """Set the tests up again, as Django's runner does for a project with this email backend."""
     mailers = {"default": {"BACKEND": backend}, "direct": {"BACKEND": SMTP_BACKEND}}
-    values = {"MAILERS": mailers} if django.VERSION >= (6, 1) else {"EMAIL_BACKEND": backend}
+    values = {"MAILERS": mailers}
     teardown_test_environment()
     try:
         with override_settings(**values):
@@ -87,6 +86,5 @@ def test_real_duplicate_still_shows(function, options):
     assert count_receipts(function, **options) == 2
 
 
-@pytest.mark.skipif(django.VERSION < (6, 1), reason="needs the MAILERS setting")
 def test_duplicate_from_a_mailer_that_does_not_queue_still_shows():
     assert count_receipts(lambda: send(using="direct")) == 2

@@ -34,7 +34,6 @@ DOCUMENTED_TYPES = {
 #: The checks whose messages say too little without the values from a project.
 CHECK_MEANINGS = {
     "E031": "The database for jobs is not PostgreSQL, MySQL, MariaDB or SQLite.",
-    "E032": "SQLite is older than version 3.35.",
     "E041": "`TASKS` uses Backwave's backend, but `backwave_django` is not in `INSTALLED_APPS`.",
     "E042": "Backwave's backend in `TASKS` has `OPTIONS`, but takes none.",
     "E062": "The MySQL or MariaDB connection does not use READ COMMITTED, `utf8mb4` and UTC.",

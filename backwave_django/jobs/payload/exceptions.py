@@ -321,7 +321,7 @@ def _rebuild_exception(serialized: Any, lost: list[str]) -> Exception:
             error = error_class.__new__(error_class, *args)
     if isinstance(error, HTTPError):  # Without a file, it raises KeyError for unknown attributes.
         HTTPError.__init__(error, "", 0, "", HTTPMessage(), _EmptyHttpErrorBody())
-        error.close()  # Python 3.14 warns about one that is never closed.
+        error.close()  # Python warns about one that is never closed.
     _restore_args_and_attributes(error, args, serialized, lost)
     return error
 

@@ -14,7 +14,7 @@ from backwave_django.jobs.validators import is_task, task_name_and_aliases
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
 logger = SafeLogger("backwave.job")
 

@@ -36,8 +36,8 @@ from backwave_django.logs import current_job_context, current_job_log
 
 if TYPE_CHECKING:
     import svcs
+    from django.tasks.base import Task, TaskResult
 
-    from backwave_django.jobs.framework import Task, TaskResult
     from backwave_django.jobs.runtime.calls import RememberedCall
     from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
     from backwave_django.jobs.runtime.durable.steps import DurableSteps

@@ -27,7 +27,7 @@ from backwave_django.jobs.validators import (
 )
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.framework import Task
+    from django.tasks.base import Task
 
 
 #: Where a task's function keeps its options as they were passed.

@@ -11,17 +11,13 @@ from typing import Any
 
 from django.apps import apps
 from django.core import checks
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import DEFAULT_TASK_QUEUE_NAME, Task, TaskResult
 
 from backwave_django import api_suggestions, conf
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.framework import (
-    DEFAULT_TASK_QUEUE_NAME,
-    BaseTaskBackend,
-    Task,
-    TaskResult,
-    framework_of_backend,
-)
+from backwave_django.jobs.framework import framework_of_backend
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.parameters import Call
@@ -97,7 +93,7 @@ class BackwaveBackend(BaseTaskBackend):
 
     Without ``QUEUES``, tasks may use every queue that a worker group serves. The backend has no
     ``OPTIONS``. Use the ``BACKWAVE`` setting instead. ``run_after`` may also be a ``timedelta``.
-    On Django 6, the backend also serves packages that still use ``django_tasks``.
+    The backend also serves packages that still use ``django_tasks``.
 
     Arguments are stored as plain JSON, so tuples become lists and dict keys become strings.
     Return values may also be dates and the other types that jobs support.

@@ -8,17 +8,13 @@ from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 
+from django.tasks.base import Task, TaskContext, TaskResult, TaskResultStatus
+
 from backwave_django.core.errors import UnserializableValue
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from backwave_django.jobs.framework import (
-    Task,
-    TaskContext,
-    TaskResult,
-    TaskResultStatus,
-    framework_of_task,
-)
+from backwave_django.jobs.framework import framework_of_task
 from backwave_django.jobs.payload.codec import decode_call_as_passed, encode_output
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tasks.results import (

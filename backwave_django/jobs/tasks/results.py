@@ -9,18 +9,14 @@ from dataclasses import asdict, fields
 from datetime import datetime
 from typing import Any, Final
 
+from django.tasks.base import Task, TaskError, TaskResult, TaskResultStatus
+from django.utils.json import normalize_json
+
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.interruptions import INTERRUPTION_ERROR_CLASS
 from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.jobs.framework import (
-    Task,
-    TaskError,
-    TaskResult,
-    TaskResultStatus,
-    framework_of_task,
-    normalize_json,
-)
+from backwave_django.jobs.framework import framework_of_task
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import decode, decode_call_as_passed
 from backwave_django.jobs.payload.extended_types import Secret

@@ -67,7 +67,7 @@ class _SafeHandling:
     def _filter_further_and_handle(self, record: logging.LogRecord) -> None:
         filters, later = self._source.filters, logging.Filterer()
         later.filters = filters[filters.index(self) + 1 :]
-        result: object = later.filter(record)  # Since Python 3.12, this can be another record.
+        result: object = later.filter(record)  # This can be another record.
         if result:
             self._source.callHandlers(result if isinstance(result, logging.LogRecord) else record)
 

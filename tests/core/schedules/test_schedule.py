@@ -1,3 +1,4 @@
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -14,7 +15,6 @@ from backwave_django.core.schedules.rules import (
 from backwave_django.core.schedules.schedule import ScheduleDecision, decide_schedule_run
 from backwave_django.core.schedules.transitions import find_changed_fields
 from tests.support.builders import schedule_row, schedule_spec
-from tests.support.values import replace
 
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)

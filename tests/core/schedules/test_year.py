@@ -1,6 +1,7 @@
 """A year of schedules, minted tick by tick over virtual time, in five zones."""
 
 from collections import Counter
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
@@ -9,7 +10,6 @@ import pytest
 from backwave_django.core.schedules.rules import ScheduleRule, first_run_time
 from backwave_django.core.schedules.schedule import decide_schedule_run
 from tests.support.builders import schedule_row
-from tests.support.values import replace
 
 pytestmark = pytest.mark.cost("long")
 

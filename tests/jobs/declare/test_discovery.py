@@ -31,7 +31,7 @@ def refund(order_id: int) -> None:
 """
 
 TASK = """
-from tests.support.tasks.framework import task
+from django.tasks import task
 
 @task
 def refund(order_id): ...

@@ -3,12 +3,12 @@
 from typing import Any
 
 import pytest
+from django.tasks import task
 
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidOption, WrongArguments
 from backwave_django.core.limits.keys import non_queue_limit_key
 from backwave_django.models import Job
-from tests.support.tasks.framework import task
 
 
 @backwave.job("tests.shares.named", share="tenant")

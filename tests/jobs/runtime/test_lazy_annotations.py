@@ -3,12 +3,12 @@
 from typing import TYPE_CHECKING
 
 import pytest
+from django.tasks import task
 
 import backwave_django as backwave
 from backwave_django.admin.argument_fields import build_argument_fields
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.testing import Harness
-from tests.support.tasks.framework import task
 
 pytestmark = pytest.mark.cost("slow")
 

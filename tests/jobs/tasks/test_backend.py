@@ -6,25 +6,23 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import transaction
+from django.tasks import default_task_backend, task, task_backends
+from django.tasks.base import TaskResultStatus
+from django.tasks.exceptions import (
+    InvalidTask,
+    InvalidTaskBackend,
+    TaskResultDoesNotExist,
+    TaskResultMismatch,
+)
+from django.tasks.signals import task_enqueued
 from django.test import override_settings
 
 import backwave_django as backwave
-from backwave_django.jobs.framework import TaskResultStatus
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.tasks import BackwaveBackend, BackwaveTask
 from backwave_django.testing import Harness
 from tests.support.tasks import declared
-from tests.support.tasks.framework import (
-    InvalidTask,
-    InvalidTaskBackend,
-    TaskResultDoesNotExist,
-    TaskResultMismatch,
-    default_task_backend,
-    task,
-    task_backends,
-    task_enqueued,
-)
 
 T0 = datetime(2040, 1, 1, tzinfo=UTC)
 HOUR = timedelta(hours=1)

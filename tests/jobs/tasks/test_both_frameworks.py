@@ -1,6 +1,5 @@
-"""On Django 6, a package may still use the backport. Each framework gets what is its own."""
+"""A package may still use the backport. Each framework gets what is its own."""
 
-import django
 import django_tasks
 import pytest
 from django_tasks import exceptions, signals
@@ -9,7 +8,6 @@ from backwave_django.jobs import framework
 
 pytestmark = [
     pytest.mark.cost("slow"),
-    pytest.mark.skipif(django.VERSION < (6, 0), reason="Django 5.2 has only the backport"),
 ]
 
 SIGNALS = ("task_enqueued", "task_started", "task_finished")

@@ -8,6 +8,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.db import transaction
 from django.db.models import F
+from django.tasks import task
 from django.utils import timezone, translation
 
 import backwave_django as backwave
@@ -15,7 +16,6 @@ from backwave_django.checks.settings import check_dotted_paths_importable
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.observers import observers
 from backwave_django.models import Job, Outcome
-from tests.support.tasks.framework import task
 
 request_id = ContextVar("request_id", default=None)
 local = threading.local()

@@ -1,15 +1,11 @@
 """What the system checks say about ``TASKS``."""
 
-import sys
-
 import pytest
 from django.apps import apps
 from django.conf import settings
 from django.core.checks import run_checks
 from django.test import override_settings
 
-from backwave_django.checks.tasks import check_django_tasks_backport
-from backwave_django.jobs.declare.registry import registry
 from backwave_django.tasks import BackwaveBackend
 from backwave_django.wiring import _uses_backwave_task_backend
 
@@ -56,23 +52,6 @@ def test_queues_of_all_groups_may_be_used_unless_some_are_named():
     assert BackwaveBackend("default", {"QUEUES": ["mail"]}).queues == {"mail"}
     with override_settings(BACKWAVE={"GROUPS": 5}):
         assert BackwaveBackend("default", {}).queues == set()
-
-
-def test_a_backport_that_is_no_app_is_a_warning(monkeypatch):
-    monkeypatch.setattr("django.VERSION", (5, 2, 0, "final", 0))
-    monkeypatch.setitem(sys.modules, "django_tasks", sys)
-    monkeypatch.setattr(apps, "is_installed", lambda name: name != "django_tasks")
-    (message,) = check_django_tasks_backport()
-    assert message.id == "backwave.W012"
-    monkeypatch.delitem(sys.modules, "django_tasks")
-    assert check_django_tasks_backport() == []
-
-
-def test_a_backport_with_another_backend_is_not_our_business(monkeypatch):
-    monkeypatch.setitem(sys.modules, "django_tasks", sys)
-    monkeypatch.setattr(apps, "is_installed", lambda name: name != "django_tasks")
-    monkeypatch.setattr(registry, "uses_django_tasks", False)
-    assert check_django_tasks_backport() == []
 
 
 @pytest.mark.parametrize("tasks", [["clean", "cook"], {"clean": "daily"}, {"clean": {"at": 7}}])

@@ -3,15 +3,13 @@
 import logging
 import socket
 
-import django
 import pytest
 from cryptography.fernet import Fernet
+from django.tasks import task
+from django.tasks.signals import task_finished
 
 import backwave_django as backwave
 from backwave_django.models import Job, Outcome
-from tests.support.tasks.framework import task, task_finished
-
-pytestmark = pytest.mark.skipif(django.VERSION < (6, 0), reason="django-tasks mails nobody")
 
 PIN = "hunter2hunter2"
 
@@ -88,7 +86,6 @@ def test_mail_about_a_failed_receiver_is_masked_too(run, mailoutbox, connect):
     assert PIN not in about_receiver.subject + about_receiver.body
 
 
-@pytest.mark.skipif(django.VERSION < (6, 1), reason="it has no MAILERS")
 def test_mail_server_that_is_down_changes_no_outcome_and_skips_no_receiver(run, settings, connect):
     heard = []
     connect(lambda task_result, **_details: heard.append(task_result.status.name))

@@ -4,6 +4,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.tasks import task
 from django.test import override_settings
 
 import backwave_django as backwave
@@ -19,7 +20,6 @@ from backwave_django.jobs.tasks.adapter import find_task_job_by_path
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support.tasks import declared
-from tests.support.tasks.framework import task
 
 HOUR = timedelta(hours=1)
 IMMEDIATE = f"{task.__module__.rpartition('.')[0]}.backends.immediate.ImmediateBackend"

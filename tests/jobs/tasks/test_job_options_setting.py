@@ -5,12 +5,12 @@ from datetime import timedelta
 import pytest
 from django.contrib.auth.models import User
 from django.core import checks
+from django.tasks import task
 from django.urls import reverse
 
 import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job
-from tests.support.tasks.framework import task
 
 MISSING = "django.contrib.auth.models.User.DoesNotExist"
 THRICE = {"max_attempts": 3, "initial": 0}

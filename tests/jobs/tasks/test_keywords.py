@@ -5,13 +5,12 @@ import sys
 from datetime import timedelta
 from importlib import import_module
 
-import django
 import pytest
 
 import backwave_django as backwave
 from backwave_django.testing import Harness
 
-FRAMEWORKS = ["django_tasks", *["django.tasks"] * (django.VERSION >= (6, 1))]
+FRAMEWORKS = ["django_tasks", "django.tasks"]
 
 
 @pytest.fixture(params=FRAMEWORKS)
@@ -73,9 +72,3 @@ def test_second_task_of_a_function_cannot_have_other_options(task, function):
     task(function)
     with pytest.raises(backwave.InvalidDeclaration, match="already a task"):
         task(timeout=5)(function)
-
-
-@pytest.mark.skipif(django.VERSION[:2] != (6, 0), reason="only Django 6.0 takes no keywords")
-def test_django_6_0_refuses_keywords_itself():
-    with pytest.raises(TypeError, match="unexpected keyword argument 'max_attempts'"):
-        import_module("django.tasks").task(max_attempts=3)

@@ -9,13 +9,14 @@ from functools import cache
 from importlib import import_module
 
 import pytest
+from django.tasks import task
+from django.tasks.base import Task
+from django.utils.json import normalize_json
 from hypothesis import given, seed, settings
 
 import backwave_django as backwave
-from backwave_django.jobs.framework import Task, normalize_json
 from tests.support.scale import SCALE
 from tests.support.tasks import strategies
-from tests.support.tasks.framework import task
 
 COUNT = 250 * SCALE
 ONCE = backwave.Retry(max_attempts=1)

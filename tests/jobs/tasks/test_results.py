@@ -1,11 +1,11 @@
 """Jobs in every state as results of tasks, whatever has become of them and of their history."""
 
 import pytest
+from django.tasks.base import TaskResultStatus
 
 import backwave_django as backwave
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.states import Cause
-from backwave_django.jobs.framework import TaskResultStatus
 from tests.support.factories import (
     MINUTE,
     SECOND,

@@ -5,14 +5,15 @@ import logging
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.auth import get_user_model
+from django.tasks import task
+from django.tasks.base import TaskResultStatus
+from django.tasks.signals import task_finished
 
 import backwave_django as backwave
 from backwave_django.core.errors import UnserializableValue
-from backwave_django.jobs.framework import TaskResultStatus
 from backwave_django.models import Outcome
 from tests.jobs.tasks.conftest import run_with_a_pump
 from tests.support.tasks import declared
-from tests.support.tasks.framework import LOGGER, task, task_finished
 
 READY, FAILED, SUCCESSFUL = (
     TaskResultStatus.READY,
@@ -124,7 +125,7 @@ def test_a_cancelled_task_has_an_error_that_says_so(run):
 
 
 def test_the_framework_logs_each_step_of_a_task(run, caplog):
-    with caplog.at_level(logging.DEBUG, logger=LOGGER):
+    with caplog.at_level(logging.DEBUG, logger="django.tasks"):
         good, bad = declared.add.enqueue(1), declared.fails.enqueue("value")
         run()
     for result, end, level in ((good, "SUCCESSFUL", "INFO"), (bad, "FAILED", "ERROR")):
@@ -154,7 +155,7 @@ def names_its_backend(context):
 
 def test_a_task_that_is_declared_for_another_backend_has_results_of_ours(run, settings):
     settings.TASKS = {
-        "default": {"BACKEND": f"{LOGGER}.backends.immediate.ImmediateBackend"},
+        "default": {"BACKEND": f"{'django.tasks'}.backends.immediate.ImmediateBackend"},
         "jobs": {"BACKEND": "backwave_django.tasks.BackwaveBackend"},
     }
     heard = []

@@ -6,6 +6,7 @@ from decimal import Decimal
 import pytest
 from cryptography.fernet import Fernet
 from django.apps import apps
+from django.tasks import task
 from django.urls import reverse
 
 import backwave_django as backwave
@@ -14,7 +15,6 @@ from backwave_django.checks.settings import check_secret_encryption_setup
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.models import Job, Outcome
 from backwave_django.testing import Harness
-from tests.support.tasks.framework import task
 
 OLD, NEW = (Fernet.generate_key().decode() for _ in range(2))
 VALUE = "tok_hunter2"

@@ -3,6 +3,7 @@
 import sys
 
 import pytest
+from django.tasks.signals import task_finished, task_started
 
 import backwave_django as backwave
 from backwave_django.core.driver.events import AttemptFailed, AttemptSucceeded
@@ -11,7 +12,6 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.tasks import BackwaveBackend
 from tests.support.pumps.attempts import AttemptHarness, build_leased_job
 from tests.support.tasks import declared
-from tests.support.tasks.framework import task_finished, task_started
 
 PUMP = new_id()
 

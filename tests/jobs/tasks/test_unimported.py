@@ -17,7 +17,7 @@ HEAD = """
 import threading, time
 import backwave_django as backwave
 from backwave_django.models import Job, Lease
-from tests.support.tasks.framework import task
+from django.tasks import task
 """
 
 

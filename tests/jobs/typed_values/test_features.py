@@ -10,6 +10,7 @@ import pytest
 from cryptography.fernet import Fernet
 from django.core.management import CommandError, call_command
 from django.db.models import TextChoices
+from django.tasks import task
 from django.urls import reverse
 from pydantic import BaseModel, SecretStr
 
@@ -18,7 +19,6 @@ from backwave_django.admin.run_form import RunJobForm
 from backwave_django.models import Job
 from testproject.shop.replies import Complaint, Verdict
 from tests.admin.conftest import checked_html, confirm_action
-from tests.support.tasks.framework import task
 
 pytestmark = pytest.mark.usefixtures("harness")
 

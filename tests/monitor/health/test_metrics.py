@@ -5,7 +5,6 @@ import re
 from datetime import timedelta
 from io import StringIO
 
-import django
 import pytest
 from django.core.management import call_command
 from django.db import OperationalError, connection
@@ -211,7 +210,7 @@ def test_health_is_bad_while_work_is_not_being_done_and_recovers(clock):
 
 @pytest.mark.urls(__name__)
 def test_failing_health_check_sends_no_error_mail(client, settings, mailoutbox):
-    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    settings.ADMINS = ["ada@example.com"]
     JobFactory.create()
     assert (client.get("/health").status_code, mailoutbox) == (503, [])
 

@@ -8,7 +8,6 @@ import sys
 import time
 from datetime import timedelta
 
-import django
 import pytest
 import structlog
 from django.utils.log import AdminEmailHandler
@@ -111,7 +110,7 @@ def test_a_busy_pump_logs_the_first_lines_of_a_second_and_counts_the_rest(caplog
 
 
 def test_email_about_a_timeout_has_the_stack_only_in_its_body(caplog, settings, mailoutbox):
-    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    settings.ADMINS = ["ada@example.com"]
     assignment = Assignment(build_leased_job(pack, spent=2))
     assignment.sample = StackSample('  File "bank.py", line 7, in pay\n    recv(\x1b)\n', T0)
     AttemptHarness().attempts.notify_timed_out(assignment)

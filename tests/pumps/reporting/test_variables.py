@@ -5,12 +5,12 @@ import logging
 import pytest
 from cryptography.fernet import Fernet
 from django.db import transaction
+from django.tasks import task
 from django.views.debug import ExceptionReporter
 from django.views.decorators.debug import sensitive_variables
 
 import backwave_django as backwave
 from tests.jobs.tasks.conftest import run, run_with_a_pump  # noqa: F401 - a fixture
-from tests.support.tasks.framework import task
 
 TOKEN = "".join(reversed("2retnuh"))  # Reports show source lines too.
 ONCE = backwave.Retry(max_attempts=1)

@@ -19,9 +19,9 @@ from django.contrib.auth.models import Group
 from django.core.management import BaseCommand
 from django.db import connection, connections
 from django.db.utils import ConnectionHandler
+from django.tasks.base import TaskResultStatus
 from django.utils import autoreload
 
-from backwave_django.jobs.framework import TaskResultStatus
 from backwave_django.jobs.tasks.results import _build_task_result, set_return_value
 from backwave_django.pumps.sessions import backoff, postgresql
 from backwave_django.pumps.sessions import connections as attempt_connections

@@ -3,6 +3,7 @@
 import pkgutil
 import re
 from collections.abc import Mapping
+from copy import replace
 from importlib import import_module
 from typing import Any
 
@@ -64,7 +65,6 @@ from tests.support.store.plans import (
     sqlite_steps,
     unbounded,
 )
-from tests.support.values import replace
 
 postgres = pytest.mark.database("postgresql")
 

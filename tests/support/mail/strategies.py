@@ -16,7 +16,6 @@ from types import MappingProxyType
 from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
-import django
 from anymail.message import AnymailMessage, attach_inline_image
 from django.core import mail
 from django.db import models
@@ -176,7 +175,7 @@ PART_ARGUMENTS = (
     choice_of("base64", "8bit"),
 )
 LEGACY = st.builds(legacy_part, *PART_ARGUMENTS)
-MODERN = [st.builds(modern_part, *PART_ARGUMENTS)] if django.VERSION >= (6, 0) else []
+MODERN = [st.builds(modern_part, *PART_ARGUMENTS)]
 FORWARDED = st.builds(forwarded_message, choice_of(email.policy.compat32, email.policy.default))
 ATTACHMENTS = st.one_of(
     st.tuples(NAMES, BYTES | BYTES.map(bytearray), choice_of("application/pdf", "text/csv")),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -54,7 +55,6 @@ from tests.support.memory_store.waits import (
     send_event,
     settle_gather_edges,
 )
-from tests.support.values import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

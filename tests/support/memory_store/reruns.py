@@ -1,6 +1,7 @@
 """Reruns of succeeded jobs."""
 
 import json
+from copy import replace
 
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.lifecycle.checkpoints import EVENT_PREFIX, WAITING_CHECKPOINT, WaitKind
@@ -12,7 +13,6 @@ from tests.support.memory_store.lines import has_wait_policy
 from tests.support.memory_store.rows import WorkflowRow
 from tests.support.memory_store.waits import delete_checkpoints, find_requeue_from_step_error
 from tests.support.memory_store.workflows import copy_job
-from tests.support.values import replace
 
 
 def rerun(tables, job, *, from_step, new_id, is_bulk, now):

@@ -1,5 +1,7 @@
 """Durable waits for events and gathered jobs, and their effect on a snoozed job."""
 
+from copy import replace
+
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS_CHECKPOINT,
@@ -21,7 +23,6 @@ from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import JobState
 from tests.support.memory_store.checkpoints import read_checkpoints
 from tests.support.memory_store.rows import CheckpointRow, EdgeRow
-from tests.support.values import replace
 
 
 def read_waits(tables, job):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import replace
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
@@ -38,7 +39,6 @@ from tests.support.memory_store.waits import (
     non_gather_edges_into,
     settle_gather_edges,
 )
-from tests.support.values import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

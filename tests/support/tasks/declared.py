@@ -2,10 +2,11 @@
 
 from datetime import date, timedelta
 
+from django.tasks import task
+from django.tasks.base import TaskContext
+
 import backwave_django as backwave
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.jobs.framework import TaskContext
-from tests.support.tasks.framework import task
 
 ONCE = backwave.Retry(max_attempts=1)
 TWICE = backwave.Retry(max_attempts=2, initial=timedelta(0), maximum=timedelta(0), jitter=0)

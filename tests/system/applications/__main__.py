@@ -1,7 +1,7 @@
 """Move published applications to Backwave as the guide describes, and use them.
 
 Each gets its own environment, a private PostgreSQL, a mail sink, and a private Redis as its cache.
-The install line and the settings are read from the guide. Needs Python 3.12, git and redis-server.
+The install line and the settings are read from the guide. Needs git and redis-server.
 """
 
 import argparse

@@ -19,10 +19,10 @@ from django.core.mail import send_mail
 from django.core.mail.backends.base import BaseEmailBackend
 from django.db import transaction
 from django.dispatch import Signal
+from django.tasks import task
 from django.utils.translation import get_language
 
 import backwave_django as backwave
-from tests.support.tasks.framework import task
 
 happened = Signal()
 ONCE = backwave.Retry(max_attempts=1)

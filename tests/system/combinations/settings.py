@@ -1,7 +1,5 @@
 """The settings of ``processes.app`` with this app, its URLconf, and Django's test database."""
 
-import django
-
 from tests.system.processes.app.settings import *  # noqa: F403 - the app's settings, with changes below
 from tests.system.processes.app.settings import BACKWAVE, DATABASES, INSTALLED_APPS
 
@@ -19,9 +17,7 @@ BACKWAVE |= {
     "MAIL": {"BACKEND": _REAL},
     "SECRET_KEYS": ["A" * 43 + "="],
 }
+_THROUGH_JOBS = {"BACKEND": _OURS, "OPTIONS": {"using": "real"}}
 #: Django's test runner replaces these, so tests set them again.
-MAIL_SETTINGS = {"EMAIL_BACKEND": _OURS}
-if django.VERSION >= (6, 1):
-    _THROUGH_JOBS = {"BACKEND": _OURS, "OPTIONS": {"using": "real"}}
-    MAIL_SETTINGS = {"MAILERS": {"default": _THROUGH_JOBS, "real": {"BACKEND": _REAL}}}
+MAIL_SETTINGS = {"MAILERS": {"default": _THROUGH_JOBS, "real": {"BACKEND": _REAL}}}
 globals().update(MAIL_SETTINGS)

@@ -6,7 +6,6 @@ import inspect
 import re
 from importlib import import_module
 
-import django
 import pytest
 from django.db import models
 
@@ -50,8 +49,6 @@ class Checker(doctest.OutputChecker):
 def names(project, db):
     """What the API page says that its examples assume."""
     prelude = FENCE.search((ROOT / "docs/reference/api.md").read_text())[3]
-    if django.VERSION < (6, 0):
-        prelude = prelude.replace("from django.tasks", "from django_tasks")
     with Harness(raises=False) as harness:
         yield vars(project.run(prelude, harness=harness))
 

@@ -43,9 +43,9 @@ def find_lost_settings(blocks, folder):
     pasted = present = set()
     for block in blocks:
         exec(block, names)  # noqa: S102 - our own documentation
-        # The guide to logging replaces a formatter on purpose, and Django 5.2 has no tasks.
+        # The guide to logging replaces a formatter on purpose.
         settings = {name: names[name] for name in names if name.isupper()}
-        present = paths_in(settings | {"LOGGING": None, "TASKS": None})
+        present = paths_in(settings | {"LOGGING": None})
         pasted = pasted | present
     return pasted - present
 

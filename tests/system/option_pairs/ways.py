@@ -4,6 +4,7 @@ from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
 
+from django.tasks import task
 from django.urls import reverse
 
 import backwave_django as backwave
@@ -17,7 +18,6 @@ from backwave_django.store.declared_schedules import sync_schedules
 from tests.admin.conftest import confirm_action
 from tests.support.builders import ACTOR
 from tests.support.paths import ROOT
-from tests.support.tasks.framework import task
 from tests.system.option_pairs.options import HOUR, OPTION_CASES, interrupted, parent
 
 #: y: the option has its effect. R: the user gets an error. -: the docs say that the option starts

@@ -1,7 +1,7 @@
 """Each install line of the docs gives what its section needs, with only the extras that it names.
 
-CI takes the installed Django, and leaves out the extras that take long to install. The long tier
-takes the rest, and needs Python 3.12, MariaDB and its driver.
+CI leaves out the extras that take long to install. The long tier
+takes the rest, and needs MariaDB and its driver.
 """
 
 import ast
@@ -9,7 +9,6 @@ import re
 import shlex
 import sys
 
-import django
 import environ
 import pytest
 from django.core.management import call_command
@@ -20,12 +19,6 @@ from tests.system.projects.projects import Project, run
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("sqlite"), pytest.mark.timeout(900)]
 
-SUPPORTED = re.findall(r"Framework :: Django :: ([\d.]+)", (ROOT / "pyproject.toml").read_text())
-INSTALLED = "{}.{}".format(*django.VERSION)
-DJANGOS = [
-    pytest.param(version, marks=[] if version == INSTALLED else [pytest.mark.cost("long")])
-    for version in SUPPORTED
-]
 #: Each needs a compiler or a library of the system, or brings very many packages.
 LONG = re.compile(r"mysql|psycopg|bench|dev|demo|docs|test|otel")
 OURS = re.compile(r"(?:\.|backwave-django|\$BACKWAVE_CHECKOUT)(\[.*\])?")
@@ -69,14 +62,12 @@ def code_of(section):
     )
 
 
-@pytest.fixture(scope="module", params=DJANGOS)
-def install(request, tmp_path_factory, wheel):
+@pytest.fixture(scope="module")
+def install(tmp_path_factory, wheel):
     """Return a function that leaves only what one line names in an environment."""
     place = tmp_path_factory.mktemp("environment")
     run(sys.executable, "-m", "venv", "--without-pip", place, cwd=ROOT)
-    lock = re.sub(r"(?im)^django==.*", "", (ROOT / ".ci" / "lock.txt").read_text())
-    (place / "lock.txt").write_text(lock)
-    others = {".ci/lock.txt": place / "lock.txt", "-e": "-q"}
+    others = {"-e": "-q"}
 
     def install(words):
         arguments = [
@@ -84,16 +75,15 @@ def install(request, tmp_path_factory, wheel):
             for each in words
         ]
         command = ("uv", "pip", "install", "--exact", "--python", place, *arguments)
-        run(sys.executable, "-m", *command, f"Django=={request.param}.*", cwd=ROOT)
+        run(sys.executable, "-m", *command, cwd=ROOT)
         return place / "bin" / "python"
 
-    install.has_tasks = request.param != "5.2"
     return install
 
 
 @pytest.fixture(scope="module")
 def mariadb():
-    """A private server, because the checks of Django 6.1 ask MySQL for its version."""
+    """A private server, because the checks of Django ask MySQL for its version."""
     with database_server("mariadb") as server:
         yield environ.Env.db_url_config(server.url)
 
@@ -112,10 +102,6 @@ def test_the_line_installs_what_its_section_needs(  # noqa: PLR0917 - fixtures
     install, database, tmp_path, page, section, words
 ):
     settings, imports = code_of(section)
-    if "django.tasks" in imports and not install.has_tasks:
-        assert "the `tasks` extra" in page.read_text()
-        words, imports = [*words, ".[tasks]"], imports.replace("django.tasks", "django_tasks")
-        settings += '\nINSTALLED_APPS += ["django_tasks"]'
     project = Project(install(words), tmp_path)
     call_command("startproject", "shop", tmp_path)
     (tmp_path / "notes").mkdir()

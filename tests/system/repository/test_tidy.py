@@ -37,13 +37,6 @@ def named(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-def test_no_regex_repeats_a_group_possessively():
-    """Python before 3.11.5, as in Debian 12, matches ``(?:x)*+`` wrongly. Write ``(?>(?:x)*)``."""
-    possessive = re.compile(r"\)(?:[*+?]|\{[\d,]+\})\+")
-    found = [path for path in sources("backwave_django") if possessive.search(path.read_text())]
-    assert list(map(named, found)) == []
-
-
 def test_package_holds_no_stub():
     stubs = [
         f"{named(path)}:{function.lineno} {function.name}"

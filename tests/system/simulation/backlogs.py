@@ -3,10 +3,10 @@
 Everything is drawn from a separate stream, so the rest of a seed's plan is unchanged.
 """
 
+from copy import replace
 from random import Random  # noqa: TID251 - the type of what is passed in
 
 from backwave_django.core.limits.keys import join_keys
-from tests.support.values import replace
 from tests.system.simulation.plans import Action, Fault, JobPlan, Plan
 
 TUNINGS = {

@@ -1,10 +1,10 @@
 """Generates plans. One seed decides the cluster, the workload and the faults."""
 
+from copy import replace
 from random import Random  # noqa: TID251 - seeded here, and nowhere else in a run
 
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.core.limits.keys import join_keys, queue_key
-from tests.support.values import replace
 from tests.system.simulation.backlogs import with_hard_claims
 from tests.system.simulation.oracles.crashes import with_crashing_jobs
 from tests.system.simulation.oracles.deploys import with_deploys

@@ -1,8 +1,8 @@
 """Shrinks a failing plan to the smallest part that fails in the same way."""
 
 from collections.abc import Callable
+from copy import replace
 
-from tests.support.values import replace
 from tests.system.simulation.cluster.world import run_plan
 from tests.system.simulation.plans import Plan
 

@@ -1,8 +1,8 @@
 from collections import Counter
+from copy import replace
 
 import pytest
 
-from tests.support.values import replace
 from tests.system.simulation.cluster.world import World
 from tests.system.simulation.oracles.crashes import plan_with_crashing_jobs
 from tests.system.simulation.plans import Group, NodePlan

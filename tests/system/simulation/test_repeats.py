@@ -1,6 +1,7 @@
+from copy import replace
+
 import pytest
 
-from tests.support.values import replace
 from tests.system.simulation.cluster.world import World
 from tests.system.simulation.mutations.driver import Mutation, mutated
 from tests.system.simulation.oracles.repeats import ALWAYS_RELEASED

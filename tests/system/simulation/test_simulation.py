@@ -1,6 +1,7 @@
+from copy import replace
+
 import pytest
 
-from tests.support.values import replace
 from tests.system.simulation import plans
 from tests.system.simulation.__main__ import main
 from tests.system.simulation.cluster.world import run_plan

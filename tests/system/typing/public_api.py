@@ -8,11 +8,12 @@ from collections.abc import Coroutine
 from datetime import timedelta
 from typing import Any, assert_type
 
+from django.tasks import task
+
 import backwave_django as backwave
 from backwave_django import operations
 from testproject.shop.jobs import draft_reply
 from testproject.shop.replies import Complaint, Reply
-from tests.support.tasks.framework import task
 
 
 @task

@@ -46,7 +46,7 @@ class SQLite(Database):
         "instant": SqlPlaceholder("%(?)s"),
         # Statements get the current time as a parameter instead; see ``Dialect.has_sql_clock``.
         "now": "NULL",
-        # SQLite 3.35 has only milliseconds. It truncates, so nothing is due in the future.
+        # SQLite 3.37 has only milliseconds. It truncates, so nothing is due in the future.
         # The Z tells the clock from stored instants, which may be in another zone.
         "clock": "strftime('%%Y-%%m-%%d %%H:%%M:%%fZ', 'now')",
         "hours_since": SqlPlaceholder("CAST((julianday(%(now)s) - julianday(?)) * 24 AS INTEGER)"),
@@ -54,7 +54,7 @@ class SQLite(Database):
         "false": "0",
         # A dependency that is not settled yet. SQLite uses a partial index only if the statement
         # repeats its condition word for word, and Django 5.2 and 6.1 write this condition
-        # differently. So both spellings are here.
+        # differently. Either may have created the index, so both spellings are here.
         "open": SqlPlaceholder("(NOT ?.settled AND ?.settled = 0)"),
         "json": SqlPlaceholder("%(?)s"),
         "text": SqlPlaceholder("?"),

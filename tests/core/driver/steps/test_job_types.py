@@ -1,5 +1,7 @@
 """Job types that a pump imports while it runs."""
 
+from copy import replace
+
 import pytest
 
 from backwave_django.core.driver import commands as c
@@ -15,7 +17,6 @@ from tests.support.core.drivers import (
     report_applied,
     started_driver,
 )
-from tests.support.values import replace
 
 PACK = frozenset({"shop.pack"})
 

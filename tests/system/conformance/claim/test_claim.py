@@ -1,4 +1,5 @@
 from collections.abc import Callable
+from copy import replace
 from datetime import timedelta
 from typing import Any
 
@@ -26,7 +27,6 @@ from tests.support.builders import (
     uid,
 )
 from tests.support.memory_store import Snapshot
-from tests.support.values import replace
 from tests.system.conformance.subjects import Subject
 from tests.system.conformance.summaries import JobSummary, column, job_summary, numbers
 

@@ -1,11 +1,12 @@
 """The differential test's rules for owners, beside those for jobs, workflows and observers."""
 
+from copy import replace
+
 from hypothesis import strategies as st
 from hypothesis.stateful import precondition, rule
 
 from backwave_django.core.lifecycle.owners import Exemption
 from tests.support import builders as b
-from tests.support.values import replace
 from tests.system.conformance.differential.machine import maybe_spans, nonempty_picks
 from tests.system.conformance.differential.workflow_machine import WorkflowMachine
 

@@ -8,7 +8,7 @@ import json
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from copy import deepcopy
+from copy import deepcopy, replace
 from dataclasses import dataclass, fields
 from datetime import timedelta
 from itertools import count
@@ -31,7 +31,6 @@ from backwave_django.store.store import DatabaseStore
 from tests.support.builders import T0, load_checkpoint, uid
 from tests.support.memory_store import MemoryStore, Snapshot
 from tests.support.memory_store.rows import ActionRow
-from tests.support.values import replace
 from tests.system.conformance.database_snapshots import observe_database
 
 MakeOutcome = Callable[[LeasedJob], Outcome]

@@ -1,6 +1,7 @@
 """The differential test's rules for whole workflows, with an observer of one job type."""
 
 from collections import Counter
+from copy import replace
 from itertools import count
 from typing import Any
 from uuid import UUID
@@ -14,7 +15,6 @@ from backwave_django.core.lifecycle.observers import EndedJob
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from tests.support import builders as b
-from tests.support.values import replace
 from tests.system.conformance.differential.machine import JobMachine, new_jobs
 
 OBSERVED_JOB_TYPE = "shop.once"

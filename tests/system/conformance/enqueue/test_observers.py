@@ -1,4 +1,5 @@
 from collections.abc import Callable
+from copy import replace
 from uuid import UUID
 
 import pytest
@@ -38,7 +39,6 @@ from tests.support.builders import (
     undecodable,
     unroutable,
 )
-from tests.support.values import replace
 from tests.system.conformance.conftest import MakeSubject
 from tests.system.conformance.subjects import Subject
 from tests.system.conformance.summaries import states

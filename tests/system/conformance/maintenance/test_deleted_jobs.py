@@ -1,5 +1,7 @@
 """Jobs whose rows somebody deletes by hand, without a word to the store."""
 
+from copy import replace
+
 import pytest
 from django.db import connection
 
@@ -17,7 +19,6 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
-from tests.support.values import replace
 from tests.system.conformance.subjects import Subject
 from tests.system.conformance.summaries import JobSummary, job_summary, states
 

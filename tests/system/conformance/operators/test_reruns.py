@@ -1,5 +1,6 @@
 """Reruns of succeeded jobs, and dropped events."""
 
+from copy import replace
 from itertools import count
 
 import pytest
@@ -22,7 +23,6 @@ from tests.support.builders import (
     uid,
 )
 from tests.support.store.checkpoints import leased, save
-from tests.support.values import replace
 from tests.system.conformance.differential.line_jobs import LATER, claim, job_in_line, run_all_jobs
 from tests.system.conformance.summaries import column
 

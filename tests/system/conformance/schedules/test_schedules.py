@@ -1,6 +1,7 @@
 """Schedules that code declares and people make, and what is done to them by hand."""
 
 from collections.abc import Callable
+from copy import replace
 from datetime import datetime
 
 import pytest
@@ -27,7 +28,6 @@ from tests.support.builders import (
     succeeded,
 )
 from tests.support.memory_store import Snapshot
-from tests.support.values import replace
 
 Observe = Callable[[], Snapshot]
 DONE, REFUSED, GONE = ActionResult.DONE, ActionResult.REFUSED, ActionResult.GONE

@@ -1,4 +1,3 @@
-import django
 from django.core.mail import send_mail
 from django.db import transaction
 
@@ -10,13 +9,10 @@ GUIDE = Guide("integrate/send-mail.md")
 
 
 def use_the_guide(project, settings, *, port):
-    """Apply the settings for this version of Django, with the test's own server."""
-    recipe = GUIDE.block("MAILERS = {\n") if django.VERSION >= (6, 1) else GUIDE.block("EMAIL_HOST")
+    """Apply the guide's settings, with the test's own server."""
+    recipe = GUIDE.block("MAILERS = {\n")
     given = project.run(recipe.replace("mail.example.com", "127.0.0.1"))
-    if django.VERSION >= (6, 1):
-        given.MAILERS["smtp"]["OPTIONS"]["port"] = port
-    else:
-        given.EMAIL_PORT = port
+    given.MAILERS["smtp"]["OPTIONS"]["port"] = port
     for name in filter(str.isupper, vars(given)):
         setattr(settings, name, getattr(given, name))
 

@@ -1,12 +1,11 @@
 from datetime import timedelta
 
-import django
 import pytest
+from django.tasks.exceptions import InvalidTask
 
 import backwave_django as backwave
 from backwave_django.models import Job
 from backwave_django.testing import Harness
-from tests.support.tasks.framework import InvalidTask
 from tests.system.docs.pages import Guide, manage
 
 GUIDE = Guide("integrate/use-django-tasks.md")
@@ -18,8 +17,6 @@ def tasks(project, settings):
     assert given.INSTALLED_APPS == ["backwave_django"]
     settings.BACKWAVE, settings.TASKS = {}, given.TASKS
     block = GUIDE.block("def send_receipt")
-    if django.VERSION < (6, 0):
-        block = block.replace("django.tasks", "django_tasks")
     return project.run(block)
 
 

@@ -1,7 +1,6 @@
 import re
 from datetime import timedelta
 
-import django
 import pytest
 from django.core import mail
 
@@ -64,7 +63,7 @@ def notify_for_three_minutes(charge, harness):
 
 def test_admins_hear_once_of_a_problem_that_two_checks_saw(project, settings, charge, harness):
     settings.BACKWAVE = project.run(GUIDE.block('"admins"')).BACKWAVE
-    settings.ADMINS = ["ada@example.com" if django.VERSION >= (6, 0) else ("", "ada@example.com")]
+    settings.ADMINS = ["ada@example.com"]
     assert notify_for_three_minutes(charge, harness) == [0, 1, 1]
     assert mail.outbox[0].to == ["ada@example.com"]
     assert "Start a pump" in mail.outbox[0].body

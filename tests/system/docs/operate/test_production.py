@@ -6,7 +6,6 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-import django
 import pytest
 
 from tests.mail.conftest import FakeSmtpServer, running_smtp_server
@@ -28,8 +27,8 @@ import backwave_django as backwave
 def send_invoices(): ...
 """
 ENQUEUE_JOB = "from orders.jobs import send_invoices; send_invoices.enqueue()"
-TASKS = f"""# orders/tasks.py
-from {"django.tasks" if django.VERSION >= (6, 0) else "django_tasks"} import task
+TASKS = """# orders/tasks.py
+from django.tasks import task
 import backwave_django as backwave
 
 @task
@@ -63,7 +62,7 @@ def test_new_project_deploys(postgres_server, tmp_path, mail):
 
     shell("python -m django startproject shop . && python -m django startapp orders")
     code = (GUIDE.block("views.health"), JOBS, TASKS)
-    for block in (GUIDE.block("import environ"), GUIDE.block("django.VERSION"), *code):
+    for block in (GUIDE.block("import environ"), *code):
         write(block, tmp_path)
     values = GUIDE.block("SECRET_KEY", "ini")
     values = re.sub(r"postgres://.*", postgres_server.create_database("production"), values)

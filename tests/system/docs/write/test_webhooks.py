@@ -45,8 +45,7 @@ def production(project, settings, monkeypatch, configure_logging):
     with monkeypatch.context() as patch:
         patch.setattr(environ.Env, "ENVIRON", {})
         environ.Env.read_env(io.StringIO(PRODUCTION.block("SECRET_KEY", "ini")))
-        project.run(PRODUCTION.block("import environ"))
-        recommended = project.run(PRODUCTION.block("django.VERSION"))
+        recommended = project.run(PRODUCTION.block("import environ"))
     for name, value in vars(recommended).items():
         if name.isupper() and not name.startswith(SETTINGS_OF_THE_TEST_RUN):
             setattr(settings, name, value)

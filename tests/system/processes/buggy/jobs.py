@@ -6,9 +6,9 @@ import threading
 from pathlib import Path
 
 from django.contrib.auth.models import Group
+from django.tasks import task
 
 import backwave_django as backwave
-from tests.support.tasks.framework import task
 from tests.support.waiting import until
 
 ONCE = backwave.Retry(max_attempts=1)

@@ -97,9 +97,7 @@ def test_web_process_isolates_jobs_and_lets_them_use_threads_while_it_ends(runne
     runner.until((tmp_path / "started").exists)
     server.terminate()
     assert server.wait() == 0
-    # Python 3.12.0 to 3.12.2 start no thread while they end.
-    released = (3, 12) <= sys.version_info < (3, 12, 3)
-    assert Outcome.objects.get(job_id=late.id).kind == ("released" if released else "succeeded")
+    assert Outcome.objects.get(job_id=late.id).kind == "succeeded"
     assert "gunicorn has --max-requests and one worker" in server.log
 
 

@@ -88,7 +88,6 @@ def test_context_that_outlives_a_job_gives_its_tenant_to_no_other_job(child_envi
     ], log
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="threads cannot inherit a context")
 @pytest.mark.not_on_pool("starts no worker")
 def test_check_refuses_threads_that_inherit_a_tenant(child_environ):
     with pytest.raises(AssertionError, match=r"(?s)backwave\.E110.*THREAD_INHERIT_CONTEXT=0"):

@@ -9,10 +9,10 @@ from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.core.cache import cache
 from django.db import transaction
+from django.tasks import task
 from django.urls import reverse
 
 import backwave_django as backwave
-from tests.support.tasks.framework import task
 from tests.system.processes.studio import state
 
 TWICE = backwave.Retry(max_attempts=2, initial=timedelta(0))

@@ -1,6 +1,5 @@
 """The studio's settings."""
 
-import django
 from celery import Celery
 
 from testproject.settings import DATABASES, SECRET_KEY, USE_TZ  # noqa: F401 - settings
@@ -8,7 +7,6 @@ from tests.support.pool_types import apply_pool_type
 
 INSTALLED_APPS = [
     *("django.contrib.auth", "django.contrib.contenttypes"),
-    *(["django_tasks"] if django.VERSION < (6, 0) else []),
     *("backwave_django", "tests.system.processes.studio"),
 ]
 ROOT_URLCONF = "tests.system.processes.studio.urls"

@@ -10,9 +10,9 @@ from django.contrib.auth.models import Group
 from django.core.mail import send_mail
 from django.core.mail.backends.base import BaseEmailBackend
 from django.db import transaction
+from django.tasks import task
 
 import backwave_django as backwave
-from tests.support.tasks.framework import task
 
 AT_ONCE = backwave.Retry(max_attempts=2, initial=0, maximum=0, jitter=0)
 

@@ -1,7 +1,6 @@
 import os
 from typing import Any
 
-import django
 import environ
 
 from tests.support.pool_types import apply_pool_type
@@ -89,10 +88,7 @@ _EMAIL_BACKENDS = (
     "backwave_django.mail.EmailBackend",
     "tests.system.processes.tenants.kinds.WritingEmailBackend",
 )
-if django.VERSION >= (6, 1):
-    MAILERS = {
-        "default": {"BACKEND": _EMAIL_BACKENDS[0], "OPTIONS": {"using": "real"}},
-        "real": {"BACKEND": _EMAIL_BACKENDS[1]},
-    }
-else:
-    EMAIL_BACKEND, BACKWAVE["MAIL"] = _EMAIL_BACKENDS[0], {"BACKEND": _EMAIL_BACKENDS[1]}
+MAILERS = {
+    "default": {"BACKEND": _EMAIL_BACKENDS[0], "OPTIONS": {"using": "real"}},
+    "real": {"BACKEND": _EMAIL_BACKENDS[1]},
+}

@@ -1,5 +1,6 @@
+from django.tasks import task
+
 import backwave_django as backwave
-from tests.support.tasks.framework import task
 
 
 @task

@@ -1,6 +1,7 @@
 """A simulated node: the real driver, and the pump's rules for executing its commands."""
 
 from collections import Counter, deque
+from copy import replace
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
@@ -16,7 +17,6 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo, RenewalStatus
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
-from tests.support.values import replace
 from tests.system.simulation.cluster import checkpoints
 from tests.system.simulation.cluster.executions import Execution, behaviour_for_run
 from tests.system.simulation.cluster.permits import UncalledAttempts

@@ -1,6 +1,7 @@
 """Simulated clients, which enqueue the jobs of a plan in batches and send hints on commit."""
 
 from collections import Counter, deque
+from copy import replace
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
@@ -11,7 +12,6 @@ from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, LeasedJob,
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
-from tests.support.values import replace
 from tests.system.simulation.oracles.shares import share_for_job
 from tests.system.simulation.plans import JobPlan, SchedulePlan
 

@@ -5,6 +5,7 @@ A plan only says how many there are. Everything else about them follows from its
 
 from collections import defaultdict
 from contextlib import contextmanager
+from copy import replace
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -22,7 +23,6 @@ from backwave_django.jobs.runtime.calls import RememberedCalls
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.durable.waits import DurableWaits
 from backwave_django.jobs.runtime.progress import AttemptProgress
-from tests.support.values import replace
 from tests.system.simulation.cluster.checkpoints import (
     COMMIT_FAILURE_RATE,
     UNCONFIRMED_COMMIT_RATE,

@@ -2,8 +2,8 @@
 
 import argparse
 import sys
+from copy import replace
 
-from tests.support.values import replace
 from tests.system.simulation.mutations.catalogue import MUTATIONS, catch, plan_path
 from tests.system.simulation.scenarios import generate_plan
 

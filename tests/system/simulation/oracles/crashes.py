@@ -1,6 +1,7 @@
 """Jobs that kill their process, at-most-once jobs, and the invariants of both."""
 
 from collections.abc import Iterator
+from copy import replace
 from random import Random  # noqa: TID251 - seeded by whoever draws a plan
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -8,7 +9,6 @@ from uuid import UUID
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.crashes import MAX_LOSSES, MAX_LOSSES_WITHOUT_BACKOFF
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from tests.support.values import replace
 from tests.system.simulation.oracles.invariants import invariant
 from tests.system.simulation.plans import JobPlan, Plan
 

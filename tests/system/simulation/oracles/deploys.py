@@ -1,11 +1,11 @@
 """Deploys that kill a node while it shuts down, and their invariants."""
 
 from collections.abc import Iterator
+from copy import replace
 from random import Random  # noqa: TID251 - seeded by the plan
 from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from tests.support.values import replace
 from tests.system.simulation.oracles.invariants import invariant
 from tests.system.simulation.plans import Fault, Plan
 

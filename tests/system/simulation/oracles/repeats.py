@@ -1,6 +1,7 @@
 """The invariants of runs that use no attempt: they are bounded, and some must be free."""
 
 from collections.abc import Iterator
+from copy import replace
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -17,7 +18,6 @@ from backwave_django.core.lifecycle.outcomes import (
     OutcomeKind,
 )
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
-from tests.support.values import replace
 from tests.system.simulation.oracles.invariants import invariant
 from tests.system.simulation.plans import JobPlan, Plan
 

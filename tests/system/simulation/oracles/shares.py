@@ -5,12 +5,12 @@ Only jobs that could have started count as waiting.
 
 from collections import Counter
 from collections.abc import Iterator
+from copy import replace
 from random import Random  # noqa: TID251 - the type of what is passed in
 from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import non_queue_limit_key
-from tests.support.values import replace
 from tests.system.simulation.oracles.invariants import invariant
 
 if TYPE_CHECKING:

@@ -2,6 +2,7 @@
 
 import os
 from contextlib import closing
+from copy import replace
 from datetime import timedelta
 from pathlib import Path
 from statistics import median, quantiles
@@ -14,7 +15,6 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store
 from tests.support.builders import MINUTE, claim_request, new_job, succeeded
-from tests.support.values import replace
 from tests.support.waiting import until
 from tests.system.processes.app.ledger import now
 from tests.system.processes.faults.measurements.environment import print_line
