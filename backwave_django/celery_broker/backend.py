@@ -18,9 +18,9 @@ from backwave_django.celery_broker.connections import (
     call_outside_event_loop,
     call_with_reconnect,
 )
-from backwave_django.celery_broker.messages import shorten_with_hash
 from backwave_django.celery_broker.results import patch_result_backend, try_defer_result_to_pump
 from backwave_django.celery_broker.unreached import fail_unreached_tasks
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.owners import current_owner
 from backwave_django.store import celery_results as tables

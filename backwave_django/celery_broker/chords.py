@@ -17,9 +17,9 @@ from celery.result import GroupResult, allow_join_result
 from kombu.utils.encoding import ensure_bytes
 
 from backwave_django.celery_broker.connections import call_outside_event_loop, jobs_connection
-from backwave_django.celery_broker.messages import shorten_with_hash
 from backwave_django.celery_broker.task_attempts import current_task_attempt
 from backwave_django.celery_broker.unreached import fail_chord_body, mark_errbacks_as_called
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs.enqueue.owners import current_owner
 from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables

@@ -15,7 +15,6 @@ import json
 import socket
 from collections.abc import Sequence
 from datetime import datetime
-from hashlib import blake2b
 from typing import Any, Final
 
 import kombu
@@ -27,9 +26,9 @@ from kombu.utils import json as kombu_json
 from msgspec import Struct
 from msgspec.structs import replace
 
-from backwave_django.core.bounds import MAX_ABOUT_CHARS, MAX_WIRE_NAME_CHARS
+from backwave_django.core.bounds import MAX_WIRE_NAME_CHARS
 from backwave_django.core.errors import UndecodablePayload, UnserializableValue
-from backwave_django.core.strings import escape_task_name, is_storable
+from backwave_django.core.strings import escape_task_name, shorten_with_hash
 from backwave_django.jobs.payload.codec import (
     CELERY_MESSAGE_KEY,
     decode,
@@ -64,15 +63,6 @@ def default_args_repr(*args: Any, **kwargs: Any) -> str:
 def task_wire_name(task_name: str) -> str:
     """Return the job name of a task, with any invalid characters escaped."""
     return shorten_with_hash(escape_task_name(task_name), maximum=MAX_WIRE_NAME_CHARS)
-
-
-def shorten_with_hash(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
-    """Return ``name`` as a string of at most ``maximum`` characters, using a hash if necessary."""
-    text = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
-    if len(text) <= maximum and is_storable(text):
-        return text
-    digest = blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest()
-    return f"{text[: maximum - len(digest)]}{digest}" if is_storable(text) else digest
 
 
 def revocation_key(task_id: object, *, is_past: bool = False) -> str:

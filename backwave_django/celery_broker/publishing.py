@@ -23,7 +23,7 @@ from backwave_django.celery_broker.connections import (
     jobs_connection,
 )
 from backwave_django.celery_broker.job_type import CeleryTaskJobType, get_task_job_type
-from backwave_django.celery_broker.messages import Message, shorten_with_hash, task_wire_name
+from backwave_django.celery_broker.messages import Message, task_wire_name
 from backwave_django.celery_broker.results import patch_result_backend, record_uncommitted_task
 from backwave_django.celery_broker.task_attempts import (
     current_task_attempt,
@@ -34,6 +34,7 @@ from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry

@@ -33,8 +33,9 @@ from backwave_django.celery_broker.connections import (
     is_autocommit_off,
     jobs_connection,
 )
-from backwave_django.celery_broker.messages import Message, shorten_with_hash
+from backwave_django.celery_broker.messages import Message
 from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.carried import switch_to_public_schema
 from backwave_django.jobs.runtime.context import JobContext

@@ -16,7 +16,8 @@ from celery import maybe_signature, states
 from celery.app.task import Context
 from kombu.utils.functional import maybe_list
 
-from backwave_django.celery_broker.messages import revocation_key, shorten_with_hash
+from backwave_django.celery_broker.messages import revocation_key
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.store import celery_results as tables
 
 #: The options that give a task its place in a group or a chord.

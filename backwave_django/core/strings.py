@@ -7,7 +7,10 @@ import json
 import re
 import shlex
 from collections.abc import Container, Iterable
+from hashlib import blake2b
 from typing import Any, Final
+
+from backwave_django.core.bounds import MAX_ABOUT_CHARS
 
 CELERY_JOB_PREFIX: Final = "celery:"
 #: Enough for the longest valid name or key.
@@ -81,6 +84,15 @@ def describe_unstorable_char(text: str) -> str | None:
 def is_storable(text: str) -> bool:
     """Return whether every supported database can store ``text``."""
     return describe_unstorable_char(text) is None
+
+
+def shorten_with_hash(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
+    """Return ``name`` as a string of at most ``maximum`` characters, using a hash if necessary."""
+    text = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
+    if len(text) <= maximum and is_storable(text):
+        return text
+    digest = blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+    return f"{text[: maximum - len(digest)]}{digest}" if is_storable(text) else digest
 
 
 def make_storable(text: str) -> str:

@@ -8,6 +8,7 @@ from backwave_django.core.strings import (
     is_storable,
     make_storable,
     mask_passwords,
+    shorten_with_hash,
     strings_in_list,
     to_ascii,
 )
@@ -62,3 +63,11 @@ def test_only_texts_are_names():
 def test_ascii_escapes_keep_the_value_of_json():
     document = to_ascii('["5 € 🔑"]')
     assert (document.isascii(), json.loads(document)) == (True, ["5 € 🔑"])
+
+
+def test_long_and_unstorable_names_stay_distinct_when_they_are_shortened():
+    names = ["a" * 40, "a" * 41, "a" * 42, "\0", b"\xff"]
+    shortened = [shorten_with_hash(name, maximum=40) for name in names]
+    assert shortened[0] == names[0]
+    assert len(set(shortened)) == len(names)
+    assert all(len(name) <= 40 and name.isalnum() for name in shortened)

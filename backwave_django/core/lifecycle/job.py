@@ -95,6 +95,7 @@ class NewJob(Struct, frozen=True, kw_only=True):
     - ``is_shared``: it has no owner because the caller said so. Not stored.
     - ``debounce``: needs ``IfDuplicate.WAIT``.
     - ``is_copy``: an operator repeats a stored job, and is told if its key is taken. Not stored.
+    - ``is_after_commit``: the caller has committed, so an error would lose the job. Not stored.
     """
 
     id: UUID
@@ -126,6 +127,7 @@ class NewJob(Struct, frozen=True, kw_only=True):
     is_shared: bool = False
     debounce: Debounce | None = None
     is_copy: bool = False
+    is_after_commit: bool = False
 
     def __post_init__(self) -> None:
         if self.share and self.limit_key is None:

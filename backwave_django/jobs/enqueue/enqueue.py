@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from backwave_django import api_suggestions, telemetry
 from backwave_django.conf import get_config
-from backwave_django.core.errors import InvalidOption, KeyOfOtherJobType, UsageError, WrongArguments
+from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
 from backwave_django.core.lifecycle.job import EnqueueResult, NewJob, to_stored_version
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.about import (
@@ -51,10 +51,7 @@ from backwave_django.jobs.tags import (
     validate_tags,
 )
 from backwave_django.jobs.validators import key_value_to_string
-from backwave_django.logs import SafeLogger, warn_once
-
-logger = SafeLogger("backwave.job")
-
+from backwave_django.logs import warn_once
 
 #: This is not an error, because the pumps may have other settings than this process.
 _UNSERVED_QUEUE_WARNING: Final = (
@@ -233,13 +230,8 @@ class BoundOptions[**P, R]:
             # A parent that was also enqueued on commit may have turned out to be a duplicate. Its
             # handle then has another ID by now, and the old one would raise ``UnknownParent``.
             parents = self._options.parents()
-            try:
-                (enqueued,) = _insert_jobs([replace(job, parents=parents)])
-            except KeyOfOtherJobType:
-                # The commit has happened, and an exception would skip the remaining callbacks.
-                logger.exception("%s could not be enqueued after the commit", job.wire_name)
-            else:
-                set_enqueued(handle, enqueued)
+            (enqueued,) = _insert_jobs([replace(job, parents=parents, is_after_commit=True)])
+            set_enqueued(handle, enqueued)
 
         # Tell the running job's context now. ``_insert_jobs`` does that too, but in a ``TestCase``,
         # commit callbacks run only after the attempt has ended.

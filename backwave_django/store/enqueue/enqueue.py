@@ -7,18 +7,25 @@ key, it is rolled back as a whole, which releases its locks, and starts again.
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.errors import KeyOfOtherJobType, KeyOfOtherOwner, StoreUnavailable
 from backwave_django.core.lifecycle.job import LINE_POLICIES, EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.logs import SafeLogger
 from backwave_django.store.enqueue.dependencies import enqueue_with_keys_and_parents
+from backwave_django.store.enqueue.fallback_keys import with_fallback_key
 from backwave_django.store.enqueue.lines import join_lines, read_last_jobs
 from backwave_django.store.enqueue.owned_keys import mark_holders
 from backwave_django.store.enqueue.supersede import enqueue_and_supersede
-from backwave_django.store.enqueue.unique_keys import UniqueKeyHoldersChanged
+from backwave_django.store.enqueue.unique_keys import (
+    UniqueKeyHoldersChanged,
+    find_ended_holder_of_same_type,
+)
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs
 from backwave_django.store.job_locks import take_write_lock
 from backwave_django.store.sql.session import DEFAULT_MAX_TRIES, Session
+
+logger = SafeLogger("backwave.job")
 
 type Results = tuple[EnqueueResult, ...]
 
@@ -37,10 +44,24 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> Results:
     elif len(jobs) == 1 and (result := session.database.try_enqueue_in_one_query(session, jobs[0])):
         # PostgreSQL has a shortcut for one job with a unique key.
         results = (result,)
+    elif len(jobs) == 1 and jobs[0].is_after_commit:
+        return _enqueue_after_commit(session, jobs[0])
     else:
         return enqueue_in_transaction(session, jobs)
     _announce_new_jobs(session, jobs, results)
     return results
+
+
+def _enqueue_after_commit(session: Session, job: NewJob) -> Results:
+    """Insert ``job``, under its fallback key if its own key is refused."""
+    try:
+        return enqueue_in_transaction(session, [job])
+    except KeyOfOtherJobType, KeyOfOtherOwner:
+        message = "%s cannot have its unique key, so it is deduplicated under a key of its own"
+        logger.exception(message, job.wire_name)
+    if holder := find_ended_holder_of_same_type(session, job):
+        return (holder,)
+    return enqueue_in_transaction(session, [with_fallback_key(job)])
 
 
 def enqueue_in_transaction(

@@ -39,15 +39,20 @@ _MARK_JOBS: Final = chunked_statement(
 )
 
 
-def check_holders_owner(job: NewJob, *, owner: str | None, state: JobState | None) -> None:
-    """Raise ``KeyOfOtherOwner`` unless a holder with this owner and state may stand for ``job``.
+def may_stand_for(job: NewJob, *, owner: str | None, state: JobState | None) -> bool:
+    """Return whether a holder with this owner and state may stand for ``job``.
 
     A holder without an owner may, because no closing cancels it. So may one that has succeeded.
     """
-    if owner in {None, job.owner} or state is JobState.SUCCEEDED or job.is_copy:
+    return owner in {None, job.owner} or state is JobState.SUCCEEDED or job.is_copy
+
+
+def check_holders_owner(job: NewJob, *, owner: str | None, state: JobState | None) -> None:
+    """Raise ``KeyOfOtherOwner`` unless a holder with this owner and state may stand for ``job``."""
+    if may_stand_for(job, owner=owner, state=state):
         return
     hint = (
-        f"a job of another owner has this key, so {job.wire_name} was not enqueued: pass "
+        f"a job of another owner has this key, so {job.wire_name} cannot have it: pass "
         "owner=backwave.NOBODY to each job with a shared key, or put the owner into the key"
     )
     raise KeyOfOtherOwner("unique", job.unique_key, hint)

@@ -16,9 +16,11 @@ from uuid import UUID
 
 from django.db import ProgrammingError
 
+from backwave_django.core.errors import KeyOfOtherJobType, KeyOfOtherOwner
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.enqueue.fallback_keys import build_fallback_key
 from backwave_django.store.enqueue.owned_keys import check_holders_owner
 from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import build_keyed_job_row, non_null_columns
@@ -60,8 +62,9 @@ SELECT * FROM (
   ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) newest
 WHERE %(if_duplicate)s <> 'reject_after_failure' OR newest.state NOT IN ('succeeded', 'cancelled')
 """
-# The first statement inserts the job unless its key is taken or blocked. The second returns the job
-# that makes it a duplicate, if any, and deletes the new row if that job has ended just now.
+# The first statement inserts the job unless its key is taken or blocked, or a job has had its
+# fallback key. The second returns the job that makes it a duplicate, if any, and deletes the new
+# row if that job has ended just now.
 _UNIQUE_SQL: Final = fill_sql(
     """
 INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
@@ -69,6 +72,8 @@ SELECT {values}, 0, 0, began_at, COALESCE({instant:due_at}, began_at)
 FROM COALESCE({instant:now}, {now}) began_at
 WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
   AND NOT EXISTS ({ended_holder})
+  AND (SELECT j.id FROM {job} j WHERE j.unique_key {is_key:%(fallback_key)s}
+    ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) IS NULL
 ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
 RETURNING id, state, wire_name, owner, created_at;
 
@@ -136,6 +141,8 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
         max_wait = job.debounce.max_wait
         values["quiet"] = job.debounce.quiet.total_seconds()
         values["max_wait"] = None if max_wait is None else max_wait.total_seconds()
+    else:
+        values["fallback_key"] = build_fallback_key(job)
     try:
         # A row that has changed during the wait for its lock stays locked, even if not returned.
         rows = run_script(session.executor, script, values, locks_rows=job.debounce is not None)
@@ -153,8 +160,11 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
     if created_at is None and job_id == job.id:
         return None  # This very job was stored before, so it is not another's duplicate.
     if created_at is None and not job.debounce:
-        check_holders_job_type(job, wire_name)
-        check_holders_owner(job, owner=owner, state=state)
+        try:
+            check_holders_job_type(job, wire_name)
+            check_holders_owner(job, owner=owner, state=state)
+        except KeyOfOtherJobType, KeyOfOtherOwner:
+            return None  # The general path looks for a job with the fallback key before it raises.
     return EnqueueResult(job_id, created_at is not None, state, created_at)
 
 

@@ -28,7 +28,7 @@ def check_holders_job_type(job: NewJob, holder_wire_name: str) -> None:
         warn_once(_UNDECLARED_TYPE_WARNING, job.wire_name, holder_wire_name)
     elif other is not own and job.unique_key not in {_get_fixed_key(own), _get_fixed_key(other)}:
         hint = (
-            f"a job of {holder_wire_name} has this key, so {job.wire_name} was not enqueued: begin "
+            f"a job of {holder_wire_name} has this key, so {job.wire_name} cannot have it: begin "
             'each key with the name of its job type, or pass if_duplicate="wait" to run both'
         )
         raise KeyOfOtherJobType("unique", job.unique_key, hint)

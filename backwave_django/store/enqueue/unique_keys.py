@@ -25,11 +25,16 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.store.enqueue.owned_keys import check_holders_owner, take_over_mark
+from backwave_django.store.enqueue.fallback_keys import with_fallback_key
+from backwave_django.store.enqueue.owned_keys import (
+    check_holders_owner,
+    may_stand_for,
+    take_over_mark,
+)
 from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import insert_with_keys_and_parents
 from backwave_django.store.line_gaps import SELECT_LINE_POSITIONS
@@ -198,9 +203,18 @@ def _deduplicate_and_insert(
     # 1. Read the holders, and lock those that are about to lose their keys.
     replacing = sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
     locked_keys = database.lock_unique_key_holders(executor, replacing, started=False)
-    live, locked = _read_holders_and_lock_replaceable(session, jobs, last_try=last_try)
+    fallbacks = [with_fallback_key(job) for job in jobs]
+    candidates = [*jobs, *fallbacks]
+    live, locked = _read_holders_and_lock_replaceable(session, candidates, last_try=last_try)
     stopping = _lock_stopping_holders(session, live, last_try=last_try)
-    ended = _read_ended_jobs_blocking_keys(session, jobs)
+    ended = _read_ended_jobs_blocking_keys(session, candidates)
+    if moved := {
+        job.id: job
+        for job in fallbacks
+        if job.unique_key in live or (job.unique_key, job.if_duplicate) in ended
+    }:
+        jobs = [moved.get(job.id, job) for job in jobs]
+        return _deduplicate_and_insert(session, jobs, awaited, clock=clock, last_try=last_try)
 
     # 2. Decide, and free the keys that change hands.
     plan = _plan_batch(jobs, live=live, ended=ended, stopping=stopping, awaited=awaited)
@@ -386,6 +400,21 @@ def _read_ended_jobs_blocking_keys(
                 holder = Holder(job_id, state, wire_name, owner)
                 blockers[key, IfDuplicate.REJECT_AFTER_FAILURE] = holder
     return blockers
+
+
+def find_ended_holder_of_same_type(session: Session, job: NewJob) -> EnqueueResult | None:
+    """Return an ended job of its own type that makes ``job`` a duplicate, if there is one.
+
+    An enqueue meets only the newest holder of its key, which may be of another type or owner.
+    """
+    if job.if_duplicate not in {IfDuplicate.ALLOW_AFTER_FAILURE, IfDuplicate.REJECT}:
+        return None
+    keys = [job.unique_key]
+    parameters = {"keys": keys, "strict": keys if job.if_duplicate is IfDuplicate.REJECT else []}
+    for row in session.executor.fetch(_SELECT_ENDED_HOLDERS, parameters):
+        if row.wire_name == job.wire_name and may_stand_for(job, owner=row.owner, state=row.state):
+            return EnqueueResult(row.id, created=False, state=row.state, created_at=None)
+    return None
 
 
 def sorted_unique_keys(jobs: Iterable[NewJob]) -> list[str]:

@@ -119,17 +119,83 @@ def test_job_under_an_old_name_still_holds_its_key(aliases):
     assert job.enqueue(1) == holder
 
 
-def test_on_commit_logs_the_refusal_and_later_callbacks_run(
-    django_capture_on_commit_callbacks, caplog
-):
-    receipt, ship = (declare(name, unique=by_order, if_duplicate="allow") for name in ("a", "b"))
-    with django_capture_on_commit_callbacks(execute=True):
-        receipt.on_commit(1)
-        ship.on_commit(1)
-        ship.on_commit(2)
-    assert sorted(Job.objects.values_list("unique_key", flat=True)) == ["order:1", "order:2"]
+@pytest.fixture
+def after_commit(django_capture_on_commit_callbacks):
+    def enqueue(job, pk=1):
+        with django_capture_on_commit_callbacks(execute=True):
+            return job.on_commit(pk)
+
+    return enqueue
+
+
+def read_states(handles):
+    return [Job.objects.get(pk=handle.id).state for handle in handles]
+
+
+def declare_rivals(rivalry, policy):
+    """Return two ways to enqueue a job, which build the same key but may not share it."""
+    ship = declare("ship", unique=by_order, if_duplicate=policy)
+    if rivalry == "owners":
+        return ship.options(owner="ada"), ship.options(owner="bob")
+    return declare("receipt", unique=by_order, if_duplicate=policy), ship
+
+
+@pytest.mark.parametrize("pk", [1, "9" * 249])
+@pytest.mark.parametrize("rivalry", ["types", "owners"])
+@pytest.mark.parametrize("policy", BLOCKING)
+def test_on_commit_logs_the_refusal_and_runs_the_job(after_commit, caplog, rivalry, policy, pk):
+    handles = [after_commit(job, pk) for job in declare_rivals(rivalry, policy)]
     (record,) = caplog.records
-    assert (record.levelname, record.exc_info[1].value) == ("ERROR", "order:1")
+    assert (record.levelname, record.exc_info[1].value) == ("ERROR", by_order(pk))
+    with Harness() as harness:
+        assert harness.run_until_idle() == 2
+    assert read_states(handles) == ["succeeded", "succeeded"]
+
+
+@pytest.mark.parametrize("is_key_free", [False, True])
+@pytest.mark.parametrize("rivalry", ["types", "owners"])
+@pytest.mark.parametrize("policy", BLOCKING)
+def test_later_enqueues_find_the_job_whose_key_was_refused(
+    after_commit, rivalry, policy, is_key_free
+):
+    rival, ship = declare_rivals(rivalry, policy)
+    holder = rival.enqueue(1)
+    shipping = after_commit(ship)
+    if is_key_free:
+        Job.objects.filter(pk=holder.id).delete()
+    later = [after_commit(ship), ship.enqueue(1), ship.enqueue_many([(2,), (1,)])[1]]
+    states = read_states([shipping, *later])
+    if policy == "replace":
+        assert states == ["cancelled", "cancelled", "cancelled", "scheduled"]
+    else:
+        assert later == [shipping] * 3
+    assert Job.objects.filter(state="scheduled").count() == (2 if is_key_free else 3)
+
+
+@pytest.mark.parametrize(
+    ("policy", "runs_again"), [("allow_after_failure", False), ("allow", True)]
+)
+def test_job_whose_key_was_refused_keeps_its_policy(after_commit, policy, runs_again):
+    receipt, ship = declare_rivals("types", policy)
+    holder = receipt.enqueue(1)
+    after_commit(ship)
+    with Harness() as harness:
+        harness.run_until_idle()
+    Job.objects.filter(pk=holder.id).delete()
+    assert ship.enqueue(1).created is runs_again
+
+
+@pytest.mark.parametrize("has_rival_ended", [False, True])
+def test_refused_key_does_not_repeat_finished_work(after_commit, has_rival_ended):
+    ship = declare("ship", unique=by_order, if_duplicate="allow_after_failure")
+    refresh = declare("refresh", unique=by_order, if_duplicate="allow")
+    with Harness() as harness:
+        shipped = ship.enqueue(1)
+        harness.run_until_idle()
+        refresh.enqueue(1)
+        if has_rival_ended:
+            harness.run_until_idle()
+    assert after_commit(ship) == shipped
 
 
 def test_rerun_is_told_of_the_other_job_without_an_exception():

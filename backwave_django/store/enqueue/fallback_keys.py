@@ -1,0 +1,26 @@
+"""The key that a job gets if its own is refused after the caller's commit.
+
+An enqueue raises if a job of another type or owner has its unique key. After a commit, nothing can
+be undone, so raising would lose the work. The job gets a *fallback key* instead, which adds its
+type and owner to its key. Every enqueue also looks for a holder of that key, so the job goes on
+deduplicating those of its type and owner, even once the plain key is free.
+"""
+
+from msgspec.structs import replace
+
+from backwave_django.core.bounds import MAX_UNIQUE_KEY_CHARS
+from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.strings import shorten_with_hash
+
+
+def build_fallback_key(job: NewJob) -> str:
+    """Return the fallback key of a job that has a unique key."""
+    key = f"{job.unique_key}@{job.wire_name}"
+    if job.owner is not None:
+        key += f"@{job.owner}"
+    return shorten_with_hash(key, maximum=MAX_UNIQUE_KEY_CHARS)
+
+
+def with_fallback_key(job: NewJob) -> NewJob:
+    """Return ``job`` with its fallback key in place of its unique key."""
+    return replace(job, unique_key=build_fallback_key(job))
