@@ -88,6 +88,18 @@ def test_recovery_of_a_worker_is_linear_in_its_leases(open_store):
     assert_grows_at_most(6, measure, sizes=(200, 800))
 
 
+@pytest.mark.database("postgresql", "mysql")
+def test_enqueue_of_one_unique_key_does_not_read_other_keys(open_store):
+    def measure(count):
+        start_afresh()
+        store = open_store()
+        store.enqueue([new_job(n, unique_key=f"key {n}") for n in range(2, count)])
+        production.analyze()
+        return reads_of(store, lambda: store.enqueue([new_job(1, unique_key="key 1")]))
+
+    assert_grows_at_most(1.5, measure, sizes=(1_000, 4_000))
+
+
 @pytest.mark.database("mysql")
 @pytest.mark.parametrize("policy", [IfDuplicate.ALLOW, IfDuplicate.REPLACE, IfDuplicate.WAIT])
 def test_enqueue_of_many_unique_keys_does_not_read_other_jobs(open_store, policy):
