@@ -18,7 +18,12 @@ from kombu.utils.encoding import ensure_bytes
 
 from backwave_django.celery_broker.connections import call_outside_event_loop, jobs_connection
 from backwave_django.celery_broker.task_attempts import current_task_attempt
-from backwave_django.celery_broker.unreached import fail_chord_body, mark_errbacks_as_called
+from backwave_django.celery_broker.unreached import (
+    fail_chord_body,
+    fail_unreached_tasks,
+    list_body_steps,
+    mark_errbacks_as_called,
+)
 from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs.enqueue.owners import current_owner
 from backwave_django.logs import SafeLogger
@@ -77,16 +82,16 @@ class ChordBackend(KeyValueStoreBackend):
             has_failed=state in states.PROPAGATE_STATES,
         )
         with tables.transaction():
-            values = tables.add_chord_part(shorten_with_hash(request.group), part)
+            end = tables.add_chord_part(shorten_with_hash(request.group), part)
             if state == states.FAILURE:  # Celery calls the member's own errbacks.
                 mark_errbacks_as_called(request)
-            if values is not None:
-                self._finish_chord(request, values)
+            if end is not None:
+                self._finish_chord(request, end)
 
-    def _finish_chord(self, request: Any, values: list[bytes]) -> None:
+    def _finish_chord(self, request: Any, end: tables.ChordEnd) -> None:
         body = maybe_signature(request.chord, app=self.app)
         try:
-            results = [self._decode_member_result(value) for value in values]
+            results = [self._decode_member_result(value) for value in end.values]
             if (header := self.restore_group(request.group, cache=False)) is not None:
                 with allow_join_result():
                     results = header.join_native(timeout=self.app.conf.result_chord_join_timeout)
@@ -98,7 +103,10 @@ class ChordBackend(KeyValueStoreBackend):
             reason = (
                 error if is_member_error else exceptions.ChordError(f"Callback error: {error!r}")
             )
-            fail_chord_body(self, request.group, body, reason)
+            if end.has_failed_again:  # Its errbacks have been called the first time.
+                fail_unreached_tasks(self, list_body_steps(body), reason)
+            else:
+                fail_chord_body(self, request.group, body, reason)
 
     def _decode_member_result(self, value: bytes) -> Any:
         task_id, state, result = self.decode(value)

@@ -7,16 +7,17 @@ are imported when a list of job types is first needed, because they may need all
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
+from uuid import UUID
 
 from celery import Task, signals
 from celery.app import amqp
 from django.apps import apps
 from django.db import router
 
-from backwave_django.celery_broker import beat, external_outcomes, worker
+from backwave_django.celery_broker import beat, external_outcomes, requeues, worker
 from backwave_django.celery_broker.apps import backwave_celery_apps, backwave_queue_name
 from backwave_django.celery_broker.endings import HANDLED_RUN_TAG
 from backwave_django.celery_broker.job_type import get_task_job_type, routed_queue
@@ -171,6 +172,10 @@ class CeleryTaskSource:
             for app in backwave_celery_apps()
             for entry in app.conf.beat_schedule.values()
         }
+
+    def forget_failures(self, job_ids: Sequence[UUID]) -> None:
+        """Make the tasks among these jobs ``PENDING``, in the transaction that requeues them."""
+        requeues.forget_failures(job_ids)
 
     def run_worker_init(self) -> None:
         """Send the signals and load the steps that a Celery worker does before its pool starts."""

@@ -2,7 +2,7 @@
 
 Celery fails only some of them. The others would stay pending for ever, and so would the chords that
 wait for them. A *canvas* is a chain, a group or a chord. These failures are not final: if the
-task that has failed is requeued and succeeds, the others run, and their results replace them.
+task that has failed is requeued, ``requeues`` takes them back.
 """
 
 from __future__ import annotations
@@ -28,20 +28,25 @@ def fail_unreached_tasks(
     backend: Any, steps: Sequence[Any], error: BaseException, *, stores_results: bool = True
 ) -> None:
     """Fail the tasks in ``steps``, and tell the chords that are waiting for them."""
-    for request in _iter_unreached_tasks(steps, backend.app):
+    for request in iter_unreached_tasks(steps, backend.app):
         if stores_results:
             backend.store_result(request.id, error, states.FAILURE, request=request)
         if request.chord:
             backend.on_chord_part_return(request, states.FAILURE, error)
 
 
+def list_body_steps(body: Any) -> list[Any]:
+    """Return a chord's body and the steps that follow it, in their order."""
+    return [body, *reversed(body.options.get("chain") or ())]
+
+
 def fail_chord_body(backend: Any, group_id: str, body: Any, error: Exception) -> None:
     """Fail a chord's body and all that follows it, and call the body's errbacks."""
-    steps = [body, *reversed(body.options.get("chain") or ())]
+    steps = list_body_steps(body)
     errbacks = _list_body_errbacks(group_id, body)
     # Celery gives a chord's errbacks to the chords in its header too. Only one may call them.
     # This comes first, because telling an outer chord of the failure may end that chord.
-    requests = _iter_unreached_tasks(steps, backend.app)
+    requests = iter_unreached_tasks(steps, backend.app)
     for outer_id in {request.group for request in requests if request.chord}:
         for errback in _find_errbacks(body):
             tables.try_create_marker(_inner_errback_key(outer_id, errback))
@@ -49,7 +54,7 @@ def fail_chord_body(backend: Any, group_id: str, body: Any, error: Exception) ->
     body.set(link_error=errbacks)  # Celery looks only there.
     # Celery revokes the members of a body that is a group. We take those revocations
     # back, because a requeue could otherwise never run the body.
-    members = _iter_unreached_tasks([body], backend.app) if body.subtask_type == "group" else ()
+    members = iter_unreached_tasks([body], backend.app) if body.subtask_type == "group" else ()
     keys = [revocation_key(request.id) for request in members]
     revoked_before = tables.read_stored_values(keys)
     backend.chord_error_from_stack(body, error)
@@ -63,7 +68,7 @@ def mark_errbacks_as_called(request: Any) -> None:
         tables.try_create_marker(_member_errback_key(request.group, errback))
 
 
-def _iter_unreached_tasks(steps: Sequence[Any], app: Any) -> Iterator[Context]:
+def iter_unreached_tasks(steps: Sequence[Any], app: Any) -> Iterator[Context]:
     """Yield a request for each task in ``steps``, which would have run one after the other.
 
     A request has a ``chord`` only if that chord has begun, and so is waiting for the task.

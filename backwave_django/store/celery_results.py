@@ -8,6 +8,7 @@ results of those tasks. A ``prefix`` is the beginning that the job names of Cele
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
+from itertools import batched
 from typing import Final
 from uuid import UUID
 
@@ -104,6 +105,14 @@ class ChordPartResult(Struct, frozen=True, kw_only=True):
     owner: str | None = None
 
 
+class ChordEnd(Struct, frozen=True, kw_only=True):
+    """The results of all tasks of a Celery chord, in their order."""
+
+    values: list[bytes]
+    #: Whether the chord had failed before a requeue, and still has a failed task.
+    has_failed_again: bool
+
+
 def restart_ended_chord(name: str) -> None:
     """Forget the last run of a Celery chord that is sent again. Call this before sending it."""
     using = get_config().database
@@ -133,11 +142,10 @@ def increment_chord_size(name: str) -> None:
         chord.save(using=get_config().database)
 
 
-def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
+def add_chord_part(name: str, part: ChordPartResult) -> ChordEnd | None:
     """Record the end of a chord's task, once. Return all tasks' results if it was the last.
 
-    Call this in a transaction. A member that failed and then succeeds completes the chord again,
-    unless others have failed too.
+    Call this in a transaction. A member that was requeued completes the chord again.
     """
     chord = _lock_chord(name)
     parts = _query_chord_parts(name)
@@ -157,21 +165,35 @@ def add_chord_part(name: str, part: ChordPartResult) -> list[bytes] | None:
         parts.filter(task=part.task).update(**fields)
     else:
         return None
-    values = None
+    end = None
     if chord.size is not None and chord.ended >= chord.size + chord.added:
         chord.is_done = not parts.filter(has_failed=True).exists()
-        # The results are returned when the chord is first complete, and again once all of its tasks
-        # have succeeded. ``expires_at`` is set from the first completion on.
-        if chord.is_done or chord.expires_at is None:
-            ordered = parts.order_by(F("position").asc(nulls_last=True), "id")
-            values = [
-                bytes(stored_value) for stored_value in ordered.values_list("value", flat=True)
-            ]
+        ordered = parts.order_by(F("position").asc(nulls_last=True), "id")
+        end = ChordEnd(
+            values=[bytes(stored) for stored in ordered.values_list("value", flat=True)],
+            # ``expires_at`` is set from the first completion on.
+            has_failed_again=not chord.is_done and chord.expires_at is not None,
+        )
         chord.expires_at = timezone.now() + MARKER_RETENTION
     if chord.is_done:
         parts.delete()
     chord.save(using=get_config().database)
-    return values
+    return end
+
+
+def try_delete_failed_chord_part(name: str, task: str) -> bool:
+    """Make a chord wait for a task again if that has failed, and return whether it had.
+
+    Call this in a transaction.
+    """
+    failed = _query_chord_parts(name).filter(task=task, has_failed=True)
+    if not failed.exists():  # Locking a chord would create it.
+        return False
+    chord = _lock_chord(name)
+    count, _by_model = failed.delete()
+    chord.ended -= count
+    chord.save(using=get_config().database)
+    return bool(count)
 
 
 def _lock_chord(name: str) -> CeleryChord:
@@ -201,6 +223,15 @@ def purge_expired(*, now: datetime) -> None:
 
 def _query_jobs_by_name_prefix(prefix: str) -> QuerySet[Job]:
     return Job.objects.using(get_config().database).filter(wire_name__startswith=prefix)
+
+
+def list_payloads(prefix: str, job_ids: Sequence[UUID]) -> list[tuple[UUID, str, str]]:
+    """Return the ID, job name and payload of each Celery job among ``job_ids``."""
+    rows: list[tuple[UUID, str, str]] = []
+    for chunk in batched(job_ids, _NAMES_PER_QUERY, strict=False):
+        jobs = _query_jobs_by_name_prefix(prefix).filter(id__in=chunk)
+        rows += jobs.values_list("id", "wire_name", "payload")
+    return rows
 
 
 def list_unfinished_jobs(prefix: str, about: str) -> list[tuple[UUID, str]]:

@@ -89,10 +89,51 @@ def test_what_waits_for_a_failed_task_fails_and_a_requeue_repairs_it(t, harness,
     result = canvas.delay()
     harness.run_until_idle()
     assert (read_states(result), set(NOTES)) == ({"FAILURE"}, {"errback"})
-    t.is_mended = True
-    operations.requeue([Job.objects.get(state="dead_lettered").pk], actor=ACTOR, now=harness.now)
+    failed = Job.objects.get(state="dead_lettered").pk
+    operations.requeue([failed], actor=ACTOR, now=harness.now)
+    assert read_states(result) == {"PENDING"}
     harness.run_until_idle()
+    assert read_states(result) == {"FAILURE"}
+    t.is_mended = True
+    operations.requeue([failed], actor=ACTOR, now=harness.now)
     assert result.get(timeout=1) == expected
+
+
+@pytest.mark.database(each=True)
+def test_a_chord_fails_again_until_each_failed_member_is_requeued(t, harness):
+    result = chord([t.bad(), t.bad()], t.echo().on_error(t.note.si("errback"))).delay()
+    harness.run_until_idle()
+    first, second = Job.objects.filter(state="dead_lettered").values_list("pk", flat=True)
+    t.is_mended = True
+    operations.requeue([first], actor=ACTOR, now=harness.now)
+    harness.run_until_idle()
+    assert read_states(result) == {"FAILURE"}
+    operations.requeue([second], actor=ACTOR, now=harness.now)
+    assert (result.get(timeout=1), NOTES) == (["mended", "mended"], ["errback"])
+
+
+@pytest.mark.parametrize("backend", ["backwave://", "cache+memory://"])
+def test_a_requeued_task_and_its_chain_are_pending_and_get_waits(make_app, harness, backend):
+    t = Tasks(make_app(result_backend=backend))
+    result = (t.bad() | t.echo()).delay()
+    harness.run_until_idle()
+    assert read_states(result) | read_states(result.parent) == {"FAILURE"}
+    t.is_mended = True
+    operations.requeue([Job.objects.get().pk], actor=ACTOR, now=harness.now)
+    assert read_states(result) | read_states(result.parent) == {"PENDING"}
+    assert result.get(timeout=1) == "mended"
+
+
+@pytest.mark.parametrize("backend", ["backwave://", None])
+def test_a_lost_task_runs_after_a_requeue_also_without_results(make_app, harness, backend):
+    t = Tasks(make_app(result_backend=backend))
+    t.note.si("ran").on_error(t.note.si("errback")).delay()
+    job_id = Job.objects.get().pk
+    harness.crash_pump()
+    harness.advance(minutes=10)
+    operations.requeue([job_id], actor=ACTOR, now=harness.now)
+    harness.run_until_idle()
+    assert NOTES == ["errback", "ran"]
 
 
 def test_the_body_of_an_outer_chord_has_its_errback_called_once(t, harness):

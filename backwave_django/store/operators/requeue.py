@@ -37,6 +37,7 @@ from backwave_django.core.lifecycle.workflows import (
     failed_parents_message,
     find_requeued_parent,
 )
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.enqueue.dependencies import read_job_states, set_edges_settled
 from backwave_django.store.enqueue.lines import move_to_end_of_line
 from backwave_django.store.hints import announce_due_jobs
@@ -225,6 +226,8 @@ class Requeuer(Struct):
         set_edges_settled(self.session, self._awaited_parents, is_settled=False)
         if self._requeued:
             self.session.executor.execute(_SETTLE_GATHER_DEPENDENCIES, {"jobs": self._requeued})
+            if registry.source is not None:
+                registry.source.forget_failures(self._requeued)
         self._pending_job_rows = []
         self._ended_parents = {}
         self._awaited_parents = {}
