@@ -1,5 +1,7 @@
 """The Django app."""
 
+import sys
+
 from django.apps import AppConfig
 from django.utils.translation import gettext_lazy as _
 
@@ -18,9 +20,10 @@ class BackwaveConfig(AppConfig):
         This happens here so that it precedes every app's ``ready``.
         """
         super().import_models()
-        from backwave_django.wiring import may_be_celery_broker  # noqa: PLC0415 - as in ready
+        from backwave_django.conf.celery import is_celery_turned_on  # noqa: PLC0415 - as in ready
 
-        if may_be_celery_broker():
+        # Without the setting, the URL only leads to an error that names the setting.
+        if is_celery_turned_on() or "celery" in sys.modules:
             import backwave_django.celery_broker  # noqa: F401, PLC0415 - It imports Celery.
 
     def ready(self) -> None:

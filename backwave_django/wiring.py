@@ -7,7 +7,6 @@ The *ports* are the objects through which ``jobs`` calls the store, the monitor 
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TextIO
@@ -27,6 +26,7 @@ from backwave_django import (
 )
 from backwave_django.checks.databases import add_default_sqlite_options
 from backwave_django.conf import get_config, get_setting_problems
+from backwave_django.conf.celery import is_celery_turned_on
 from backwave_django.core.schedules.schedule import ScheduleSyncStatus
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
@@ -65,7 +65,7 @@ def set_up_backwave(app: AppConfig) -> None:
     post_migrate.connect(_sync_schedules_after_migrate, sender=app)
     _toggle_optional_features()
     setting_changed.connect(_toggle_optional_features)
-    if may_be_celery_broker():
+    if is_celery_turned_on():
         from backwave_django.celery_broker.source import install_celery_integration  # noqa: PLC0415
 
         install_celery_integration()
@@ -133,21 +133,6 @@ def _adjust_unmigrated_mysql_tables(*, using: str, **_: object) -> None:
         from backwave_django.migrations._mysql import fit_unmigrated  # noqa: PLC0415
 
         fit_unmigrated(connections[using])
-
-
-def may_be_celery_broker() -> bool:
-    """Return whether Backwave may be Celery's broker or result backend.
-
-    That is so if Celery uses ``backwave://``, or is loaded without a broker in the settings.
-    """
-    broker = getattr(settings, "CELERY_BROKER_URL", None) or getattr(settings, "BROKER_URL", None)
-    urls = (
-        broker,
-        getattr(settings, "CELERY_RESULT_BACKEND", None),
-        os.getenv("CELERY_BROKER_URL"),
-    )
-    has_backwave_url = any(str(url).startswith("backwave:") for url in urls)
-    return has_backwave_url or (not broker and "celery" in sys.modules)
 
 
 def _toggle_optional_features(*, setting: str = "BACKWAVE", **_: object) -> None:

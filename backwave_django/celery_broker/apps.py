@@ -10,8 +10,10 @@ from celery.app import app_or_default
 from kombu.utils.functional import maybe_list
 from msgspec import Struct
 
-from backwave_django.core.errors import InvalidOption
+from backwave_django.conf.celery import is_celery_turned_on
+from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.settings.validators import choice_validator
+from backwave_django.jobs.declare.registry import registry
 
 SCHEME: Final = "backwave"
 TRANSPORT_OPTION_NAMES: Final = ("priorities", "outside_transaction", "pool", "llen")
@@ -26,10 +28,33 @@ def is_backwave_url(url: object) -> bool:
     return isinstance(url, str) and url.partition(":")[0] == SCHEME
 
 
+def require_setting(name: str) -> None:
+    """Raise ``ConfigurationError`` that asks for ``name``, unless a setting names our URL."""
+    # The source is set once Django has started. A test may override the setting after that.
+    if registry.source is None and not is_celery_turned_on():
+        raise ConfigurationError(
+            "A Celery app uses backwave://, but Django's settings do not name it.",
+            f'Add {name} = "backwave://" to them.',
+        )
+
+
+def require_setting_for_apps() -> None:
+    """Call ``require_setting`` for each Celery app that uses ``backwave://``."""
+    for app in _list_apps():
+        if is_backwave_url(app.conf.broker_write_url):
+            require_setting("CELERY_BROKER_URL")
+        if is_backwave_url(app.conf.result_backend):
+            require_setting("CELERY_RESULT_BACKEND")
+
+
+def _list_apps() -> list[Any]:
+    return list(_state._get_active_apps())  # noqa: SLF001 - no public list
+
+
 def backwave_celery_apps() -> list[Any]:
     """Return the Celery apps whose broker is Backwave, the current app first."""
     current = app_or_default()
-    apps = sorted(_state._get_active_apps(), key=lambda app: app is not current)  # noqa: SLF001 - no public list
+    apps = sorted(_list_apps(), key=lambda app: app is not current)
     return [app for app in apps if is_backwave_url(app.conf.broker_write_url)]
 
 

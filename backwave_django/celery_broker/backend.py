@@ -12,7 +12,7 @@ from typing import Any, Final
 from celery import exceptions, states
 from kombu.utils.encoding import ensure_bytes
 
-from backwave_django.celery_broker.apps import MissingRedisClient
+from backwave_django.celery_broker.apps import MissingRedisClient, require_setting
 from backwave_django.celery_broker.chords import ChordBackend
 from backwave_django.celery_broker.connections import (
     call_outside_event_loop,
@@ -39,6 +39,7 @@ class Backend(ChordBackend):
     supports_failure_expires = True
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
+        require_setting("CELERY_RESULT_BACKEND")
         super().__init__(*args, **kwargs)
         patch_result_backend(self)
 

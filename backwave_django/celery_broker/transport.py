@@ -22,6 +22,7 @@ from backwave_django.celery_broker.apps import (
     SCHEME,
     BrokerOptions,
     primary_celery_app,
+    require_setting,
 )
 from backwave_django.celery_broker.connections import call_outside_event_loop
 from backwave_django.celery_broker.messages import Message
@@ -170,6 +171,10 @@ class Transport(virtual.Transport):
     Channel = Channel
     driver_type = driver_name = SCHEME
     default_connection_params: dict[str, object] = {}  # Kombu would warn of a missing host.
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        require_setting("CELERY_BROKER_URL")
+        super().__init__(*args, **kwargs)
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:  # noqa: ARG002 - Kombu's
         """Deliver one reply to a control command, or raise ``TimeoutError`` without waiting."""

@@ -132,6 +132,35 @@ def test_the_program_celery_does_not_start_django_for_another_broker(site):
     assert "No messages purged" in site.celery("purge", "-f")
 
 
+def move_urls_to_the_app(site, **urls):
+    site.configure("del CELERY_BROKER_URL, CELERY_RESULT_BACKEND")
+    with (site.place / "site_app.py").open("a") as file:
+        file.write(f"app.conf.update({urls})\n")
+
+
+@pytest.mark.database("sqlite")
+def test_celery_stays_as_it_is_if_only_its_app_names_another_broker(site):
+    move_urls_to_the_app(site, broker_url="memory://")
+    code = """
+from celery.app import amqp, task
+from django.core.management import call_command
+call_command("check")
+print(task.Task.replace.__module__, amqp.saferepr.__module__)
+"""
+    printed = site.run("django", "shell", "-v0", "-c", code)
+    assert printed.splitlines()[-1] == "celery.app.task celery.utils.saferepr"
+
+
+@pytest.mark.database("sqlite")
+@pytest.mark.parametrize("name", ["broker_url", "result_backend"])
+def test_backwave_url_that_only_the_app_names_is_refused(site, name):
+    move_urls_to_the_app(site, **{"broker_url": "memory://", name: "backwave://"})
+    cure = f'Add CELERY_{name.upper()} = "backwave://"'
+    assert cure in site.run("django", "check", code=1)
+    code = "from accounts.tasks import total; total.delay([1])"
+    assert cure in site.run("django", "shell", "-c", code, code=1)
+
+
 @pytest.mark.parametrize("backend", ["backwave", "django-db"])
 @pytest.mark.cost("long")
 def test_jobs_have_a_database_of_their_own(site, postgres_server, results_package, backend):

@@ -49,6 +49,7 @@ CHECK_MEANINGS = {
     "W005": "Django's connection pool allows fewer connections than a group's jobs may need.",
     "W011": "A backend in `TASKS` lists a queue that no group serves.",
     "W040": "Backwave is not tested with your version of Celery.",
+    "E114": "A Celery app uses `backwave://`, but Django's settings do not name it.",
     "W045": "`CELERY_BROKER_URL` is `backwave://`, but Celery sends its tasks to another broker.",
     "W060": "A setting such as `LIMITS` names a queue that no group serves.",
     "W070": "Settings such as `BACKWAVE_TIMEOUT` are ignored. Put them in the `BACKWAVE` dict.",

@@ -1,14 +1,15 @@
 """Lets a debugger see the variables of a Celery task that has raised."""
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from backwave_django.jobs.declare.registry import registry
 
 
 @contextmanager
 def keep_frames_of_celery_tasks() -> Iterator[None]:
     """Keep Celery from clearing the frames of a failed task, in the whole process."""
-    if "backwave_django.celery_broker" not in sys.modules:
+    if registry.source is None:
         yield
         return
     from celery.app import trace  # noqa: PLC0415 - Celery is optional.

@@ -9,6 +9,7 @@ from tests.support.pool_types import apply_pool_type
 app.set_default()
 
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
+CELERY_BROKER_URL = "backwave://"
 BACKWAVE = {
     "GROUPS": {
         "default": {

@@ -34,6 +34,7 @@ OPTIONS = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA journal_mode
 DATABASES = {
     "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": HOME / "db", "OPTIONS": OPTIONS}
 }
+CELERY_BROKER_URL = URL
 BACKWAVE = {"GROUPS": {"default": {"QUEUES": ["default"], "POOL_SIZE": 1}}}
 
 app = Celery("canvases", broker=URL, backend=URL)

@@ -8,6 +8,7 @@ from tests.system.celery.comparison.project import app  # noqa: F401 - as a proj
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes"]
 if os.environ["COMPARISON_URL"] == "backwave://":
     INSTALLED_APPS += ["backwave_django"]
+    CELERY_BROKER_URL = "backwave://"
 BACKWAVE = {
     "UNROUTABLE_GRACE": 1,
     "GROUPS": {"default": {"QUEUES": ["default", "mail"], "POLL_INTERVAL": 0.1}},
