@@ -43,6 +43,14 @@ SAID = [
         errors.UnknownJobType("shop.pak", ["shop.pack", "shop.peak"]),
         "no job type is registered as 'shop.pak'; did you mean 'shop.pack' or 'shop.peak'?",
     ),
+    (
+        errors.UnknownJobType("shop.new", in_pump=True),
+        (
+            "no job type is registered as 'shop.new': if it is new, restart the pump, or use "
+            "runpumps --reload; otherwise declare it in the jobs or tasks module of an installed "
+            "app, or import its module there"
+        ),
+    ),
     (errors.UnknownParent([ONE, TWO]), f"parent jobs do not exist: {ONE}, {TWO}"),
     (
         errors.WorkflowGone(ONE),

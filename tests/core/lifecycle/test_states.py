@@ -78,3 +78,8 @@ def test_comparison_with_a_wrong_name_of_a_state_warns(name):
 @pytest.mark.parametrize("other", ["succeeded", "", "any text", None, Cause.FAILED])
 def test_other_comparisons_of_a_state_are_silent(other):
     assert (JobState.LEASED == other, JobState.LEASED != other) == (False, True)  # noqa: SIM300
+
+
+def test_unknown_cause_is_refused():
+    with pytest.raises(ValueError, match="not a valid Cause"):
+        Cause("forgotten")

@@ -13,7 +13,7 @@ from backwave_django.core.schedules.rules import (
     format_interval,
 )
 from backwave_django.core.schedules.schedule import ScheduleDecision, decide_schedule_run
-from backwave_django.core.schedules.transitions import find_changed_fields
+from backwave_django.core.schedules.transitions import apply_decision, find_changed_fields
 from tests.support.builders import schedule_row, schedule_spec
 
 SECOND = timedelta(seconds=1)
@@ -246,6 +246,28 @@ def test_an_edited_rule_holds_from_now_on():
     at_four = decided(edited, now=T0 + 16 * HOUR)
     assert at_four == ScheduleDecision(
         expected_row=edited, cursor=T0 + 16 * HOUR, next_at=T0 + DAY + 14 * HOUR
+    )
+
+
+def test_run_that_is_due_by_the_old_and_the_new_rule_counts_as_skipped():
+    row = schedule(ScheduleRule(cron="0 2 * * *"))
+    edited = replace(row, spec=replace(row.spec, rule=ScheduleRule(cron="0 3 * * *")))
+    decision = decided(edited, now=T0 + 4 * HOUR)
+    assert (decision.scheduled_time, decision.skipped) == (None, 1)
+    assert decision.skipped_at == T0 + 2 * HOUR
+
+
+def test_edited_schedule_of_a_closed_owner_has_skipped_no_run():
+    row = schedule(ScheduleRule(cron="0 2 * * *"), job_owner="acme")
+    edited = replace(row, spec=replace(row.spec, rule=ScheduleRule(cron="0 14 * * *")))
+    decision = decided(edited, now=T0 + 12 * HOUR)
+    updated, _ = apply_decision(
+        edited, decision, unfinished=(), taken=False, closed_owners={"acme"}
+    )
+    assert (updated.next_at, updated.skipped, updated.last_skip_reason) == (
+        T0 + 14 * HOUR,
+        0,
+        row.last_skip_reason,
     )
 
 

@@ -25,6 +25,7 @@ def close_owner(tables, name, *, erase_at, now):
 def stop_jobs(tables, job_ids, *, now):
     """Stop the jobs whose owners are closed. Return those that were skipped for a lock."""
     jobs = [tables.jobs[job_id] for job_id in sorted(job_ids)]
+    jobs = [job for job in jobs if job.state not in TERMINAL_JOB_STATES]
     jobs = [job for job in jobs if tables.is_owner_closed(job)]
     skipped = [job.id for job in jobs if _is_locked(tables, job)]
     jobs = [job for job in jobs if job.id not in skipped]

@@ -87,8 +87,8 @@ class SchedulePlan:
 class Action:
     """An operator's action.
 
-    Its target is a job's number, a queue, a key, a job type, a node, a schedule, or the batch of a
-    workflow's jobs.
+    Its target is a job's number, a queue, a key, a job type, a node, a schedule, an owner, or the
+    batch of a workflow's jobs.
     """
 
     at: float
@@ -153,6 +153,8 @@ class Plan:
     #: The strict rate and the margin that all nodes declare for ``cluster.throttling.VENDOR``.
     vendor_rate: str = ""
     vendor_margin: float = 0.0
+    #: Whether jobs have owners; see ``oracles.owners``.
+    has_owners: bool = False
     #: Whether all nodes share a container, which a job that kills its process kills as a whole.
     dies_as_a_whole: bool = False
     #: The invariant that a failing run violated, as a note for the reader.

@@ -1,8 +1,8 @@
 """Plans in which jobs share a vendor's strict rate, and some of them call ``ctx.throttle``."""
 
+from copy import replace
 from random import Random  # noqa: TID251 - seeded by the caller
 
-from tests.support.values import replace
 from tests.system.simulation.cluster.throttling import THROTTLING_TYPE, VENDOR
 from tests.system.simulation.plans import JobPlan, Plan
 

@@ -1,5 +1,6 @@
 """The calls and tokens of running jobs."""
 
+from copy import replace
 from datetime import timedelta
 
 import pytest
@@ -21,7 +22,6 @@ from tests.support.builders import (
     uid,
 )
 from tests.support.memory_store import MemoryStore
-from tests.support.values import replace
 
 MARGIN = timedelta(milliseconds=250)
 CARRIER = replace(Rate.parse("2/minute strict"), margin=MARGIN)

@@ -85,6 +85,10 @@ class SimulatedOperators:
                 return partial(self._act_on_schedule, action, now=now)
             case "move" | "pause type" | "resume type":
                 return partial(self._move_or_pause_jobs, action, now=now)
+            case "close owner":
+                return lambda: store.close_owner(action.target, erase_at=None, actor=ACTOR, now=now)
+            case "reopen owner":
+                return lambda: store.reopen_owner(action.target, actor=ACTOR, now=now)
             case "pause":
                 until = now + timedelta(seconds=action.value or 1.0)
                 return lambda: store.pause(action.target, until=until, actor=ACTOR, now=now)

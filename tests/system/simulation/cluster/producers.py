@@ -12,6 +12,7 @@ from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, LeasedJob,
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
+from tests.system.simulation.oracles.owners import with_planned_owner
 from tests.system.simulation.oracles.shares import share_for_job
 from tests.system.simulation.plans import JobPlan, SchedulePlan
 
@@ -111,7 +112,7 @@ class Producers:
     def _build_job(self, number: int) -> NewJob:
         plan, clock = self._world.plan.jobs[number], self._world.database_clock()
         delay = -plan.commit_takes or plan.delay
-        return NewJob(
+        job = NewJob(
             id=UUID(int=number + 1),
             wire_name=plan.wire_name,
             queue=plan.queue,
@@ -125,6 +126,7 @@ class Producers:
             if_duplicate=IfDuplicate(plan.if_duplicate),
             parents=self._resolve_parents(plan),
         )
+        return with_planned_owner(self._world.plan, number, job)
 
     def _resolve_parents(self, plan: JobPlan) -> tuple[tuple[UUID, EdgeMode], ...]:
         return tuple((self.ids[number], EdgeMode(mode)) for number, mode in plan.parents)

@@ -4,6 +4,7 @@ A request or its answer may be slow or lost, and the function may wake too late 
 """
 
 from collections.abc import Callable
+from copy import replace
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,7 +15,6 @@ from backwave_django.core.limits.permits import CallWindow, DeliveryEstimate
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.throttle_waits import CallWait
 from backwave_django.core.limits.throttling import Clearance, RateRequest, prepare_retry
-from tests.support.values import replace
 from tests.system.simulation.plans import Plan
 
 if TYPE_CHECKING:

@@ -52,6 +52,12 @@ CLAIMS = (
         "next_due",
     ),
     Mutation(
+        "the job of a closed owner starts",
+        "driver.driver:Driver._release_jobs_of_closed_owners",
+        "if not closed:",
+        "if closed:",
+    ),
+    Mutation(
         "once ends with its first claim",
         "driver.claims:ClaimBuilder.record_result",
         "and answer.exhausted\n",

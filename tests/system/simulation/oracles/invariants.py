@@ -95,6 +95,8 @@ AUDITED_STEPS = {
     "cancel workflow",
     "retry workflow",
     "restart workflow",
+    "close owner",
+    "reopen owner",
 }
 NEW_JOB_TRANSITION = (None, JobState.SCHEDULED)
 #: The tag of an observer's job that holds the id of the observed job.
@@ -146,6 +148,10 @@ def transitions_are_legal(step: Step) -> Iterator[str]:
         if move == NEW_JOB_TRANSITION and OBSERVED_JOB_TAG in step.tables.jobs[job_id].tags:
             continue  # the jobs of observers have their own oracle
         if move == (JobState.AWAITING, JobState.SUCCEEDED) and is_late_duplicate(step, job_id):
+            continue
+        if step.kind == "SettleJobs" and move == (JobState.SCHEDULED, JobState.CANCELLED):
+            if not step.observer.closings.must_stop(step.tables.jobs[job_id].new):
+                yield f"a sweep cancelled job {job_id.int}, which no closing stops"
             continue
         if move[0] is not move[1] and move not in allowed:
             yield f"{step.kind} moved job {job_id.int} from {move[0]} to {move[1]}"

@@ -24,6 +24,7 @@ from tests.system.simulation.oracles import (
     crashes,
     deploys,
     fences,
+    owners,
     rates,
     reactions,
     repeats,
@@ -92,6 +93,7 @@ LEASE_ENDING_STEPS = {
 ORACLE_MODULES = (
     oracles,
     fences,
+    owners,
     rates,
     schedules,
     reactions,
@@ -135,6 +137,7 @@ class RunObserver:
         self.uncalled_charges: Counter[Any] = Counter()
         self._charges: dict[UUID, Any] = {}
         self.strict_calls = rates.StrictCalls()
+        self.closings = owners.Closings()
         self.transitions: Counter[tuple[str, str, str]] = Counter()
 
     def require(self, invariant: str, condition: object, detail: str) -> None:
@@ -184,6 +187,7 @@ class RunObserver:
             edges=snapshot_edges(tables),
             actions_before=self._action_count,
         )
+        self.closings.record(step)
         self._check_step(step)
         self._job_snapshots, self._edges, self._action_count = (
             step.after,
@@ -268,6 +272,11 @@ class RunObserver:
         self.require(
             "only-served-queues",
             execution.job.queue in node.group.queues,
+            f"{node} runs {execution.job}",
+        )
+        self.require(
+            "closed-owner-never-started",
+            execution.job.lease_id not in self.closings.forbidden_leases,
             f"{node} runs {execution.job}",
         )
         if execution.has_started:

@@ -62,6 +62,9 @@ class Operator:
             self.cancel_or_requeue_many: 5,
             save_schedule: 10,
         }
+        # Closing is refused while pumps of 2.0 run, because they know nothing of owners.
+        if not any(entry.kind == "release.started" for entry in self._journal.read()):
+            self._action_weights[self.close_owner] = 8
 
     def run(self, stop: StopCondition) -> None:
         """Act until told to stop."""
@@ -180,6 +183,29 @@ class Operator:
         self._perform_and_journal(
             "resume", [queue], lambda a, now: operations.resume(queue, actor=a, now=now)
         )
+
+    def close_owner(self) -> None:
+        """Close a new owner that has work, and then enqueue more of it. Nobody reopens it."""
+        if not is_backlog_below(self._backlog):
+            return
+        owner = f"customer-{self._name}-{self._number}"
+        for _ in range(3):
+            self._enqueue_owned(owner, delay=self._rng.uniform(0, 0.3))
+        self._stop.pause(self._rng.uniform(0, 0.2))
+        self._perform_and_journal(
+            "close", [owner], lambda actor, _: operations.close_owner(owner, actor=actor)
+        )
+        self._journal.write("owner.late", job=self._enqueue_owned(owner))
+        self._enqueue_owned(owner, even_if_closed=True)
+
+    def _enqueue_owned(self, owner: str, **options: Any) -> UUID:
+        self._number += 1
+        label = f"{self._name}-{self._number}"
+        self._journal.write("enqueue.asked", label=label, act="sleep")
+        bound = jobs.work.options(tags={"label": label}, owner=owner, priority=100, **options)
+        handle = bound.enqueue("sleep", 0.2)
+        self._journal.write("enqueue.committed", label=label, job=handle.id, created=True)
+        return handle.id
 
     def limit_queue(self) -> None:
         """Change the concurrency limit of a queue."""

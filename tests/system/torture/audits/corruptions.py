@@ -283,6 +283,11 @@ def _claimed_while_paused(scene):
     scene.add_entry("watch.lease", queue="plain", acquired=15.0, seen=19.9)
 
 
+def _late_job_of_a_closed_owner_started(scene):
+    scene.add_job("late", ("succeeded", 1, "succeeded", "succeeded"))
+    scene.add_entry("owner.late", job="late")
+
+
 def _answered_after_a_minute(scene):
     scene.add_entry("operator.asked", at=30.0, label="", action="resume", targets=["plain"])
     scene.add_entry("operator.failed", at=90.0, label="", error="an outage")
@@ -429,6 +434,7 @@ CORRUPTIONS = {
     "sleep-never-short": (_woke_early,),
     "gather-waits-for-all": (_gathered_a_running_job,),
     "paused-never-claimed": (_claimed_while_paused,),
+    "closed-owner-never-started": (_late_job_of_a_closed_owner_started,),
     "nobody-waits-for-ever": (_answered_after_a_minute,),
     "observer-exactly-once": (
         _dead_letter_not_observed,

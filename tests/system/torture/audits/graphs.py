@@ -86,6 +86,12 @@ def check_unique_keys(evidence: Evidence) -> Violations:
 def check_cancellation_causes(evidence: Evidence) -> Violations:
     """Each cancellation has a cause that the evidence confirms."""
     cancelled_ids = {a["target"] for a in evidence.actions if a["action"] == "cancel"}
+    closed_owners = {a["target"] for a in evidence.actions if a["action"] == "close"}
+    cancelled_ids |= {
+        job_id
+        for job_id, job in evidence.jobs.items()
+        if job.get("owner") in closed_owners and job["exemption"] is None
+    }
     raised = {
         (entry["job"], entry["run"])
         for entry in evidence.entries_of("body.raised")

@@ -139,6 +139,13 @@ def check_paused_queues_unclaimed(evidence: Evidence) -> Violations:
                 yield "paused-never-claimed", f"{details['queue']}: leased at {details['acquired']}"
 
 
+def check_closed_owners_start_nothing(evidence: Evidence) -> Violations:
+    """A job that was enqueued after its owner's closing never starts, unless it is exempt."""
+    for details in evidence.entries_of("owner.late"):
+        if details["job"] in evidence.function_starts:
+            yield "closed-owner-never-started", f"{details['job']} has started"
+
+
 def check_at_most_once(evidence: Evidence) -> Violations:
     """An at-most-once job starts again only after a snooze or a requeue."""
     for job_id, job in evidence.jobs.items():
@@ -164,4 +171,5 @@ CHECKS = (
     check_no_unrequested_actions,
     check_response_times,
     check_paused_queues_unclaimed,
+    check_closed_owners_start_nothing,
 )
