@@ -195,12 +195,11 @@ def test_429_holds_the_other_jobs_which_then_keep_to_the_rate(jobs, run, harness
     assert [harness.advance(seconds=each) for each in (59, 1.5, 60)] == [0, 8, 8]
 
 
-def test_debt_delays_the_next_job(run, harness, api):
-    api.summarize.return_value.total_tokens = 200_000
-    summarize = run(SHEET.block("def summarize")).summarize
-    summarize.enqueue("first").wait(1)
-    summarize.enqueue("second")
-    assert [harness.advance(seconds=each) for each in (55, 10)] == [0, 1]
+def test_call_waits_for_its_tokens(run, harness, api):
+    api.estimate_tokens.return_value = 11 * 3200
+    began_at = harness.now
+    run(SHEET.block("def summarize")).summarize.enqueue("long").wait(60)
+    assert ((harness.now - began_at).seconds, api.summarize.mock_calls) == (10, [call("long")])
 
 
 def test_tenants_take_turns(run, harness, api):

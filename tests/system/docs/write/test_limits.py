@@ -30,19 +30,22 @@ def plain(project):
     return backwave.job("docs.plain")(lambda: None)
 
 
-def test_eight_start_immediately_and_eight_more_a_second_later(charge, harness):
+def test_ten_start_immediately_and_ten_more_after_the_margin(charge, harness):
     charge.enqueue_many([(pk,) for pk in range(30)])
-    assert harness.run_until_idle() == 8
-    assert harness.advance(seconds=1.09) == 8
+    assert [harness.advance(seconds=each) for each in (0, 1.25, 0.05)] == [10, 0, 10]
 
 
-def test_gateway_sees_ten_calls_in_a_second_if_all_running_requests_are_delayed(charge, harness):
-    charge.enqueue_many([(pk,) for pk in range(30)])
-    # These jobs have started, but their requests arrive only just before those of the next jobs.
-    delayed = harness.crash_pump()
-    while not (started := harness.advance(seconds=1)):
-        pass
-    assert delayed + started == 10
+def test_carrier_gets_five_calls_in_a_second_and_its_margin(project, harness):
+    calls = []
+
+    def call(_order_id):
+        calls.append(harness.now.timestamp())
+
+    project.module("shipping", carrier=Mock(find=call, buy=call))
+    project.run(GUIDE.block("def ship")).ship.enqueue_many([(1,)] * 10)
+    harness.advance(seconds=5)
+    assert len(calls) == 20
+    assert min(sixth - first for first, sixth in zip(calls, calls[5:], strict=False)) > 1.25
 
 
 def test_limit_of_the_code_applies_again_after_none(charge, harness):
@@ -50,7 +53,7 @@ def test_limit_of_the_code_applies_again_after_none(charge, harness):
     manage(GUIDE.command("payment-gateway 1"))
     assert harness.crash_pump() == 1
     manage(GUIDE.command("payment-gateway none"))
-    assert harness.crash_pump() == 2 - 1
+    assert harness.crash_pump() == 4 - 1
 
 
 @pytest.fixture
@@ -118,11 +121,18 @@ def test_small_customer_does_not_wait_for_the_large_one(imports, harness):
     assert customers.index(2) < 20
 
 
-def test_tokens_stay_within_the_documented_overshoot(project, harness):
-    llm = project.module("support", llm=Mock()).llm
-    llm.summarize.return_value = Mock(total_tokens=2000, text="short")
-    project.run(GUIDE.block("def summarize")).summarize.enqueue_many([("long",)] * 75)
-    assert 110_000 <= harness.advance(seconds=6) * 2000 <= 110_000 + 8 * 2000
+@pytest.mark.parametrize("estimate", [4000, 1000])
+def test_tokens_use_most_of_the_budget_and_stay_within_it(project, harness, estimate):
+    calls = []
+
+    def summarize(_text):
+        calls.append(harness.now.timestamp())
+        return Mock(total_tokens=4000, text="short")
+
+    project.module("support", llm=Mock(summarize=summarize, estimate_tokens=lambda _: estimate))
+    handles = project.run(GUIDE.block("def summarize")).summarize.enqueue_many([("long",)] * 55)
+    assert handles[-1].wait(90).output == "short"
+    assert 190_000 <= 4000 * sum(at < calls[0] + 60 for at in calls) <= 200_000
 
 
 @pytest.mark.parametrize(
@@ -144,22 +154,3 @@ def test_waiting_job_gives_up_its_limit_but_not_its_place_in_line(harness, optio
     sync.enqueue_many([()] * 3)
     harness.advance(seconds=20)
     assert "".join(marks) == expected
-
-
-@pytest.mark.parametrize(
-    ("rate", "vendors_period", "most_calls"),
-    [("4/second", 1, 8), ("4/2 seconds", 1, 4), ("100/61 seconds", 60, 100)],
-)
-def test_longer_period_absorbs_delayed_requests(project, rate, vendors_period, most_calls):
-    number, arrivals = int(rate.partition("/")[0]), []
-
-    @backwave.job("docs.call", limit=backwave.Limit("vendor", rate=rate, strict=True))
-    def call():
-        delay = 0.99 if len(arrivals) < number else 0
-        arrivals.append(harness.now.timestamp() + delay)
-
-    with Harness() as harness:
-        call.enqueue_many([()] * 2 * number)
-        assert harness.advance(seconds=3 * vendors_period) == 2 * number
-    seen = (sum(0 <= at - start < vendors_period for at in arrivals) for start in arrivals)
-    assert max(seen) == most_calls
