@@ -3,14 +3,11 @@
 It is a pretence, and it is deterministic: what happens depends on the reference and the attempt.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from decimal import Decimal
 from hashlib import sha256
-from pathlib import Path
 
-from django.conf import settings
+from testproject.shop.outages import is_down
 
 
 class GatewayUnavailable(Exception):
@@ -43,9 +40,9 @@ class PaymentGateway:
         """Charge ``amount`` under ``reference``.
 
         Raises ``GatewayUnavailable`` on the first attempts of some references,
-        ``CardDeclined`` on every attempt of a few, and ``GatewayDown`` during an ``outage``.
+        ``CardDeclined`` on every attempt of a few, and ``GatewayDown`` during an outage.
         """
-        if _outage_file().exists():
+        if is_down("gateway"):
             raise GatewayDown(f"HTTP 503 from pay.example.com for {reference}")
         lot = int.from_bytes(sha256(reference.encode()).digest()[:8])
         if lot % self.declined_once_in == 0:
@@ -54,17 +51,3 @@ class PaymentGateway:
         if lot % self.unavailable_once_in == 1 and attempt <= bad_attempts:
             raise GatewayUnavailable(f"no answer for {reference}, attempt {attempt}")
         return Charge(transaction=f"TX-{lot:020d}", amount=amount)
-
-
-@contextmanager
-def outage() -> Iterator[None]:
-    """Take the gateway down for all of the shop's processes, while the block runs."""
-    _outage_file().touch()
-    try:
-        yield
-    finally:
-        _outage_file().unlink()
-
-
-def _outage_file() -> Path:
-    return Path(settings.VAR_DIR, "gateway-is-down")

@@ -11,6 +11,7 @@ from django.template.loader import render_to_string
 from django.utils import timezone
 
 import backwave_django as backwave
+from testproject.shop import carrier
 from testproject.shop.gateway import CardDeclined, PaymentGateway
 from testproject.shop.models import Customer, Order, OrderLine, Payment
 from testproject.shop.replies import Complaint, Reply, Verdict
@@ -20,6 +21,7 @@ logger = logging.getLogger(__name__)
 SOON = backwave.Retry(
     max_attempts=5, initial=timedelta(seconds=1), multiplier=2, maximum=timedelta(seconds=5)
 )
+CARRIER = backwave.Limit("carrier", 8, rate="5/second", strict=True, margin=0.25)
 
 
 def about_order(order_id: int) -> Order:
@@ -98,10 +100,18 @@ def about_order_of_line(line_id: int) -> Order:
     return Order(pk=OrderLine.objects.get(pk=line_id).order_id)
 
 
-@backwave.job("shop.ship", retry=SOON, about=about_order_of_line)
-def ship(line_id: int) -> None:
-    """Note that a line has left the warehouse."""
+@backwave.job("shop.ship", retry=SOON, about=about_order_of_line, limit=CARRIER)
+def ship(line_id: int, ctx: backwave.JobContext = backwave.context()) -> str:
+    """Hand a line to the carrier, and return its tracking number."""
+    try:
+        ctx.throttle(CARRIER)
+        label = carrier.buy_label(f"line-{line_id}")
+        ctx.throttle(CARRIER)
+        tracking_number = carrier.book_pickup(label)
+    except carrier.CarrierDown:
+        raise backwave.Snooze("10 minutes", hold=CARRIER, outage=True) from None
     OrderLine.objects.filter(pk=line_id, shipped_at=None).update(shipped_at=timezone.now())
+    return tracking_number
 
 
 @backwave.job(

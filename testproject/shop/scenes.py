@@ -1,9 +1,9 @@
 """The scenes of ``demo --serve``. Each leaves something to look at, or to act on, in the admin."""
 
+import threading
 from dataclasses import replace
 
 import backwave_django as backwave
-from testproject.shop.gateway import outage
 from testproject.shop.generate_orders import CSV_PATH
 from testproject.shop.jobs import (
     charge,
@@ -16,6 +16,7 @@ from testproject.shop.jobs import (
 from testproject.shop.models import Customer, Order
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
+from testproject.shop.outages import outage
 
 ORDERS_IN_OUTAGE = 25
 REPORTS_OF_LARGE_CUSTOMER = 1000
@@ -57,13 +58,28 @@ def hang() -> None:
     track_parcel.enqueue(Order.objects.latest("pk").pk)
 
 
+def lose_carrier() -> None:
+    """Ship the oldest order while the carrier is down, which puts all shipping on hold.
+
+    A pump must be running. The carrier is back when this returns, so the hold can be lifted.
+    """
+    lines = Order.objects.earliest("pk").lines.all()
+    with outage("carrier"):
+        first, *_ = ship.enqueue_many(lines.values_list("pk"))
+        for _ in range(WAIT_SECONDS):
+            if first.history().attempts:
+                return
+            threading.Event().wait(1)
+    raise TimeoutError("no pump has tried to ship the order")
+
+
 def suffer_outage() -> None:
     """Take in orders while the gateway is down, until their charges have used all attempts.
 
     The last order also gets a workflow, which fails at its charge. A pump must be running. The
     gateway is back when this returns, so a requeue succeeds.
     """
-    with outage():
+    with outage("gateway"):
         orders = [
             take_in([replace(line, order=f"L-{number:05}") for line in lines])
             for number, lines in enumerate(read_orders(CSV_PATH)[:ORDERS_IN_OUTAGE], start=1)

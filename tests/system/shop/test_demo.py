@@ -18,6 +18,7 @@ MANAGE = ROOT / "testproject" / "manage.py"
 SECONDS = 150
 TIMEOUTS = "print(backwave.find_jobs(type='shop.track_parcel')[0].history().attempts)"
 WAITING_REPORT = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
+WHY_NOT_SHIPPED = "print(backwave.find_jobs(type='shop.ship', state='scheduled')[0].explain())"
 SHUT_DOWN_PUMPS = (
     "from backwave_django.models import Pump; "
     "[backwave.operations.drain(pump.pk, actor='a') for pump in Pump.objects.all()]"
@@ -85,6 +86,19 @@ def test_demo_refuses_to_keep_a_private_server(tmp_path):
     assert "--keep goes with SQLite" in done.stderr
 
 
+def assert_carrier_is_held_and_lift_it(shell):
+    assert "An outage began" in shell(WHY_NOT_SHIPPED)
+    shell("backwave.operations.lift_hold('carrier', actor='a')")
+
+
+def assert_large_order_ships_once_approved(shell):
+    (approval,) = shell(
+        "print(*(job.id for job in backwave.find_jobs(type='shop.approve_and_ship')))"
+    ).split()
+    shell(f"backwave.JobHandle('{approval}').send('approval', True)")
+    assert shell(f"print(backwave.JobHandle('{approval}').wait(90).output)") == "2"
+
+
 def assert_pump_is_replaced(shell, served):
     shell(SHUT_DOWN_PUMPS)
     assert any("Starting a new one" in line for line in served.stdout)
@@ -92,7 +106,7 @@ def assert_pump_is_replaced(shell, served):
 
 @pytest.mark.database("sqlite")
 @pytest.mark.timeout(400)
-def test_served_demo_has_its_six_scenes_and_each_can_be_acted_on(tmp_path):
+def test_served_demo_has_its_seven_scenes_and_each_can_be_acted_on(tmp_path):
     place = tmp_path / "demo"
     environ = {"SHOP_VAR_DIR": str(place), "DATABASE_URL": f"sqlite:///{place}/db.sqlite3"}
 
@@ -118,11 +132,8 @@ def test_served_demo_has_its_six_scenes_and_each_can_be_acted_on(tmp_path):
             assert shell(WORKFLOW_STATUS) == "failed"
             assert count("error='GatewayDown', state='dead_lettered'") == 26
             shell("[job.requeue(actor='a') for job in backwave.find_jobs(error='GatewayDown')]")
-            (approval,) = shell(
-                "print(*(job.id for job in backwave.find_jobs(type='shop.approve_and_ship')))"
-            ).split()
-            shell(f"backwave.JobHandle('{approval}').send('approval', True)")
-            assert shell(f"print(backwave.JobHandle('{approval}').wait(90).output)") == "2"
+            assert_carrier_is_held_and_lift_it(shell)
+            assert_large_order_ships_once_approved(shell)
             # The first 5 orders, the 25 of the outage, the large one, and the workflow's charge.
             until(lambda: count("type='shop.charge', state='succeeded'") == 32, seconds=90)
             until(lambda: shell(WORKFLOW_STATUS) == "succeeded", seconds=90)

@@ -26,15 +26,17 @@ The gateway is back, and a pump is running. Try these in the admin:
 
 1. Some charges were dead-lettered in the outage. Find the cause, and press "Requeue jobs".
    {address}failuregroup/
-2. A large order waits for approval. Open its job, press "Send event", and type true.
-   {address}job/?type=shop.approve_and_ship
-3. A schedule exports the orders each minute. Pause it, or run it now.
-   {address}schedule/
-4. One customer has asked for 1,000 reports, and gets 2 at a time. Raise their limit.
+2. The carrier was down too, so shipping is on hold. Find its outage, and press "Lift hold".
    {address}limit/
-5. An order's workflow has stopped at its charge. See its steps continue after the requeue.
+3. A large order waits for approval. Open its job, press "Send event", and type true.
+   {address}job/?type=shop.approve_and_ship
+4. A schedule exports the orders each minute. Pause it, or run it now.
+   {address}schedule/
+5. One customer has asked for 1,000 reports, and gets 2 at a time. Raise their limit.
+   {address}limit/
+6. An order's workflow has stopped at its charge. See its steps continue after the requeue.
    {address}workflow/
-6. A job hangs until its timeout. After 10 s, its page shows the line at which it is waiting.
+7. A job hangs until its timeout. After 10 s, its page shows the line at which it is waiting.
    {address}job/?type=shop.track_parcel
 """
 

@@ -17,6 +17,7 @@ class Command(BaseCommand):
         """Set the scenes. The outage is first, because its orders bring the customers."""
         interrupt_on_signals()  # Otherwise, a SIGTERM would leave the gateway down.
         scenes.suffer_outage()
+        scenes.lose_carrier()
         scenes.hang()
         scenes.await_approval()
         scenes.schedule_export()
