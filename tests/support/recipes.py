@@ -21,7 +21,7 @@ SETTINGS = """
 import environ
 SECRET_KEY = "recipes"
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
-INSTALLED_APPS += ["webhooks", "stats", "support"]
+INSTALLED_APPS += ["webhooks", "stats"]
 DATABASES = {"default": environ.Env().db()}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 BACKWAVE = {}
@@ -33,12 +33,6 @@ OWN_CODE = {
 import os, requests
 def send(events):
     requests.post(os.environ["SERVER"], json=[event.pk for event in events]).raise_for_status()
-""",
-    "support/llm.py": """
-import os, requests, types
-def summarize(text):
-    requests.post(os.environ["SERVER"], json=len(text)).raise_for_status()
-    return types.SimpleNamespace(text="", total_tokens=len(text))
 """,
 }
 
@@ -98,22 +92,20 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(self.server.content)
 
 
-class RecipeProject:
-    """Writes the project into ``folder``, and creates its tables."""
+class Project:
+    """Writes ``files`` into ``folder``, and creates their tables. ``source`` holds Backwave."""
 
-    def __init__(self, folder: Path, *, database_url: str, server: Server) -> None:
-        webhooks = Guide("write/webhooks.md")
-        files = OWN_CODE | {
-            "settings.py": SETTINGS + webhooks.block("POOL_SIZE"),
-            "webhooks/models.py": webhooks.block("class Endpoint"),
-            "webhooks/sending.py": webhooks.block("def send"),
-            "webhooks/jobs.py": webhooks.block("def publish") + webhooks.block("def switch_"),
-            "webhooks/log.py": webhooks.block("def resend"),
-            "stats/jobs.py": Guide("write/avoid-duplicates.md").block("def send_events"),
-            "support/jobs.py": Guide("write/limits.md").block("def summarize"),
-        }
+    def __init__(
+        self,
+        folder: Path,
+        files: dict[str, str],
+        *,
+        database_url: str,
+        server: Server,
+        source: Path = ROOT,
+    ) -> None:
         for name, text in files.items():
-            (folder / name).parent.mkdir(exist_ok=True)
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_text(text)
         self._folder = folder
         self._environ = {
@@ -122,7 +114,7 @@ class RecipeProject:
             },
             "DATABASE_URL": database_url,
             "DJANGO_SETTINGS_MODULE": "settings",
-            "PYTHONPATH": str(ROOT),
+            "PYTHONPATH": str(source),
             "SERVER": server.url,
             "no_proxy": "127.0.0.1",
         }
@@ -148,3 +140,19 @@ class RecipeProject:
     def _manage(self, *arguments: str, **options: Any) -> subprocess.Popen[bytes]:
         command = [sys.executable, "-m", "django", *arguments]
         return subprocess.Popen(command, cwd=self._folder, env=self._environ, **options)
+
+
+class RecipeProject(Project):
+    """The project that the guides to webhooks and batches describe."""
+
+    def __init__(self, folder: Path, *, database_url: str, server: Server) -> None:
+        webhooks = Guide("write/webhooks.md")
+        files = OWN_CODE | {
+            "settings.py": SETTINGS + webhooks.block("POOL_SIZE"),
+            "webhooks/models.py": webhooks.block("class Endpoint"),
+            "webhooks/sending.py": webhooks.block("def send"),
+            "webhooks/jobs.py": webhooks.block("def publish") + webhooks.block("def switch_"),
+            "webhooks/log.py": webhooks.block("def resend"),
+            "stats/jobs.py": Guide("write/avoid-duplicates.md").block("def send_events"),
+        }
+        super().__init__(folder, files, database_url=database_url, server=server)

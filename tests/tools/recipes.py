@@ -1,7 +1,7 @@
-"""Measures the guides' recipes for webhooks and tokens, with real workers on a private PostgreSQL.
+"""Measures the guide's recipe for webhooks, with real workers on a private PostgreSQL.
 
 The two webhook workers run at the same time, each on its own database, so that other load on the
-machine slows both alike. This takes about three minutes, and exits with 1 if a figure
+machine slows both alike. This takes about two minutes, and exits with 1 if the ratio
 misses its target.
 """
 
@@ -11,7 +11,7 @@ import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from itertools import chain, pairwise
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -22,9 +22,6 @@ from tests.support.waiting import until
 TARGET = 0.8
 SITES = ("alone", "mixed")
 HEALTHY_ENDPOINTS, EVENTS, WEBHOOK_SECONDS = 890, 8, 45
-#: As in the guide to limits.
-TOKENS_PER_SECOND, MAX_OVERSHOOT = 100_000 / 60, 100_000 + 8 * 2_000
-BURST_SECONDS, STEADY_SECONDS = 8, 25
 
 PUBLISH = """
 from django.db import connection, transaction
@@ -76,52 +73,10 @@ def measure_paces(projects: list[RecipeProject], server: Server) -> list[float]:
     return [len(requests) / (end - requests[0].at) for requests in delivered.values()]
 
 
-def measure_tokens(project: RecipeProject, server: Server) -> tuple[float, float]:
-    """Return the used part of the budget after the first burst, and the largest overshoot."""
-
-    def answer(_request: Request) -> int:
-        server.closing.wait(0.3)
-        return 204
-
-    project.shell(
-        "from support.jobs import summarize\n"
-        "summarize.enqueue_many([('x' * (500 + n % 4 * 500),) for n in range(400)])"
-    )
-    server.answer, server.requests = answer, []
-    with ExitStack() as workers:
-        for _ in range(4):
-            workers.enter_context(project.worker())
-        calls = until(lambda: server.requests)
-        steady_from = calls[0].at + BURST_SECONDS
-        # Jobs start in waves, so whole waves are measured: from one end of a pause to another.
-        until(
-            lambda: (
-                len(waves := find_waves(calls, steady_from)) > 1
-                and waves[-1] - waves[0] >= STEADY_SECONDS
-            ),
-            seconds=90,
-        )
-    first, *_, last = find_waves(calls, steady_from)
-    used = sum(call.body for call in calls if first <= call.at < last)
-    overshoot = max(
-        sum(call.body for call in calls[start : end + 1])
-        - (calls[end].at - calls[start].at) * TOKENS_PER_SECOND
-        for end in range(len(calls))
-        for start in range(end + 1)
-    )
-    return used / ((last - first) * TOKENS_PER_SECOND), overshoot
-
-
-def find_waves(calls: list[Request], since: float) -> list[float]:
-    """Return the times of the calls that follow a pause."""
-    return [call.at for before, call in pairwise(calls) if call.at > max(since, before.at + 0.5)]
-
-
 def main() -> None:
     argparse.ArgumentParser("python -m tests.tools.recipes", description=__doc__).parse_args()
 
     def create_project(site: str) -> RecipeProject:
-        Path(folder, site).mkdir()
         project = RecipeProject(Path(folder, site), database_url=urls[site], server=server)
         project.shell(
             PUBLISH.format(with_broken=site == "mixed", url=f"{server.url}/{site}", events=EVENTS)
@@ -137,10 +92,7 @@ def main() -> None:
         say(f"Webhooks per second to healthy endpoints, all in order: {alone:.0f}")
         say(f"The same beside 100 dead and 10 hanging endpoints: {mixed:.0f}")
         say(f"Ratio of the paces: {ratio:.2f} (target: {TARGET} or more)")
-        used, overshoot = measure_tokens(projects[0], server)
-    say(f"Four workers used {used:.0%} of the token budget (target: {TARGET:.0%} or more)")
-    say(f"Largest overshoot: {overshoot:,.0f} tokens (documented: {MAX_OVERSHOOT:,})")
-    sys.exit(min(ratio, used) < TARGET or overshoot > MAX_OVERSHOOT)
+    sys.exit(ratio < TARGET)
 
 
 def say(line: str) -> None:

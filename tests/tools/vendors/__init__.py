@@ -1,0 +1,1 @@
+"""The benchmark of jobs that call a vendor."""
