@@ -22,8 +22,9 @@ def adopt(
 ) -> str | None:
     """Give the database to this process's ``ENVIRONMENT``, and pause everything if ``is_copy``.
 
-    Returns the environment that it belonged to. If that was this one or none, the result is
-    ``None`` and nothing changes. Raises ``ConfigurationError`` if its pumps may still be running.
+    Returns the environment that it belonged to, or ``""`` for an unnamed one without ``DEBUG``. If
+    that was this one or none, the result is ``None`` and nothing changes. Raises
+    ``ConfigurationError`` if its pumps may still be running.
     """
     actor = to_actor(actor, reason)
     now = to_time(now)

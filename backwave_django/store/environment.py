@@ -3,17 +3,22 @@
 A stored name stops all pumps that lack it. So during the first rollout of ``ENVIRONMENT``, pumps
 store it only once no pump without it is running. Until then, the rollout can be undone freely, and
 the name is only in the rows of the new pumps, which is enough to recognize a copy.
+
+A database without a name has a weaker guard: a process with ``DEBUG`` refuses it if its last pump
+ran without ``DEBUG``, until it is adopted.
 """
 
 import json
 from datetime import datetime
 from typing import Final, NamedTuple
 
+from django.conf import settings
+
 from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.durations import clamp_seconds_to_duration, format_exact_duration
 from backwave_django.core.errors import ConfigurationError, StoreUnavailable
-from backwave_django.core.lifecycle.leases import ENVIRONMENT_KEY
+from backwave_django.core.lifecycle.leases import DEBUG_KEY, ENVIRONMENT_KEY
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.logs import SafeLogger
 from backwave_django.store.operators.audit import audited_transaction
@@ -44,6 +49,15 @@ _SELECT_ADOPTION: Final = Statement(
     "SELECT a.id FROM {action} a"
     " WHERE a.target_kind = 'queue' AND a.target = %(all)s AND a.action = 'adopt' LIMIT 1"
 )
+# Returns the settings of the pump that was seen last, unless an adoption has followed its start.
+_SELECT_LAST_PUMP_BEFORE_ADOPTION: Final = Statement(
+    """
+SELECT {text:p.settings} FROM {pump} p
+WHERE p.seen_at = (SELECT max(o.seen_at) FROM {pump} o) AND NOT EXISTS (
+  SELECT 1 FROM {action} a WHERE a.target_kind = 'queue' AND a.target = %(all)s
+  AND a.action IN ('adopt', 'rename_environment') AND a.at >= p.started_at)
+"""
+)
 
 
 class _UnstoppedPumpRow(NamedTuple):
@@ -56,8 +70,7 @@ class _UnstoppedPumpRow(NamedTuple):
 
     @property
     def environment(self) -> str | None:
-        name = dict_or_empty(json.loads(self.settings or "{}")).get(ENVIRONMENT_KEY)
-        return None if name is None else str(name)
+        return _get_pump_setting(self.settings, ENVIRONMENT_KEY)
 
     def is_running(self, *, at: datetime) -> bool:
         return at - self.seen_at < clamp_seconds_to_duration(self.lease_seconds)
@@ -84,6 +97,33 @@ def check_environment(session: Session, name: str | None, *, remember: bool = Fa
     without a name are running. Returns whether the name is still to be stored. Raises
     ``UnfinishedRestore`` while a restore has yet to load the name.
     """
+    if _is_refused_under_debug(session, name):
+        raise ConfigurationError(
+            "DEBUG is on, but the database's last pump ran without it, so this may be a copy of "
+            "production.",
+            "If it is a copy, run manage.py backwave_adopt, which pauses all its jobs. Otherwise, "
+            "run manage.py backwave_adopt --not-a-copy, which pauses nothing.",
+        )
+    return _check_name(session, name, remember=remember)
+
+
+def _is_refused_under_debug(session: Session, name: str | None) -> bool:
+    if not settings.DEBUG or _read_owner(session, name) is not None:
+        return False
+    pumps = session.executor.fetch(_SELECT_LAST_PUMP_BEFORE_ADOPTION, {"all": ALL_QUEUES})
+    return any(_get_pump_setting(text, DEBUG_KEY) == "False" for (text,) in pumps)
+
+
+def _get_pump_setting(settings_json: str | None, key: str) -> str | None:
+    value = dict_or_empty(json.loads(settings_json or "{}")).get(key)
+    return None if value is None else str(value)
+
+
+def _read_owner(session: Session, name: str | None) -> str | None:
+    return read_stored_environment(session, name) or _read_environment_of_rollout(session, name)
+
+
+def _check_name(session: Session, name: str | None, *, remember: bool) -> bool:
     owner = read_stored_environment(session, name)
     is_pending = owner is None and name is not None
     owner = owner or _read_environment_of_rollout(session, name)
@@ -115,14 +155,14 @@ def adopt_from_other_environment(
 ) -> str | None:
     """Take the database over from another environment, if any, and return that one's name.
 
+    The name is empty if only ``DEBUG`` tells that the database is another environment's.
+
     A copy is paused. Raises ``ConfigurationError`` while a pump counts as running, unless this only
     removes the name of the real database, which stops no pump. In a copy, no heartbeat arrives, so
     that ends one lease duration after the dump was taken.
     """
     with audited_transaction(session, actor, now) as audit:
-        owner = read_stored_environment(session, name) or _read_environment_of_rollout(
-            session, name
-        )
+        owner = "" if _is_refused_under_debug(session, name) else _read_owner(session, name)
         if owner in {None, name}:
             return None
         if is_copy or name is not None:
@@ -132,11 +172,11 @@ def adopt_from_other_environment(
         if not list_running_pumps(session, now=now):
             session.executor.execute(_MARK_PUMPS_STOPPED, {"now": now})
         session.executor.execute(_DELETE_ENVIRONMENT, {})
-        check_environment(session, name, remember=True)
+        _check_name(session, name, remember=True)
         audit.add_entry(
             "adopt" if is_copy else "rename_environment",
             ("queue", ALL_QUEUES),
-            {"environment": owner},
+            {"environment": owner or None},
             {"environment": name},
         )
     return owner
@@ -183,8 +223,9 @@ def _read_environment_of_rollout(session: Session, name: str | None) -> str | No
 def _raise_if_pumps_running(session: Session, owner: str | None, *, now: datetime) -> None:
     if pumps := list_running_pumps(session, now=now):
         wait = format_exact_duration(max(pump.lease_duration for pump in pumps))
+        environment = f"the environment {owner!r}" if owner else "another environment"
         raise ConfigurationError(
-            f"Pumps of the environment {owner!r} have sent heartbeats within the last {wait}, so "
+            f"Pumps of {environment} have sent heartbeats within the last {wait}, so "
             "this may be its live database.",
             f"If it is a fresh copy, try again in {wait}. To rename the environment, stop its "
             "pumps first.",

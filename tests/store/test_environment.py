@@ -209,3 +209,69 @@ def test_a_killed_pump_of_an_abandoned_rollout_stops_nobody(store):
     PumpFactory.create(seen_at=now - timedelta(hours=2), settings={"ENVIRONMENT": "production"})
     PumpFactory.create(seen_at=now - timedelta(hours=1))
     assert store.check_environment(None) is False
+
+
+@pytest.fixture
+def dump_of_production(settings):
+    """A database whose last pump ran without ``DEBUG``, and a due job. ``DEBUG`` is now on."""
+    with RunningNode():
+        until(Pump.objects.exists)
+    settings.DEBUG = True
+    return note.enqueue(1)
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("name", [None, "laptop"])
+def test_a_worker_with_debug_refuses_a_dump_until_it_is_adopted(dump_of_production, settings, name):
+    settings.BACKWAVE = {"ENVIRONMENT": name}
+    with pytest.raises(CommandError, match=r"DEBUG is on.*backwave_adopt"):
+        call_command("runpumps", "--once")
+    call_command("backwave_adopt")
+    call_command("backwave_adopt")
+    call_command("runpumps", "--once")
+    assert Job.objects.get().state == "scheduled"
+    call_command("backwave_resume", "--all")
+    call_command("runpumps", "--once")
+    assert Job.objects.get().state == "succeeded"
+
+
+def test_debug_can_be_turned_on_beside_running_pumps_only_without_a_pause(store, settings):
+    with RunningNode():
+        until(Pump.objects.exists)
+        settings.DEBUG = True
+        with pytest.raises(CommandError, match="may be its live database"):
+            call_command("backwave_adopt")
+        call_command("backwave_adopt", "--not-a-copy")
+    store.check_environment(None)
+    assert not Queue.objects.filter(paused=True).exists()
+
+
+def test_an_earlier_adoption_does_not_cover_a_later_pump_without_debug(
+    dump_of_production, store, settings
+):
+    call_command("backwave_adopt", "--not-a-copy")
+    settings.DEBUG = False
+    call_command("runpumps", "--once")
+    settings.DEBUG = True
+    with pytest.raises(ConfigurationError, match="DEBUG is on"):
+        store.check_environment(None)
+
+
+def test_a_named_dump_needs_only_one_adoption_under_debug(dump_of_production, store):
+    Environment.objects.create(name="production")
+    call_command("backwave_adopt")
+    assert store.check_environment(None) is False
+
+
+def test_debug_does_not_matter_in_the_database_of_its_own_name(dump_of_production, store):
+    Environment.objects.create(name="staging")
+    assert store.check_environment("staging") is False
+
+
+@pytest.mark.parametrize("noted", [None, {}, {"DEBUG": "True"}])
+def test_debug_refuses_nothing_unless_the_last_pump_ran_without_it(store, settings, noted):
+    settings.DEBUG = True
+    now = timezone.now()
+    PumpFactory.create(seen_at=now - timedelta(hours=2), settings={"DEBUG": "False"})
+    PumpFactory.create(seen_at=now - timedelta(hours=1), settings=noted)
+    assert store.check_environment(None) is False

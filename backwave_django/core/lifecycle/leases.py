@@ -24,6 +24,8 @@ PUMP_FINISHING_MESSAGE: Final = "it takes no more jobs, and ends after the runni
 MAINTENANCE_FAILURE_PREFIX: Final = "it could not "
 #: The key of the environment's name in a pump's ``settings``, if it has one.
 ENVIRONMENT_KEY: Final = "ENVIRONMENT"
+#: The key of Django's ``DEBUG`` in a pump's ``settings``. Pumps before version 2.1 lack it.
+DEBUG_KEY: Final = "DEBUG"
 
 
 class RenewalStatus(StrEnum):

@@ -29,7 +29,7 @@ class Command(DatabaseCommand):
             "--not-a-copy",
             action="store_true",
             help="Pause nothing. Use this only on your real database, after you have changed or "
-            "removed the ENVIRONMENT setting, as you do if you roll back the deploy that added it.",
+            "removed the ENVIRONMENT setting, or turned DEBUG on.",
         )
         add_actor_arguments(parser)
 
@@ -45,16 +45,15 @@ class Command(DatabaseCommand):
             reason = " ".join(str(error).split())
             raise CommandError(f"Did not adopt the database {database}. {reason}") from error
         # ``owner`` is the environment that the database belonged to, if that was another one.
+        origin = f" from {owner!r}" if owner else ""
         if owner is not None and is_copy:
             self.stdout.write(
-                f"Adopted the database {database} from {owner!r}, and paused all queues and "
+                f"Adopted the database {database}{origin}, and paused all queues and "
                 "schedules. Review or cancel the copied jobs, then run: "
                 "manage.py backwave_resume --all"
             )
         elif owner is not None:
-            self.stdout.write(
-                f"Adopted the database {database} from {owner!r}. Nothing was paused."
-            )
+            self.stdout.write(f"Adopted the database {database}{origin}. Nothing was paused.")
         elif not is_copy or default_store().is_adopted(get_config().environment):
             self.stdout.write(
                 f"The database {database} already belongs to this environment, so nothing has "

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Final, Protocol
 from uuid import UUID
 
+from django.conf import settings
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -22,6 +23,7 @@ from backwave_django.core.driver.handover import (
 from backwave_django.core.errors import ConfigurationError, StoreBroken, StoreUnavailable
 from backwave_django.core.lifecycle.attempt_counts import AttemptCount
 from backwave_django.core.lifecycle.leases import (
+    DEBUG_KEY,
     ENVIRONMENT_KEY,
     PUMP_DIED_MESSAGE,
     HeartbeatRequest,
@@ -125,8 +127,9 @@ class StoreClient:
         self.store = store
         self._clock = clock
         self._environment = get_config().environment
+        debug = str(bool(settings.DEBUG))
         named = {} if self._environment is None else {ENVIRONMENT_KEY: self._environment}
-        self._info = replace(info, settings={**info.settings, **named})
+        self._info = replace(info, settings={**info.settings, **named, DEBUG_KEY: debug})
         self._health = health_tracker
         self._get_status = status
         self._evidence = evidence or EvidenceCollector()
