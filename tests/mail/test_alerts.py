@@ -434,6 +434,18 @@ def test_alerts_take_the_same_way_as_djangos_error_emails(
     assert "To: ops@example.com" in capsys.readouterr().out
 
 
+def test_refused_mail_to_the_default_recipients_shows_as_undelivered(checks, only_admins, settings):
+    with socket.socket() as closed:  # It is bound, but does not listen.
+        closed.bind(("127.0.0.1", 0))
+        options = {"host": "127.0.0.1", "port": closed.getsockname()[1]}
+        smtp = "django.core.mail.backends.smtp.EmailBackend"
+        settings.MAILERS = {"default": {"BACKEND": smtp, "OPTIONS": options}}
+        idle.enqueue()
+        with pytest.raises(DeliveryFailed, match="Refused"):
+            checks(2)
+    assert "undelivered" in [alert["code"] for alert in backwave.status()["alerts"]]
+
+
 def run_from_cron(*options):
     Notice.objects.update(next_check_at=None)  # A minute has passed.
     call_command("runpumps", *options, "--skip-checks", stdout=StringIO())

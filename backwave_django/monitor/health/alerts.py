@@ -14,7 +14,7 @@ from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from backwave_django.conf import get_config
+from backwave_django.conf import get_alert_recipient, get_config
 from backwave_django.core.groups import GroupSettings
 from backwave_django.core.incidents import DELIVERY_TIMEOUT
 from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILURE_PREFIX
@@ -318,7 +318,7 @@ def _is_absence_worth_a_note(group: GroupSettings, inputs: AlertInputs) -> bool:
 
 
 def _failed_delivery_alerts(clock: datetime) -> Iterator[Alert]:
-    if get_config().alerts is None or not (state := read_alert_state()).outbox:
+    if get_alert_recipient() is None or not (state := read_alert_state()).outbox:
         return
     created_at = state.outbox[0].created_at
     # A process that dies during a delivery records no failure.

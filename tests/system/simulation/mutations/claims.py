@@ -52,6 +52,12 @@ CLAIMS = (
         "next_due",
     ),
     Mutation(
+        "a function is let go without a warning",
+        "driver.slots:Slots._stop_withholding_overdue",
+        "yield c.WarnOfOverlap(lease_id=lease_id)",
+        "yield from ()",
+    ),
+    Mutation(
         "the job of a closed owner starts",
         "driver.driver:Driver._release_jobs_of_closed_owners",
         "if not closed:",
