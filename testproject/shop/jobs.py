@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 SOON = backwave.Retry(
     max_attempts=5, initial=timedelta(seconds=1), multiplier=2, maximum=timedelta(seconds=5)
 )
-CARRIER = backwave.Limit("carrier", 8, rate="5/second", strict=True, margin=0.25)
+CARRIER = backwave.Limit("parcel-carrier", 8, rate="5/second", strict=True, margin=0.25)
 
 
 def about_order(order_id: int) -> Order:

@@ -88,7 +88,7 @@ def test_demo_refuses_to_keep_a_private_server(tmp_path):
 
 def assert_carrier_is_held_and_lift_it(shell):
     assert "An outage began" in shell(WHY_NOT_SHIPPED)
-    shell("backwave.operations.lift_hold('carrier', actor='a')")
+    shell("backwave.operations.lift_hold('parcel-carrier', actor='a')")
 
 
 def assert_large_order_ships_once_approved(shell):
