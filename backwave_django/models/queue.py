@@ -161,6 +161,7 @@ class Bucket(models.Model):
     taken_at = models.DateTimeField(null=True)
     queue = models.CharField(max_length=100, null=True)  # noqa: DJ001
     starts = models.TextField(null=True)  # noqa: DJ001 - NULL is "not strict"
+    start_turn_at = models.DateTimeField(null=True)
 
     class Meta:
         default_permissions = ()

@@ -111,3 +111,11 @@ def test_retry_with_a_call_is_caused_by_the_real_error():
     error, call = TimeoutError(), NextCall("[]", "default", 0, None, None, None)
     retry = signals.RetryWithCall(MINUTE, error, call)
     assert (retry.delay, retry.__cause__, retry.call) == (MINUTE, error, call)
+
+
+@pytest.mark.parametrize("signal", [Snooze, RetryAfter])
+def test_outage_needs_a_hold(signal):
+    with pytest.raises(InvalidOption, match="pass it as hold="):
+        signal(60, outage=True)
+    with pytest.raises(InvalidOption, match="True or False"):
+        signal(60, hold="vendor", outage="no")

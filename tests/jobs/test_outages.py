@@ -80,14 +80,6 @@ def test_outage_of_any_task_in_a_group_counts(harness, seconds, attempts_used):
     assert monitor.read_limit_views(["outages.shop:7"], clock=harness.now)["outages.shop:7"].outage
 
 
-@pytest.mark.parametrize("signal", [backwave.Snooze, backwave.RetryAfter])
-def test_outage_needs_a_hold(signal):
-    with pytest.raises(backwave.InvalidOption, match="pass it as hold="):
-        signal(60, outage=True)
-    with pytest.raises(backwave.InvalidOption, match="True or False"):
-        signal(60, hold=SHOP, outage="no")
-
-
 def test_operator_sees_when_the_outage_began_and_ends_it(vendor, harness, admin_client):
     began_at = harness.now
     vendor.call.enqueue(7)

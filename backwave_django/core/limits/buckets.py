@@ -3,6 +3,10 @@
 A normal rate is a token bucket, whose whole state is the instant at which it is full again. Jobs
 can spend more tokens than it has. It is then in debt, and takes longer than one period to fill.
 
+Jobs that throttle in a loop would keep it in debt for ever, so that no other job could start. So
+starts have a *turn* in their line: one job may start after each round of waiting jobs. Tokens that
+are spent without waiting postpone the turn.
+
 A strict rate is a sliding window. It keeps a counter for each hundredth of its period, so its size
 does not depend on the rate. A counter expires one period after its last start, plus a margin that
 ``permits`` explains. Both roundings only make jobs wait longer, by at most 4 % together.
@@ -47,7 +51,7 @@ class RateBucket(NamedTuple):
 
     The last start was at ``taken_at``, in ``queue``, and under ``rate``. These are ``None`` in a
     row from an earlier release. Only a strict rate has ``starts``, oldest first, and its ``rate``
-    is the one for whose period they are kept.
+    is the one for whose period they are kept. Only a normal rate has ``start_turn_at``.
     """
 
     full_at: datetime
@@ -55,6 +59,7 @@ class RateBucket(NamedTuple):
     taken_at: datetime | None = None
     queue: str | None = None
     starts: tuple[StartCounter, ...] = ()
+    start_turn_at: datetime | None = None
 
 
 def call_bucket_key(limit_key: str) -> str:
@@ -72,15 +77,18 @@ def allowed_starts(rate: Rate | UnreadableRate, bucket: RateBucket | None, *, no
             0,
             rate.number - sum(counter.number for counter in _unexpired_counters(rate, bucket, now)),
         )
-    return rate.available_tokens(bucket and bucket.full_at, now=now)
+    available = rate.available_tokens(bucket and bucket.full_at, now=now)
+    if isinstance(rate, Rate) and bucket and bucket.start_turn_at and bucket.start_turn_at <= now:
+        return max(available, 1)
+    return available
 
 
 def next_allowed_start(
     rate: Rate | UnreadableRate, bucket: RateBucket | None, *, now: datetime
 ) -> datetime:
     """Return when the rate allows the next start, at the earliest ``now``."""
-    if bucket and isinstance(rate, Rate) and _time_in_debt(rate, bucket, now):
-        return bucket.full_at - (rate.number - 1) * rate.interval
+    if bucket and isinstance(rate, Rate) and not rate.strict:
+        return _next_start_in_token_bucket(rate, bucket, now)
     if not is_strict(rate):
         return rate.next_token_at(bucket and bucket.full_at, now=now)
     count = 0
@@ -90,6 +98,16 @@ def next_allowed_start(
         if count >= rate.number:
             return counter.at + _window_length(rate)
     return now
+
+
+def _next_start_in_token_bucket(rate: Rate, bucket: RateBucket, now: datetime) -> datetime:
+    if _time_in_debt(rate, bucket, now):
+        token_at = bucket.full_at - (rate.number - 1) * rate.interval
+    else:
+        token_at = rate.next_token_at(bucket.full_at, now=now)
+    if bucket.start_turn_at is None:
+        return token_at
+    return min(token_at, max(bucket.start_turn_at, now))
 
 
 def consume_tokens(
@@ -102,6 +120,8 @@ def consume_tokens(
     overridden: Rate | None = None,
 ) -> RateBucket:
     """Return the bucket after ``count`` jobs of ``queue`` have started ``now``."""
+    if bucket and _time_in_debt(rate, bucket, now):  # It was the turn of starts.
+        return RateBucket(bucket.full_at + count * rate.interval, str(rate), now, queue)
     if not rate.strict:
         return RateBucket(
             rate.full_at_after_starts(bucket and bucket.full_at, count, now=now),
@@ -122,8 +142,27 @@ def spend_tokens(
     # Spent tokens cost their exact time, so the surplus would let them exceed one period's budget.
     surplus = rate.number * rate.interval - rate.period
     refill_time = max(bucket.full_at - now, surplus) if bucket else surplus
-    full_at = now + min(refill_time + time_to_repay(rate, amount), MAX_DURATION)
-    return RateBucket(full_at, str(rate), now, bucket.queue if bucket else queue)
+    cost = time_to_repay(rate, amount)
+    full_at = now + min(refill_time + cost, MAX_DURATION)
+    spent = RateBucket(full_at, str(rate), now, bucket.queue if bucket else queue)
+    if bucket is None or bucket.start_turn_at is None:
+        return spent
+    return spent._replace(start_turn_at=min(max(bucket.start_turn_at, now) + cost, full_at))
+
+
+def keep_turn_of_starts(
+    rate: Rate, before: RateBucket | None, after: RateBucket, *, now: datetime
+) -> RateBucket:
+    """Return the bucket ``after`` a job has taken tokens and joined the line to wait for them.
+
+    Starts keep the turn that they had ``before``. Without one, they get the turn behind this job.
+    """
+    if not _time_in_debt(rate, after, now):
+        return after._replace(start_turn_at=None)
+    turn_at = debt_repaid_at(rate, after, now=now) + rate.interval
+    if before and before.start_turn_at:
+        turn_at = min(turn_at, before.start_turn_at)
+    return after._replace(start_turn_at=turn_at)
 
 
 def count_debt(rate: Rate, bucket: RateBucket | None, *, now: datetime) -> int:
@@ -254,7 +293,8 @@ def adapt_bucket_to_rate(
     latest_full_at = now + rate.number * rate.interval + MAX_RATE_CLOCK_SKEW
     if full_at > latest_full_at:
         return RateBucket(latest_full_at, str(rate), now, bucket.queue), True
-    return RateBucket(full_at, str(rate), bucket.taken_at, bucket.queue), False
+    turn_at = bucket.start_turn_at if previous == rate else None
+    return RateBucket(full_at, str(rate), bucket.taken_at, bucket.queue, (), turn_at), False
 
 
 def _carry_debt_over(

@@ -138,6 +138,8 @@ def _answer(
         if fits_at > now:
             return Clearance(now, rate, fits_at, is_counted=False), unsaved
     after = apply_expense(request, bucket, chosen=chosen, now=now)
+    if after is not None:
+        after = buckets.keep_turn_of_starts(rate, adapted, after, now=now)
     repaid_at = buckets.debt_repaid_at(rate, after or adapted, now=now)
     return Clearance(now, rate, repaid_at, is_counted=True), after or unsaved
 

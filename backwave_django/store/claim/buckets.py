@@ -27,22 +27,23 @@ BUCKETS_WITHOUT_LATERAL_SQL: Final = "{bucket} b WHERE b.key {any:all_keys}"
 _SAVE_BUCKET: Final = Statement(
     """
 WITH updated AS (
-  UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts) = \
-({instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text)
+  UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts, start_turn_at) = \
+({instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text, \
+{instant:start_turn_at})
   WHERE ctid = (
   SELECT n.ctid FROM {bucket} n WHERE n.key >= %(key)s::text AND n.key <= %(key)s::text
   ORDER BY n.key DESC LIMIT 1) RETURNING 1)
-INSERT INTO {bucket} ({name:key}, full_at, rate, taken_at, queue, starts)
+INSERT INTO {bucket} ({name:key}, full_at, rate, taken_at, queue, starts, start_turn_at)
 SELECT %(key)s::text, {instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, \
-%(starts)s::text WHERE NOT EXISTS (SELECT FROM updated)
+%(starts)s::text, {instant:start_turn_at} WHERE NOT EXISTS (SELECT FROM updated)
 {or_update:key} full_at = {new:full_at}, rate = {new:rate}, taken_at = {new:taken_at},
-  queue = {new:queue}, starts = {new:starts}
+  queue = {new:queue}, starts = {new:starts}, start_turn_at = {new:start_turn_at}
 """,
     without_lateral="""
-INSERT INTO {bucket} ({name:key}, full_at, rate, taken_at, queue, starts)
-VALUES (%(key)s, %(full_at)s, %(rate)s, %(taken_at)s, %(queue)s, %(starts)s)
+INSERT INTO {bucket} ({name:key}, full_at, rate, taken_at, queue, starts, start_turn_at)
+VALUES (%(key)s, %(full_at)s, %(rate)s, %(taken_at)s, %(queue)s, %(starts)s, %(start_turn_at)s)
 {or_update:key} full_at = {new:full_at}, rate = {new:rate}, taken_at = {new:taken_at},
-  queue = {new:queue}, starts = {new:starts}
+  queue = {new:queue}, starts = {new:starts}, start_turn_at = {new:start_turn_at}
 """,
 )
 

@@ -50,7 +50,8 @@ class _LimitUsageRow(NamedTuple):
 
     ``number`` is the concurrency limit of a ``limit``, or the count of running jobs for ``lease``
     and ``joined``. ``at`` is when a ``hold`` or a ``reservation`` ends, or when a ``bucket`` is
-    full. A ``hold`` has the end of its outage's last hold in ``taken_at``.
+    full. A ``hold`` has the end of its outage's last hold in ``taken_at``. ``other_at`` is
+    when that outage began, or when a ``bucket`` has the turn of starts.
     """
 
     kind: str
@@ -62,17 +63,17 @@ class _LimitUsageRow(NamedTuple):
     taken_at: datetime | None
     starts: str | None
     job_id: UUID | None
-    outage_began_at: datetime | None
+    other_at: datetime | None
 
 
 # One statement reads holds and leases, because a report writes a hold when it frees a slot.
 # Patterns are few, and read with the keys.
 _LIMIT_USAGE_SQL: Final = """
 SELECT 'hold' AS kind, h.key, 0 AS number, h.until AS at, NULL AS queue, NULL AS rate,
-  h.outage_until AS taken_at, NULL AS starts, h.job_id, h.outage_began_at
+  h.outage_until AS taken_at, NULL AS starts, h.job_id, h.outage_began_at AS other_at
 FROM {hold} h WHERE h.key {any:keys}
 UNION ALL
-SELECT 'bucket', b.key, 0, b.full_at, b.queue, b.rate, b.taken_at, b.starts, NULL, NULL
+SELECT 'bucket', b.key, 0, b.full_at, b.queue, b.rate, b.taken_at, b.starts, NULL, b.start_turn_at
 FROM {buckets}
 UNION ALL
 SELECT 'limit', c.key, c."limit", NULL, NULL, c.rate, NULL, NULL, NULL, NULL FROM {limit} c
@@ -202,11 +203,13 @@ def _add_usage_to_capacities(
                 capacity.queues.add(row.queue or "")
     elif row.kind == "bucket" and row.at:
         starts = buckets.decode_starts(row.starts)
-        capacities[row.key].bucket = RateBucket(row.at, row.rate, row.taken_at, row.queue, starts)
+        capacities[row.key].bucket = RateBucket(
+            row.at, row.rate, row.taken_at, row.queue, starts, row.other_at
+        )
     elif row.kind == "hold" and row.at:
         if row.at > now:
             capacities[row.key].held_until = row.at
-        if row.outage_began_at and row.taken_at:
-            outage = Outage(row.outage_began_at, row.taken_at)
+        if row.other_at and row.taken_at:
+            outage = Outage(row.other_at, row.taken_at)
             if outage.is_under_way(now=now):
                 capacities[row.key].outage = outage

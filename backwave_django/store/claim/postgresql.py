@@ -332,8 +332,9 @@ def _retry_policies_to_json(policies: tuple[tuple[str, str], ...]) -> str:
 # ``buckets`` explains why the row is found by a backward read.
 _REPLACE_BUCKET: Final = Statement(
     """
-UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts) = \
-({instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text)
+UPDATE {bucket} SET (full_at, rate, taken_at, queue, starts, start_turn_at) = \
+({instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, %(starts)s::text, \
+{instant:start_turn_at})
 WHERE ctid = (
   SELECT n.ctid FROM {bucket} n WHERE n.key >= %(key)s::text AND n.key <= %(key)s::text
   ORDER BY n.key DESC LIMIT 1)
@@ -346,9 +347,9 @@ RETURNING {clock} AS clock
 )
 _INSERT_BUCKET: Final = Statement(
     """
-INSERT INTO {bucket} (key, full_at, rate, taken_at, queue, starts)
+INSERT INTO {bucket} (key, full_at, rate, taken_at, queue, starts, start_turn_at)
 SELECT %(key)s::text, {instant:full_at}, %(rate)s::text, {instant:taken_at}, %(queue)s::text, \
-%(starts)s::text
+%(starts)s::text, {instant:start_turn_at}
 WHERE {clock} <= coalesce({instant:until}, 'infinity') AND EXISTS (SELECT FROM {locked:keys})
 {or_nothing:key}
 RETURNING {clock} AS clock

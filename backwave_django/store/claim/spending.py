@@ -41,18 +41,21 @@ class _RateRow(NamedTuple):
     taken_at: datetime | None
     queue: str | None
     starts: str | None
+    start_turn_at: datetime | None
 
 
 _RATES_SQL: Final = """
-SELECT 'bucket' AS kind, b.key, b.full_at AS at, b.rate, b.taken_at, b.queue, b.starts
+SELECT 'bucket' AS kind, b.key, b.full_at AS at, b.rate, b.taken_at, b.queue, b.starts,
+  b.start_turn_at
 FROM {buckets}
 UNION ALL
-SELECT 'limit', c.key, NULL, c.rate, NULL, NULL, NULL FROM {limit} c
+SELECT 'limit', c.key, NULL, c.rate, NULL, NULL, NULL, NULL FROM {limit} c
 WHERE c.key {any:keys} AND c.source = 'operator'
 UNION ALL
-SELECT 'limit', c.key, NULL, c.rate, NULL, NULL, NULL FROM {limit} c WHERE c.source = 'pattern'
+SELECT 'limit', c.key, NULL, c.rate, NULL, NULL, NULL, NULL FROM {limit} c
+WHERE c.source = 'pattern'
 UNION ALL
-SELECT 'clock', '', {clock}, NULL, NULL, NULL, NULL
+SELECT 'clock', '', {clock}, NULL, NULL, NULL, NULL, NULL
 """
 _SELECT_RATES: Final = Statement(
     fill_sql(_RATES_SQL, buckets=BUCKETS_SQL),
@@ -83,7 +86,9 @@ def read_rates(session: Session, requests: Collection[RateRequest]) -> StoredRat
             chosen[row.key] = LimitSpec(rate=parse_stored_rate(row.rate))
         elif row.kind == "bucket":
             starts = decode_starts(row.starts)
-            buckets[row.key] = RateBucket(row.at, row.rate, row.taken_at, row.queue, starts)
+            buckets[row.key] = RateBucket(
+                row.at, row.rate, row.taken_at, row.queue, starts, row.start_turn_at
+            )
         else:
             clock = session.record_database_time(row.at)
     assert clock is not None

@@ -16,6 +16,7 @@ from backwave_django.core.limits.permits import (
     grant_permits,
 )
 from backwave_django.core.limits.rates import Rate, parse_stored_rate
+from backwave_django.core.limits.spending import Expense
 from backwave_django.core.limits.throttle_waits import (
     RECHECK_EVERY,
     CallWait,
@@ -157,6 +158,16 @@ def test_waiting_job_notices_an_operators_rate(rates, rate, seconds):
     rates.step(wait)
     rates.choose("llm", rate)
     assert rates.finish(wait) == seconds
+
+
+def test_plain_expense_is_counted_without_a_wait(rates):
+    assert rates.answer(Expense(key="llm", amount=300, queue="q", declared=CODE)) is None
+    assert rates.finish(tokens(100)) == 3
+
+
+def test_refused_request_gets_its_error_and_takes_nothing(rates):
+    request = TokenRequest(key="llm", amount=10**15, queue="q", declared=CODE)
+    assert (type(rates.answer(request)), rates.buckets) == (InvalidOption, {})
 
 
 def test_tokens_are_asked_for_again_once_they_fit_into_a_strict_rate(rates):

@@ -272,6 +272,17 @@ class TestInARealPump:
             greedy.cancel(actor="maria")
             assert greedy.wait(PATIENCE_SECONDS).state == "cancelled"
 
+    def test_new_job_starts_beside_loops_that_keep_an_average_rate_in_debt(self):
+        calls = []
+        loop = declare_caller("plain", lambda: calls.append(1), limit=TOKENS, amount=20, calls=999)
+        loops = loop.enqueue_many([()] * 3)
+        count_calls = declare(lambda: len(calls), TOKENS)
+        with RunningNode():
+            until(lambda: len(calls) > 6)
+            assert count_calls.enqueue().wait(PATIENCE_SECONDS, raises=True).output < 100
+            for handle in loops:
+                handle.cancel(actor="maria")
+
     def test_job_makes_its_calls_beside_a_backlog_of_starts(self):
         limit = backwave.Limit("carrier", 8, rate="2/second", strict=True)
         started = []

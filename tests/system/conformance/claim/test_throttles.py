@@ -106,6 +106,27 @@ def test_debt_keeps_jobs_from_starting(store):
     assert store.claim(claim_request(declared=CODE), now=T0).next_due == T0 + 10.01 * SECOND
 
 
+@pytest.mark.parametrize("seconds", [0.5, 10])
+def test_one_job_starts_after_each_round_of_waiting_jobs(store, clock, seconds):
+    store.enqueue([new_job(number, limit_key="llm") for number in (1, 2, 3)])
+    ask(store, tokens(100))
+    for _ in range(3):
+        ask(store, tokens(int(100 * seconds)))
+    turn_at = T0 + (seconds + 0.01) * SECOND
+    assert store.claim(claim_request(declared=CODE), now=T0).next_due == turn_at
+    clock.now = turn_at
+    assert len(store.claim(claim_request(declared=CODE), now=turn_at).jobs) == 1
+    assert not store.claim(claim_request(declared=CODE), now=turn_at).jobs
+    # The start has cost its token, and no debt was forgiven.
+    assert ask(store, tokens(0))[0].ready_at == T0 + (3 * seconds + 0.01) * SECOND
+
+
+def test_spent_tokens_postpone_the_turn_of_starts(store):
+    store.enqueue([new_job(1, limit_key="llm")])
+    ask(store, tokens(1100), tokens(500, Expense), tokens(1000))
+    assert store.claim(claim_request(declared=CODE), now=T0).next_due == T0 + 15.01 * SECOND
+
+
 @pytest.mark.parametrize("key", ["carrier", "car*"])
 def test_operators_rate_applies_to_calls(store, key):
     store.set_limit(key, rate="3/minute", actor=ACTOR, now=T0)
