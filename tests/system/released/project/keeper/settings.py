@@ -44,6 +44,7 @@ if os.environ.get("CELERY"):
     CELERY_BROKER_URL = CELERY_RESULT_BACKEND = "backwave://"
     CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}
 if HAS_FEATURES:
+    CELERY_BROKER_URL = "backwave://"  # The changelog asks for this from 2.1 on.
     EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
     _LANGUAGE = ("django.utils.translation.get_language", "django.utils.translation.override")
     BACKWAVE |= {
