@@ -25,6 +25,7 @@ WITH_BASELINE: Situations = {
 }
 SITUATIONS: Situations = WITH_BASELINE | {
     "loop": rates.measure_start_beside_loop,
+    "token-loops": rates.measure_start_beside_token_loops,
     "old-worker-beside-loop": rates.measure_old_worker_beside_loop,
     "old-worker-in-hold": rates.measure_old_worker_in_hold,
 }

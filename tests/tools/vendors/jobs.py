@@ -39,3 +39,15 @@ def crawl(ctx: backwave.JobContext = backwave.context()) -> None:
 @backwave.job(limit=CARRIER)
 def track(enqueued_at: float) -> None:
     client.call("track", enqueued_at=enqueued_at)
+
+
+@backwave.job(limit=TOKENS)
+def translate(ctx: backwave.JobContext = backwave.context()) -> None:
+    while True:
+        ctx.throttle(TOKENS, 2000)
+        client.call("translate")
+
+
+@backwave.job(limit=TOKENS)
+def classify(enqueued_at: float) -> None:
+    client.call("classify", enqueued_at=enqueued_at)

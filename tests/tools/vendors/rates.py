@@ -93,14 +93,26 @@ def measure_start_beside_loop(site: Site) -> Iterator[Figure]:
     site.run("jobs.crawl.enqueue()")
     site.start_workers(2)
     until(lambda: len(carrier.arrivals) >= 10)
+    yield _measure_longest_wait(site, "track")
+    yield carrier.check_rate()
+
+
+def measure_start_beside_token_loops(site: Site) -> Iterator[Figure]:
+    """Start jobs while three others throttle in loops, and keep an average rate in debt."""
+    site.run("jobs.translate.enqueue_many([()] * 3)")
+    site.start_workers(2)
+    until(lambda: len(site.vendor.requests) >= 10)
+    yield _measure_longest_wait(site, "classify")
+
+
+def _measure_longest_wait(site: Site, job: str) -> Figure:
     site.run(
         "for n in range(20):\n"
         "    time.sleep(1 + n / 13)\n"
-        "    jobs.track.enqueue(time.perf_counter()).wait(60)"
+        f"    jobs.{job}.enqueue(time.perf_counter()).wait(60)"
     )
-    waits = [each.at - each.body["enqueued_at"] for each in site.requests_to("track")]
-    yield Figure(f"Longest wait of {len(waits)} new jobs, in seconds", max(waits), most=5)
-    yield carrier.check_rate()
+    waits = [each.at - each.body["enqueued_at"] for each in site.requests_to(job)]
+    return Figure(f"Longest wait of {len(waits)} new jobs, in seconds", max(waits), most=5)
 
 
 def measure_old_worker_beside_loop(site: Site) -> Iterator[Figure]:

@@ -1,5 +1,6 @@
 """``ctx.spend`` and ``ctx.throttle`` in the pool."""
 
+import psutil
 import pytest
 
 from backwave_django.monitor import database_clock
@@ -25,3 +26,19 @@ def test_calls_of_all_processes_share_a_strict_rate(start_pool, finish):
     assert worker.pid not in {pid for pid, _calls in outputs}
     calls = sorted(at for _pid, times in outputs for at in times)
     assert min(fourth - first for first, fourth in zip(calls, calls[3:], strict=False)) > 1
+
+
+def test_job_that_is_killed_while_it_waits_leaves_only_its_own_debt(
+    runner, start_pool, finish, tmp_path
+):
+    def debt():
+        return read_limit_views(["pool.budget"], clock=database_clock())["pool.budget"].debt
+
+    start_pool(environ={"FIELD_APPS": jobs.__package__})
+    pid_file = tmp_path / "pid"
+    killed = jobs.wait_for_tokens.enqueue(600, str(pid_file))
+    runner.until(debt)
+    psutil.Process(int(pid_file.read_text())).kill()
+    assert finish(killed).cause == "crashed"
+    assert debt() <= 600
+    assert finish(jobs.wait_for_tokens.enqueue(1, str(pid_file))).state == "succeeded"

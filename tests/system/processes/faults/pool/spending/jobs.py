@@ -2,6 +2,7 @@
 
 import os
 import time
+from pathlib import Path
 
 import backwave_django as backwave
 from tests.system.processes.app.jobs import ONCE
@@ -27,3 +28,12 @@ def throttle():
         backwave.current().throttle(CARRIER)
         calls.append(time.perf_counter())
     return [os.getpid(), calls]
+
+
+BUDGET = backwave.Limit("pool.budget", 4, rate="100/second", strict=False)
+
+
+@backwave.job("pool.wait_for_tokens", limit=BUDGET, retry=ONCE)
+def wait_for_tokens(amount, pid_file):
+    Path(pid_file).write_text(str(os.getpid()))
+    backwave.current().throttle(BUDGET, amount)
