@@ -9,6 +9,8 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.core.claim.tuning import ClaimTuning
+from backwave_django.core.limits.keys import LimitTable
+from backwave_django.core.limits.spending import Expense
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE
 from backwave_django.store.claim.pages import (
@@ -21,6 +23,7 @@ from backwave_django.store.claim.partial_survey import SELECT_LANES
 from backwave_django.store.claim.paused_types import SELECT_DUE_KEYED_PAGE, SELECT_SHELVED_PAGE
 from backwave_django.store.claim.postgresql import LEASE_JOBS_PER_SUBQUEUE, LEASE_UNLIMITED_JOBS
 from backwave_django.store.claim.shelves import SELECT_EARLY_IDS, SELECT_NEWEST_IDS
+from backwave_django.store.claim.spending import _SELECT_RATES, read_rates
 from backwave_django.store.claim.subqueues import (
     LIST_SHARES,
     LIST_SUBQUEUES,
@@ -79,6 +82,21 @@ def test_ten_thousand_limited_keys_cost_the_claim_of_another_nothing(
     # The same statements, and the same rows in each.
     assert few == many
     assert max(many) < 10
+
+
+@pytest.mark.database("postgresql")
+def test_throttle_reads_few_rows_beside_ten_thousand_keys(store: PumpStore) -> None:
+    limit(f"key-{key}" for key in range(MANY))
+    models.Bucket.objects.bulk_create(
+        models.Bucket(key=f"key-{key}", full_at=T0) for key in range(MANY)
+    )
+    with connection.cursor() as cursor:
+        cursor.execute("VACUUM ANALYZE backwave_limit, backwave_bucket")
+    request = Expense(key="key-7", amount=1, queue="default", declared=LimitTable())
+    with Recorder(store) as recorder:
+        assert list(read_rates(store, [request]).buckets) == ["key-7"]
+    (statement,) = recorder.kept
+    assert visited(store, *statement) < 10
 
 
 @pytest.mark.database("postgresql")
@@ -163,7 +181,7 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
 
 @pytest.mark.database("sqlite")
 def test_sqlite_reads_limits_by_their_keys(store: PumpStore) -> None:
-    steps = sqlite_steps(store, SELECT_LIMIT_USAGE.of_table)
+    steps = sqlite_steps(store, SELECT_LIMIT_USAGE.of_table) + sqlite_steps(store, _SELECT_RATES)
     scans = [step for step in steps if step.startswith(("SCAN c", "SCAN b", "SCAN l"))]
     assert [step for step in scans if "backwave_limit_pattern" not in step] == []
 
