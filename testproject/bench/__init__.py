@@ -40,6 +40,7 @@ Situations:
   request-CALL       the same as the workloads with these names
   fan-in-empty, fan-in-sleeping
                      the two gathers of the fan-in workload
+  feature-WORKLOAD   the time for each job of the workloads from atomic to harness-job
   snapshot-KIND      the buffers per job at 20 jobs per second, once a snapshot has been open for
                      15,000 jobs (this and the following need --postgres)
   last-limited-NEIGHBOUR
@@ -77,6 +78,12 @@ Workloads:
                      the full size is --jobs 5000000 --repeat 1, and it draws a chart
   compute            the rate of jobs that keep a core busy with Python code
   shares             what shares cost, and when each tenant's last job starts
+  atomic, chain      the time for each empty job from its enqueue to its end, also in plain jobs:
+                     with atomic=True, or as a link of a chain, which celery has too
+  limit-1, line      the same under a limit of 1, or with one key and if_duplicate="wait"
+  batches            the same for the parts of a job that gathers 1,000 at a time
+  harness-schedule, harness-job
+                     the time in a harness for each run of a schedule, or each test of one job
   wake               a durable function that wakes after --jobs steps, and after 10
   ordered, gather    one ordered key, or one fan-out, compared with a tenth of the jobs
   fan-in             a gather of ten empty parts, compared with ten that sleep for 50 ms
@@ -126,7 +133,8 @@ Environment variables:
   BENCH_WINDOW_SECONDS
                      how long each worker of --compare runs (2.5)
   BENCH_SEARCH_JOBS  how many jobs search-text and search-tag read (50000)
-  BENCH_STATEMENTS   a file for the main statements of fleet, and of the rows that need --postgres
+  BENCH_STATEMENTS   a file for the main statements of fleet, the features, and the rows that need
+                     --postgres
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_SNAPSHOT_SECONDS
                      how long endurance keeps its snapshot open (600 at the full size)

@@ -22,7 +22,7 @@ from django.db import connection
 from django.utils.module_loading import import_string
 
 from testproject.bench.durations import rounds_lasting
-from testproject.bench.releases.situations import REQUESTS, SITUATIONS
+from testproject.bench.releases.situations import FEATURES, REQUESTS, SITUATIONS
 
 DRAINS = ("noop", "sleep", "orm", "mail", "mixed", "own_process")
 WORKLOADS = (
@@ -41,7 +41,18 @@ WORKLOADS = (
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
 UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
 KEYS = ("keys-insert", "keys-many", "keys-idle", "keys-full", "paused-type")
-OURS = (*UNDER_LIMITS, *KEYS, "limited", "shares", "ordered", "gather", "fan-in", "wake", "compute")
+OURS = (
+    *UNDER_LIMITS,
+    *KEYS,
+    *FEATURES,
+    "limited",
+    "shares",
+    "ordered",
+    "gather",
+    "fan-in",
+    "wake",
+    "compute",
+)
 ASYNC_QUERIES = "async-queries"
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await", ASYNC_QUERIES)
@@ -140,6 +151,10 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
     workload = options.workload
     if workload in FLAT:
         return _flat(bench, options)
+    if workload in FEATURES:
+        from testproject.bench import features
+
+        return features.measure(bench, workload)
     if workload in KEYS:
         return _keys(bench, options)
     if workload.startswith("enqueue-"):

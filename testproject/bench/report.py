@@ -4,11 +4,12 @@ import statistics
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from testproject.bench.releases.situations import REQUESTS
+from testproject.bench.releases.situations import FEATURES, REQUESTS
 
 #: The figure by which a workload is compared; the others are context.
 HEADLINE = {
     **dict.fromkeys(REQUESTS, "added_ms"),
+    **dict.fromkeys(FEATURES, "ms_per_job"),
     "fan-in": "empty_ms",
     "noop": "rate_to_body",
     "sleep": "rate_to_body",

@@ -39,6 +39,7 @@ __all__ = [
     "shares",
     "start",
     "wake",
+    "warm_up",
     "web",
 ]
 
@@ -143,7 +144,7 @@ def await_answers(bench: Bench) -> dict[str, Any]:
     bench.contestant.clear()
     bench.ledger.clear()
     with bench.workers(1) as workers:
-        _warm(bench, workers)
+        warm_up(bench, workers)
         empty, cpu = memory_mib(workers.pids[0]), workers.cpu()
         bench.ledger.clear()
         bench.fill("await", bench.jobs)
@@ -203,7 +204,7 @@ def latency(bench: Bench) -> dict[str, Any]:
     spread = random.Random(7)  # noqa: S311 - not for secrets
     samples = min(bench.jobs, 200)
     with bench.workers(1) as workers:
-        _warm(bench, workers)
+        warm_up(bench, workers)
         for number in range(1_000_000, 1_000_000 + samples):
             sent[number] = time.clock_gettime(time.CLOCK_MONOTONIC)
             bench.contestant.enqueue("noop", number)
@@ -228,7 +229,7 @@ def web(bench: Bench) -> dict[str, Any]:
     times: dict[str, list[float]] = {"plain": [], "create": [], "enqueue": []}
     sent: dict[int, float] = {}
     with bench.workers(1) as workers:
-        _warm(bench, workers)
+        warm_up(bench, workers)
         for number in range(1_000_000, 1_000_000 + min(bench.jobs, 500)):
             for kind, found in times.items():
                 time.sleep(0.005)  # so that no kind of request finds the caches warmer
@@ -296,7 +297,7 @@ def idle(bench: Bench) -> dict[str, Any]:
     bench.ledger.clear()
     window = float(os.environ.get("BENCH_IDLE_SECONDS", "60"))
     with bench.workers(1) as workers:
-        _warm(bench, workers)
+        warm_up(bench, workers)
         time.sleep(12)
         before, cpu = _statements(), workers.cpu()
         time.sleep(window)
@@ -386,7 +387,7 @@ def wake(bench: Bench) -> dict[str, Any]:
     bench.contestant.clear()
     bench.ledger.clear()
     with bench.workers(bench.processes) as workers:
-        _warm(bench, workers)
+        warm_up(bench, workers)
         for steps in (10, bench.jobs):
             attempts = jobs.replay.enqueue(steps, wakes).wait(5 * bench.seconds).history().attempts
             seconds = [(one.finished_at - one.started_at).total_seconds() for one in attempts[1:]]
@@ -401,7 +402,7 @@ def _proportion(bench: Bench, begin: Callable[[int], object]) -> dict[str, Any]:
     bench.contestant.clear()
     bench.ledger.clear()
     with bench.workers(bench.processes) as workers:
-        _warm(bench, workers)
+        warm_up(bench, workers)
         for count in (max(bench.jobs // 10, 1), bench.jobs):
             bench.ledger.clear()
             began = time.perf_counter()
@@ -429,7 +430,7 @@ def _limited(bench: Bench) -> float:
     return rate
 
 
-def _warm(bench: Bench, workers: Workers) -> None:
+def warm_up(bench: Bench, workers: Workers) -> None:
     for number in range(20):
         bench.contestant.enqueue("noop", number)
     wait_until(bench.drained(20), seconds=60, what="warm-up")

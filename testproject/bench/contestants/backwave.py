@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from django.db import connection
 
+import backwave_django as backwave
 from testproject.bench.contestants import protocol
 from testproject.bench.ours.jobs import KEYED_CALLS, TYPES
 
@@ -39,6 +40,10 @@ class Contestant(protocol.Contestant):
         """Enqueue in one call."""
         TYPES[body].enqueue_many([(number,) for number in numbers])
         return True
+
+    def enqueue_chain(self, numbers: Sequence[int]) -> None:
+        """Enqueue a workflow."""
+        backwave.chain(*map(TYPES["noop"].s, numbers)).enqueue()
 
     def worker(self, *, slots: int) -> list[str]:
         """``slots`` is in the settings already."""

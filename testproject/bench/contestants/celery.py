@@ -4,7 +4,7 @@ import sys
 from collections.abc import Sequence
 
 import redis
-from celery import Celery
+from celery import Celery, chain
 
 from testproject.bench import bodies
 from testproject.bench.contestants import protocol
@@ -38,6 +38,11 @@ class Contestant(protocol.Contestant):
     def enqueue_many(self, body: str, numbers: Sequence[int]) -> bool:
         """It has no bulk call."""
         return False
+
+    def enqueue_chain(self, numbers: Sequence[int]) -> None:
+        """Send the first task, whose message has the others."""
+        chain(*map(TASKS["noop"].si, numbers)).delay()
+        self.sent += len(numbers)
 
     def worker(self, *, slots: int) -> list[str]:
         """The documented command. It starts a process for each core."""

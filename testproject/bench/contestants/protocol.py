@@ -28,6 +28,10 @@ class Contestant(Protocol):
     def enqueue_many(self, body: str, numbers: Sequence[int]) -> bool:
         """Enqueue in bulk; false when it has no way to."""
 
+    def enqueue_chain(self, numbers: Sequence[int]) -> None:
+        """Enqueue empty jobs of which each waits for the one before it."""
+        raise SystemExit("it has no chains")
+
     def worker(self, *, slots: int) -> list[str]:
         """Return the command of one worker process with ``slots`` jobs at a time."""
 

@@ -57,6 +57,7 @@ VENDOR = backwave.job("bench.vendor", queue="bench", limit=backwave.Limit("vendo
 SHARED = backwave.job("bench.shared", queue="bench", share=lambda number: number % 100)(bodies.noop)
 #: One job of this type fills its key.
 FULL = backwave.job("bench.full", queue="bench", limit=backwave.Limit("bench.full", 1))(bodies.noop)
+_BATCH = 1_000
 KEY_COUNTS, SHARE_COUNTS = (1, 5_000, 50_000), (5_000, 50_000)
 
 
@@ -92,6 +93,7 @@ SLEEP_IN_TURNS = backwave.job("bench.sleep_in_turns", queue="bench", share=tenan
 ORDERED = backwave.job("bench.ordered", queue="bench", unique="bench", if_duplicate="wait")(
     bodies.noop
 )
+ATOMIC = backwave.job("bench.atomic", queue="bench", atomic=True)(bodies.noop)
 
 
 def _write_and_wait() -> None:
@@ -106,6 +108,14 @@ LONG_TRANSACTION = backwave.job("bench.transaction", queue="bench", atomic=True)
 def gather(count: int, ctx: backwave.JobContext = backwave.context()) -> int:
     """Fan out to ``count`` jobs, and continue."""
     return len(ctx.gather("parts", (NOOP.s(number) for number in range(count))))
+
+
+@backwave.job("bench.batches", queue="bench")
+def gather_in_batches(count: int, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Gather ``count`` jobs in batches, as the manual does."""
+    for start in range(0, count, _BATCH):
+        numbers = range(start, min(start + _BATCH, count))
+        ctx.gather(f"batch {start}", (NOOP.s(number) for number in numbers))
 
 
 @backwave.job("bench.part", queue="bench")
@@ -160,7 +170,10 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "orm-1-limit": ONE_LIMIT,
     "orm-3-limits": THREE_LIMITS,
     "ordered": ORDERED,
+    "line": ORDERED,
+    "atomic": ATOMIC,
     "full": FULL,
+    "limit-1": FULL,
     "vendor": VENDOR,
     "shared": SHARED,
     "strict": STRICT,

@@ -11,6 +11,15 @@ PAGES: Final = ("list", "job", "failures")
 #: How many tokens each job has among its arguments.
 TOKEN_COUNTS: Final = {"usual": 200, "tenfold": 2_000}
 RATE: Final = "starts/s"
+FEATURES: Final = (
+    "atomic",
+    "chain",
+    "limit-1",
+    "line",
+    "batches",
+    "harness-schedule",
+    "harness-job",
+)
 
 
 class Situation(NamedTuple):
@@ -64,6 +73,8 @@ def _list_situations() -> dict[str, Situation]:
         found[name] = Situation("enqueues.added_milliseconds", "ms", (name,))
     for name, seconds in {"fan-in-empty": 0, "fan-in-sleeping": 0.05}.items():
         found[name] = Situation("fan_in.gather_milliseconds", "ms", (seconds,))
+    for name in FEATURES:
+        found[f"feature-{name}"] = Situation("features.milliseconds", "ms", (name,))
     return found
 
 
