@@ -6,6 +6,7 @@ Each feature is a workload, and also a situation for the comparison of releases.
 import os
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,7 +27,8 @@ ORDER BY calls DESC
 def measure(bench: Bench, feature: str) -> dict[str, Any]:
     """Return the cost of each job from its enqueue to its end, with one worker."""
     if feature in _IN_THE_HARNESS:
-        return _measure_costs(bench.jobs, lambda: _IN_THE_HARNESS[feature](bench.jobs), cpu=float)
+        run_tests = partial(_IN_THE_HARNESS[feature], bench.jobs)
+        return _measure_costs(bench.jobs, run_tests, cpu=time.process_time)
     bench.contestant.clear()
     bench.ledger.clear()
     with bench.workers(1) as workers:
@@ -45,18 +47,19 @@ def _measure_costs(
 ) -> dict[str, Any]:
     postgres = server_pid()
 
-    def read_cpu() -> float:
-        return time.process_time() + cpu() + (cpu_seconds(postgres) if postgres else 0.0)
+    def read_server_cpu() -> float:
+        return cpu_seconds(postgres) if postgres else 0.0
 
     if postgres:
         with connection.cursor() as cursor:
             cursor.execute("SELECT pg_stat_statements_reset()")
-    cpu_before, began = read_cpu(), time.perf_counter()
+    worker_before, server_before, began = cpu(), read_server_cpu(), time.perf_counter()
     run()
     return {
         "jobs": jobs,
         "ms_per_job": 1000 * (time.perf_counter() - began) / jobs,
-        "cpu_ms_per_job": 1000 * (read_cpu() - cpu_before) / jobs,
+        "worker_cpu_ms": 1000 * (cpu() - worker_before) / jobs,
+        "server_cpu_ms": 1000 * (read_server_cpu() - server_before) / jobs,
         "statements_per_job": _count_statements_per_job(jobs) if postgres else None,
     }
 

@@ -6,17 +6,23 @@ each step allows only one plan: for each input row, look up the table's row by i
 ``portable.py`` does the same for the other databases, so a change here usually belongs there too.
 """
 
+import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome, ReportStatus
+from backwave_django.core.lifecycle.outcomes import (
+    Outcome,
+    OutcomeKind,
+    ReportedOutcome,
+    ReportStatus,
+)
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.sql.executor import Query
 from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, fill_sql
 
 
 class ReportRow(NamedTuple):
@@ -32,6 +38,7 @@ class ReportRow(NamedTuple):
     clock: datetime
 
 
+# In these two texts, ``v`` is a row of ``verdict``: an outcome, and what it means for its job.
 # These placeholders are lists of outcome kinds, from ``core.lifecycle.outcomes``:
 #
 # - {spending}: the outcome uses up an attempt, as a failure or a timeout does.
@@ -46,8 +53,45 @@ class ReportRow(NamedTuple):
 # the job's function has begun, and ``keeps_clock`` leaves it unchanged. A release says nothing
 # about whether the job works, so it keeps the last failure's ``fingerprint`` unless it has one
 # itself.
+_UPDATE_JOB_SQL: Final = """
+UPDATE {job} j SET state = v.final, cause = v.reason, shelf = NULL,
+  spent = v.spent + (v.kind IN {spending})::int,
+  retrying_since = CASE WHEN v.kind IN {spending} THEN v.retrying_since ELSE j.retrying_since END,
+  retry_until = CASE WHEN v.kind IN {spending} THEN v.retry_until ELSE j.retry_until END,
+  lost = CASE WHEN v.kind IN {survived} THEN 0
+    ELSE LEAST(j.lost, 32766) + (v.kind = 'lapsed')::int END,
+  crashed = CASE WHEN v.kind IN {survived} THEN 0
+    ELSE LEAST(j.crashed, 32766) + (v.kind = 'crashed')::int END,
+  interrupted = CASE WHEN v.kind IN {survived} THEN NULL
+    WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
+    ELSE j.interrupted END,
+  -- Pumps of earlier releases reset only interrupted. If that is not above 0, any blame that is
+  -- left belongs to an earlier series of interruptions.
+  blamed = CASE WHEN v.kind IN {survived} THEN NULL
+    WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
+      + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
+    ELSE j.blamed END,
+  due_at = COALESCE(v.next_due_at, j.due_at),
+  terminal_at = CASE WHEN v.ended THEN %(now)s END,
+  unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
+  output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
+  tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
+  progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
+  fingerprint = CASE WHEN v.kind IN {failing} THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
+    WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,
+  failed_at = CASE WHEN v.kind IN {failing} THEN %(now)s
+    WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
+    WHEN v.kind = 'released' THEN j.failed_at END
+"""
+_INSERT_HISTORY_SQL: Final = """
+INSERT INTO {outcome} (job_id, run, attempt, kind, state, cause, pump_id, started_at,
+  finished_at, error_class, message, traceback, fingerprint, log, next_due_at)
+SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.started_at,
+  v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at
+"""
 APPLY_OUTCOMES: Final = Statement(
-    """
+    fill_sql(
+        """
 WITH input AS MATERIALIZED (
   SELECT * FROM unnest(%(lease_ids)s::uuid[], %(kinds)s::text[], %(states)s::text[],
     %(causes)s::text[], %(due)s::timestamptz[], %(outputs)s::text[], %(tags)s::text[],
@@ -92,40 +136,10 @@ verdict AS MATERIALIZED (
       WHEN %(keeps_clock)s OR d.kind IN {bodiless} THEN d.since END AS unroutable_since
   FROM decided d),
 applied AS (
-  UPDATE {job} j SET state = v.final, cause = v.reason, shelf = NULL,
-    spent = v.spent + (v.kind IN {spending})::int,
-    retrying_since = CASE WHEN v.kind IN {spending} THEN v.retrying_since ELSE j.retrying_since END,
-    retry_until = CASE WHEN v.kind IN {spending} THEN v.retry_until ELSE j.retry_until END,
-    lost = CASE WHEN v.kind IN {survived} THEN 0
-      ELSE LEAST(j.lost, 32766) + (v.kind = 'lapsed')::int END,
-    crashed = CASE WHEN v.kind IN {survived} THEN 0
-      ELSE LEAST(j.crashed, 32766) + (v.kind = 'crashed')::int END,
-    interrupted = CASE WHEN v.kind IN {survived} THEN NULL
-      WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
-      ELSE j.interrupted END,
-    -- Pumps of earlier releases reset only interrupted. If that is not above 0, any blame that is
-    -- left belongs to an earlier series of interruptions.
-    blamed = CASE WHEN v.kind IN {survived} THEN NULL
-      WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
-        + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
-      ELSE j.blamed END,
-    due_at = COALESCE(v.next_due_at, j.due_at),
-    terminal_at = CASE WHEN v.ended THEN %(now)s END,
-    unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
-    output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
-    tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
-    progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
-    fingerprint = CASE WHEN v.kind IN {failing} THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
-      WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,
-    failed_at = CASE WHEN v.kind IN {failing} THEN %(now)s
-      WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
-      WHEN v.kind = 'released' THEN j.failed_at END
+  {update_job}
   FROM verdict v WHERE j.id = v.job_id AND j.id = ANY (ARRAY(SELECT w.job_id FROM verdict w))),
 history AS (
-  INSERT INTO {outcome} (job_id, run, attempt, kind, state, cause, pump_id, started_at,
-    finished_at, error_class, message, traceback, fingerprint, log, next_due_at)
-  SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.started_at,
-    v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at
+  {insert_history}
   FROM verdict v ORDER BY v.ord),
 -- Whoever waits for an ended job is settled in a transaction that follows at once; if it does not
 -- come to that, the sweep finds the parent here.
@@ -141,6 +155,62 @@ SELECT v.final, v.final IS NULL AND (SELECT true FROM {lease} l WHERE l.id = i.l
 FROM input i LEFT JOIN verdict v ON v.lease_id = i.lease_id
 LEFT JOIN queued q ON q.parent_id = v.job_id ORDER BY i.ord
 """,
+        update_job=_UPDATE_JOB_SQL.strip(),
+        insert_history=_INSERT_HISTORY_SQL.strip(),
+    ),
+    ReportRow,
+)
+#: The columns of ``verdict`` for a success. The others come from the lease and its job.
+_VERDICT_OF_SUCCESS: Final = {
+    "kind": "'succeeded'::text",
+    "final": "'succeeded'::text",
+    "reason": "%(cause)s",
+    "ended": "true",
+    "output": "%(output)s",
+    "tags": "%(tags)s::text",
+    "log": "%(log)s",
+    "progress": "%(progress)s",
+    "started_at": "{instant:started}",
+    "finished_at": "{instant:finished}",
+    "spent": "LEAST(j.spent, 2147483646)",
+    "job_id": "j.id",
+    "run": "(SELECT r.run FROM released r)",
+    "pump_id": "(SELECT r.pump_id FROM released r)",
+    **dict.fromkeys(("is_interruption", "is_blamed"), "false"),
+    **dict.fromkeys(("error_class", "message", "traceback", "fingerprint"), "NULL"),
+    **dict.fromkeys(
+        ("next_due_at", "unroutable_since", "retrying_since", "retry_until"), "NULL::timestamptz"
+    ),
+}
+
+
+def _for_success(sql: str) -> str:
+    return re.sub(r"\bv\.(\w+)", lambda column: _VERDICT_OF_SUCCESS[column[1]], sql.strip())
+
+
+# An atomic job reports on Django's connection, where the server plans each statement anew. Planning
+# ``APPLY_OUTCOMES`` takes several times as long as running it. This has the same rules, but
+# constants in place of the verdict, and no joins.
+_APPLY_LOCKED_SUCCESS: Final = Statement(
+    fill_sql(
+        """
+WITH released AS (DELETE FROM {lease} WHERE id = %(lease)s RETURNING job_id, pump_id, run),
+applied AS (
+  {update_job}
+  WHERE j.id = (SELECT r.job_id FROM released r) RETURNING j.id, j.spent),
+history AS (
+  {insert_history}
+  FROM applied j),
+queued AS (
+  INSERT INTO {settle} (parent_id) SELECT j.id FROM applied j
+  WHERE (SELECT true FROM {dependency} d WHERE d.parent_id = j.id AND {open:d} LIMIT 1)
+  RETURNING id)
+SELECT (SELECT 'succeeded' FROM applied) AS final, false AS busy,
+  (SELECT q.id FROM queued q) AS queued, clock_timestamp() AS clock
+""",
+        update_job=_for_success(_UPDATE_JOB_SQL),
+        insert_history=_for_success(_INSERT_HISTORY_SQL),
+    ),
     ReportRow,
 )
 # Stands in for the four fields of a ``Failure``.
@@ -172,8 +242,26 @@ def apply_outcomes(
 
     Return the results and the database's time.
     """
-    rows = session.fetch_in_savepoint(*build_report_query(outcomes, fence=fence, now=now))
+    if fence.is_locked and [outcome.kind for outcome in outcomes] == [OutcomeKind.SUCCEEDED]:
+        # This needs no savepoint, because an error rolls the whole job back.
+        rows = session.executor.fetch(*_build_success_query(outcomes[0], now=now))
+    else:
+        rows = session.fetch_in_savepoint(*build_report_query(outcomes, fence=fence, now=now))
     return parse_report_rows(outcomes, rows), session.record_database_time(rows[-1].clock)
+
+
+def _build_success_query(outcome: Outcome, *, now: datetime) -> Query:
+    return _APPLY_LOCKED_SUCCESS, {
+        "lease": outcome.lease_id,
+        "cause": outcome.cause,
+        "output": outcome.output,
+        "tags": outcome.tags,
+        "log": outcome.log,
+        "progress": outcome.progress,
+        "started": outcome.started_at,
+        "finished": outcome.finished_at,
+        "now": now,
+    }
 
 
 def build_report_query(

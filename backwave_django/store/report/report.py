@@ -242,7 +242,8 @@ def report_in_transaction(
 
 
 def _record_one(session: Session, outcome: Outcome, *, now: datetime) -> ReportedOutcome:
-    (row,), _clock = record_and_update_dependents(session, [outcome], fence=ANY_LEASE, now=now)
+    fence = LeaseConditions(is_locked=True)
+    (row,), _clock = record_and_update_dependents(session, [outcome], fence=fence, now=now)
     return row
 
 

@@ -18,6 +18,8 @@ class LeaseConditions(Struct, frozen=True, kw_only=True):
 
     expired_by: datetime | None = None
     keeps_unroutable_since: bool = False
+    #: Whether the caller's transaction has already locked the lease and its job.
+    is_locked: bool = False
 
 
 ANY_LEASE: Final = LeaseConditions()
