@@ -17,7 +17,8 @@ import json
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
@@ -216,6 +217,11 @@ class _SendHintsCallback:
         self.hints = Counter(hints)
 
     def __call__(self) -> None:
+        postponed = self._session.get_state(_PostponedHints).jobs
+        if postponed is not None:
+            for hint in list(self.hints):
+                if hint.queue is not None and hint.settle is None:
+                    postponed[hint.queue, hint.priority] += self.hints.pop(hint)
         # Other processes get only the first hint of a queue, so each counts all of its jobs.
         jobs_per_queue: Counter[str | None] = Counter()
         for hint, count in self.hints.items():
@@ -237,6 +243,27 @@ def _send_on_commit(session: Session, hints: list[Hint]) -> None:
         callback.hints.update(hints)
     else:
         session.executor.on_commit(_SendHintsCallback(session, hints))
+
+
+class _PostponedHints:
+    """The due jobs that a session has not announced yet, or ``None`` if it announces at once."""
+
+    jobs: Counter[tuple[str, int]] | None = None
+
+
+@contextmanager
+def postpone_due_hints(session: Session) -> Iterator[Counter[tuple[str, int]]]:
+    """Count the jobs that become due by queue and priority, and announce them after the block.
+
+    The caller subtracts those that it has claimed itself, so that no pump wakes up in vain.
+    """
+    postponed = session.get_state(_PostponedHints)
+    jobs = postponed.jobs = Counter()
+    try:
+        yield jobs
+    finally:
+        postponed.jobs = None
+        announce_due_jobs(session, jobs.elements())
 
 
 def _broadcast_hints(session: Session, hints: Iterable[Hint]) -> None:

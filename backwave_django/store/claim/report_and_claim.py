@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from datetime import datetime
 
+from msgspec.structs import replace
+
 from backwave_django.core.contract import (
     ClaimFailedAfterReport,
     ClaimRequest,
@@ -12,6 +14,8 @@ from backwave_django.core.contract import (
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 from backwave_django.store.claim.claim import claim, finish_claim
+from backwave_django.store.claim.fast_path import FastPathCache
+from backwave_django.store.hints import postpone_due_hints
 from backwave_django.store.report.failure_groups import record_failure_groups
 from backwave_django.store.report.observers import may_trigger_observers
 from backwave_django.store.report.report import report, settle_dependents_of_results
@@ -28,19 +32,28 @@ def report_and_claim(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportResult, ClaimResult]:
     """Record ``outcomes``, and then claim jobs; see ``Store.report_and_claim``."""
-    combined = _try_report_and_claim_together(session, outcomes, request, now=now)
-    if combined is None:
-        reported = report(session, outcomes, now=now)
-        jobs = None
-    else:
-        reported, jobs = combined
-    try:
-        if jobs is None:
-            return reported, claim(session, request, now=now, has_freed_slots=True)
-        return reported, finish_claim(session, request, jobs, now=now, has_freed_slots=True)
-    except database_errors() as error:
-        # The outcomes are recorded by now, so the pump must still get that result.
-        raise ClaimFailedAfterReport(reported, translate_error(error)) from error
+    with postpone_due_hints(session) as now_due:
+        combined = _try_report_and_claim_together(session, outcomes, request, now=now)
+        reported, jobs = combined or (report(session, outcomes, now=now), None)
+        # The report may have made jobs due, such as the next link of a chain.
+        own_levels = [level for level in now_due if level[0] in request.queues]
+        if own_levels:
+            request = replace(request, announced=(*request.announced, *own_levels))
+            # The cache has the stored priority, which is negated.
+            stored_levels = [(queue, -priority) for queue, priority in own_levels]
+            session.get_state(FastPathCache).record_claim_start(stored_levels)
+        try:
+            if jobs is None:
+                claimed = claim(session, request, now=now, has_freed_slots=True)
+            else:
+                claimed = finish_claim(session, request, jobs, now=now, has_freed_slots=True)
+        except database_errors() as error:
+            # The outcomes are recorded by now, so the pump must still get that result.
+            raise ClaimFailedAfterReport(reported, translate_error(error)) from error
+        # Otherwise the claim may have taken older jobs, and left the new ones.
+        if own_levels and claimed.exhausted:
+            now_due.subtract((job.queue, -job.priority) for job in claimed.jobs)
+        return reported, claimed
 
 
 @repair_edited_jobs_and_retry

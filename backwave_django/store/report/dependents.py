@@ -138,7 +138,8 @@ _DECREMENT_PENDING_PARENTS: Final = Statement(
     " WHERE id {any:jobs}"
 )
 _SCHEDULE_CHILDREN: Final = Statement(
-    "UPDATE {job}{index:PRIMARY} SET state = 'scheduled', due_at = %(due)s, shelf = NULL"
+    "UPDATE {job}{index:PRIMARY}"
+    " SET state = 'scheduled', pending_parents = 0, due_at = %(due)s, shelf = NULL"
     " WHERE id {any:jobs}"
 )
 # A parent that is already in the settle queue needs no new row, if we can lock the old one until
@@ -324,15 +325,6 @@ def _schedule_or_cancel_children(
     """
     settled = Counter(edge.child_id for edge in edges)
     to_cancel = _find_children_to_cancel(edges)
-    session.executor.execute_many(
-        _DECREMENT_PENDING_PARENTS, _group_job_ids_by_value("settled", settled)
-    )
-    wake_jobs_whose_gather_ended(
-        # A child that is already scheduled is gathering parts, and sleeps until another wait ends.
-        session,
-        [c for c in settled if locked[c].state is JobState.SCHEDULED],
-        now=now,
-    )
     awaiting = [locked[child] for child in settled if locked[child].state is JobState.AWAITING]
     ready = [
         child
@@ -349,6 +341,13 @@ def _schedule_or_cancel_children(
     duplicates = finish_late_duplicates(session, once_per_key, now=now)
     ready = [child for child in ready if child.id not in duplicates]
     due = {child.id: due_at_after_parents_end(child.due_at, now=now) for child in ready}
+    not_ready = {child: count for child, count in settled.items() if child not in due}
+    session.executor.execute_many(
+        _DECREMENT_PENDING_PARENTS, _group_job_ids_by_value("settled", not_ready)
+    )
+    # A child that is already scheduled is gathering parts, and sleeps until another wait ends.
+    gathering = [child for child in settled if locked[child].state is JobState.SCHEDULED]
+    wake_jobs_whose_gather_ended(session, gathering, now=now)
     session.executor.execute_many(_SCHEDULE_CHILDREN, _group_job_ids_by_value("due", due))
     announce_due_jobs(
         session, [(child.queue, -child.priority) for child in ready if due[child.id] <= now]
