@@ -21,7 +21,7 @@ type Insert = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
 
 _OTEL_PROVIDER_GETTERS: Final = (
     ("opentelemetry.trace", "get_tracer_provider"),
-    ("opentelemetry._logs", "get_logger_provider"),
+    ("opentelemetry.logs", "get_logger_provider"),
     ("opentelemetry.metrics", "get_meter_provider"),
 )
 _FLUSH_TIMEOUT_SECONDS: Final = 2.0

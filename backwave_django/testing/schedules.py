@@ -40,6 +40,10 @@ _SELECT_DELAYED_JOB: Final = Statement(
     "SELECT 1 FROM {job} j WHERE j.state IN ('scheduled', 'awaiting')"
     " AND (j.due_at <> j.created_at OR j.deadline IS NOT NULL) LIMIT 1"
 )
+_SELECT_DUE_JOB_OR_TYPE_PAUSE: Final = Statement(
+    "SELECT 1 FROM {job} j WHERE j.state = 'scheduled' AND j.due_at <= %(now)s"
+    " UNION ALL SELECT 1 FROM {type_pause} p LIMIT 1"
+)
 _MAKE_VISITS_DUE: Final = Statement("UPDATE {closed_owner} SET visit_at = %(now)s")
 
 
@@ -69,6 +73,13 @@ class HarnessStore(DatabaseStore):
             return SchedulePage(schedules=(), full=False, clock=self.clock())
         rows = read_schedules(self, _SELECT_CHOSEN_SCHEDULES, chosen=[*self.chosen], now=now)
         return SchedulePage(schedules=tuple(rows), full=False, clock=self.clock())
+
+    def is_known_idle(self, *, now: datetime) -> bool:
+        """Return whether no job is due, or can be parked. The harness finds later jobs itself.
+
+        A test's connection plans each statement anew, and planning a survey takes very long.
+        """
+        return not self.executor.fetch(_SELECT_DUE_JOB_OR_TYPE_PAUSE, {"now": now})
 
     def make_visits_due(self) -> bool:
         """Let the next pump visit all closed owners, which a real one may put off for a day.

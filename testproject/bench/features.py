@@ -113,8 +113,7 @@ def _run_schedule_in_a_test(runs: int) -> None:
 
     with transaction.atomic(), Harness() as harness:
         backwave.save_schedule("bench", cron="*/5 * * * *", job=part.s(0))
-        harness.advance(minutes=5 * runs)
-        if len(harness.enqueued(part)) != runs:
+        if harness.advance(minutes=5 * runs) != runs:
             raise RuntimeError("the schedule has not run as often as planned")
         transaction.set_rollback(True)
 

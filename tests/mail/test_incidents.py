@@ -247,7 +247,7 @@ def test_hold_is_shown_but_not_mailed(shop, admin_client):
 def test_outage_is_mailed_once_for_all_keys_of_a_pattern_and_passes_the_health_check(shop):
     limit = backwave.Limit("incidents.shop:*", 2, by="number")
 
-    @backwave.job("incidents.sync", limit=limit)
+    @backwave.job("incidents.sync_shop", limit=limit)
     def sync(number):
         if shop.is_broken:
             raise backwave.Snooze(240, hold=limit, outage=True)

@@ -75,6 +75,8 @@ class SqlClaimTables(ClaimTables):
         """
         session = self._session
         now = self._now
+        if session.is_known_idle(now=now):
+            return Survey([], {}, frozenset(), clock=session.clock())
         queues = tuple(dict.fromkeys(self._request.queues))
         result, cost = survey(
             session,

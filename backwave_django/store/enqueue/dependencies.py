@@ -40,6 +40,12 @@ class _JobStateRow(NamedTuple):
     state: JobState
 
 
+class _EdgeRow(NamedTuple):
+    parent: UUID
+    #: ``None`` if there is no edge.
+    settled: bool | None
+
+
 _SELECT_JOB_STATES: Final = chunked_statement(
     "SELECT id, state FROM {job} WHERE id {any:jobs}", _JobStateRow
 )
@@ -65,9 +71,16 @@ UPDATE {job} SET state = CASE WHEN state = 'cancelled' THEN state ELSE %(state)s
 )
 
 
-_LOCK_JOB: Final = Statement("SELECT j.id FROM {job} j WHERE j.id = %(job)s {lock:j}", IdRow)
-_SELECT_PARENTS: Final = Statement(
-    "SELECT parent_id AS id FROM {dependency} WHERE child_id = %(job)s", IdRow
+_LOCK_JOB: Final = Statement("SELECT j.pending_parents FROM {job} j WHERE j.id = %(job)s {lock:j}")
+# The subquery forces a lookup of each edge. The job may have many more, from its earlier gathers.
+_SELECT_EDGES_FROM_PARENTS: Final = Statement(
+    """
+SELECT o.id AS parent,
+  (SELECT d.settled FROM {dependency} d
+    WHERE d.parent_id = o.id AND d.child_id = %(job)s) AS settled
+FROM {ids:parents}
+""",
+    _EdgeRow,
 )
 _SELECT_UNSETTLED_PARENTS: Final = Statement(
     "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND settled IS NOT TRUE",
@@ -76,12 +89,8 @@ _SELECT_UNSETTLED_PARENTS: Final = Statement(
 _INSERT_GATHER_DEPENDENCIES: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
-SELECT o.id, %(job)s, 'on_any', {true}, 'gather' FROM {ids:parents} ORDER BY o.place
+SELECT o.id, %(job)s, 'on_any', {false}, 'gather' FROM {ids:parents} ORDER BY o.place
 """
-)
-_REOPEN_DEPENDENCIES: Final = Statement(
-    "UPDATE {dependency}{index:backwave_dependency_child} SET settled = {false}"
-    " WHERE child_id = %(job)s AND parent_id {any:parents} AND settled IS TRUE"
 )
 _SETTLE_OLD_GATHER_DEPENDENCIES: Final = Statement(
     "UPDATE {dependency}{index:backwave_dependency_child} SET settled = {true}"
@@ -121,31 +130,53 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
     job = {"job": job_id}
     with executor.transaction():
         # Under this lock, no other transaction settles an edge into the job.
-        executor.fetch(_LOCK_JOB, job)
+        pending = sum(count for (count,) in executor.fetch(_LOCK_JOB, job))
         states = read_job_states(session, gathered)
         unfinished = [
             parent_id for parent_id, state in states.items() if not has_parent_ended(state)
         ]
         _raise_if_gather_cycle(session, job_id, unfinished)
-        linked = {row.id for row in executor.fetch(_SELECT_PARENTS, job)}
-        new = [
-            parent_id
-            for parent_id in dict.fromkeys(gathered)
-            if parent_id in states and parent_id not in linked
-        ]
-        # New edges begin as settled. The next statement opens those whose parts are unfinished,
-        # whether the edge is new or not, and so counts how many more parents the job waits for.
-        executor.execute(_INSERT_GATHER_DEPENDENCIES, job | {"parents": new})
-        count = executor.execute(_REOPEN_DEPENDENCIES, job | {"parents": unfinished})
+        parts = list(dict.fromkeys(gathered))
+        settled = dict(executor.fetch(_SELECT_EDGES_FROM_PARENTS, job | {"parents": parts}))
+        open_count = sum(is_settled is False for is_settled in settled.values())
+        new = [part for part in parts if part in states and settled[part] is None]
+        count = _link_parts(session, job_id, new, unfinished, settled)
         if count:
             request_early_sweep(session, is_urgent=False)
-        if no_longer_gathered := sorted(linked - set(gathered)):
-            count -= executor.execute(
-                _SETTLE_OLD_GATHER_DEPENDENCIES, job | {"parents": no_longer_gathered}
-            )
+        if pending > open_count:
+            count -= _settle_other_gathers(session, job_id, parts)
         executor.execute(_ADD_TO_PENDING_PARENTS, job | {"count": count})
         # One of them may end before we commit, and its report cannot see these edges.
         add_to_settle_queue(session, sorted(unfinished))
+
+
+def _link_parts(
+    session: Session,
+    job_id: UUID,
+    new: Sequence[UUID],
+    unfinished: Sequence[UUID],
+    settled: Mapping[UUID, bool | None],
+) -> int:
+    """Give each ``new`` part an edge, and open those of ``unfinished`` parts.
+
+    Return how many more parents the job then waits for.
+    """
+    if new:
+        session.executor.execute(_INSERT_GATHER_DEPENDENCIES, {"job": job_id, "parents": new})
+    already_ended = sorted(set(new).difference(unfinished))
+    set_edges_settled(session, {job_id: already_ended}, is_settled=True)
+    requeued = [part for part in unfinished if settled[part]]
+    set_edges_settled(session, {job_id: requeued}, is_settled=False)
+    return len(new) - len(already_ended) + len(requeued)
+
+
+def _settle_other_gathers(session: Session, job_id: UUID, parts: Sequence[UUID]) -> int:
+    """Stop a job from waiting for any parts but these. Return how many edges that settles."""
+    rows = session.executor.fetch(_SELECT_UNSETTLED_PARENTS, {"jobs": [job_id]})
+    others = sorted({row.id for row in rows}.difference(parts))
+    return session.executor.execute(
+        _SETTLE_OLD_GATHER_DEPENDENCIES, {"job": job_id, "parents": others}
+    )
 
 
 def _raise_if_gather_cycle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:

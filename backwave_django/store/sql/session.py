@@ -200,6 +200,10 @@ class Session:
             state = self._state_by_class[kind] = kind()
         return state
 
+    def is_known_idle(self, *, now: datetime) -> bool:  # noqa: ARG002 - for the harness's store
+        """Return whether no job is due, and the pump need not learn when the next one will be."""
+        return False
+
     def forget_state(self) -> None:
         """Forget all that earlier calls have learnt, as if this were a new connection."""
         self._state_by_class.clear()

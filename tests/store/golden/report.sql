@@ -38,37 +38,37 @@ verdict AS MATERIALIZED (
   FROM decided d),
 applied AS (
   UPDATE "backwave_job" j SET state = v.final, cause = v.reason, shelf = NULL,
-    spent = v.spent + (v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out'))::int,
-    retrying_since = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN v.retrying_since ELSE j.retrying_since END,
-    retry_until = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN v.retry_until ELSE j.retry_until END,
-    lost = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
-      ELSE LEAST(j.lost, 32766) + (v.kind = 'lapsed')::int END,
-    crashed = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
-      ELSE LEAST(j.crashed, 32766) + (v.kind = 'crashed')::int END,
-    interrupted = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
-      WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
-      ELSE j.interrupted END,
-    blamed = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
-      WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
-        + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
-      ELSE j.blamed END,
-    due_at = COALESCE(v.next_due_at, j.due_at),
-    terminal_at = CASE WHEN v.ended THEN %(now)s END,
-    unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
-    output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
-    tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
-    progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
-    fingerprint = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
-      WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,
-    failed_at = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN %(now)s
-      WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
-      WHEN v.kind = 'released' THEN j.failed_at END
+  spent = v.spent + (v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out'))::int,
+  retrying_since = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN v.retrying_since ELSE j.retrying_since END,
+  retry_until = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN v.retry_until ELSE j.retry_until END,
+  lost = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
+    ELSE LEAST(j.lost, 32766) + (v.kind = 'lapsed')::int END,
+  crashed = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
+    ELSE LEAST(j.crashed, 32766) + (v.kind = 'crashed')::int END,
+  interrupted = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
+    WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
+    ELSE j.interrupted END,
+  blamed = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
+    WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
+      + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
+    ELSE j.blamed END,
+  due_at = COALESCE(v.next_due_at, j.due_at),
+  terminal_at = CASE WHEN v.ended THEN %(now)s END,
+  unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
+  output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
+  tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
+  progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
+  fingerprint = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
+    WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,
+  failed_at = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN %(now)s
+    WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
+    WHEN v.kind = 'released' THEN j.failed_at END
   FROM verdict v WHERE j.id = v.job_id AND j.id = ANY (ARRAY(SELECT w.job_id FROM verdict w))),
 history AS (
   INSERT INTO "backwave_outcome" (job_id, run, attempt, kind, state, cause, pump_id, started_at,
-    finished_at, error_class, message, traceback, fingerprint, log, next_due_at)
-  SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.started_at,
-    v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at
+  finished_at, error_class, message, traceback, fingerprint, log, next_due_at)
+SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.started_at,
+  v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at
   FROM verdict v ORDER BY v.ord),
 waited_for AS MATERIALIZED (
   SELECT v.job_id FROM verdict v CROSS JOIN LATERAL (

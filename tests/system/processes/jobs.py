@@ -2,7 +2,7 @@
 
 import os
 
-from opentelemetry import _logs, metrics, trace
+from opentelemetry import logs, metrics, trace
 
 import backwave_django as backwave
 
@@ -19,7 +19,7 @@ def fatal() -> None:
 def sender() -> None:
     """Enqueue a job that ends its process, log a line and count."""
     fatal.enqueue()
-    _logs.get_logger(__name__).emit(body="logged apart")
+    logs.get_logger(__name__).emit(body="logged apart")
     metrics.get_meter(__name__).create_counter("counted_apart").add(1)
 
 

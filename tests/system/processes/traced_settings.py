@@ -2,9 +2,9 @@
 
 import threading
 
-from opentelemetry import _logs, metrics, trace
-from opentelemetry.sdk._logs import LoggerProvider
-from opentelemetry.sdk._logs.export import BatchLogRecordProcessor, ConsoleLogRecordExporter
+from opentelemetry import logs, metrics, trace
+from opentelemetry.sdk.logs import LoggerProvider
+from opentelemetry.sdk.logs.export import BatchLogRecordProcessor, ConsoleLogRecordExporter
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import ConsoleMetricExporter, PeriodicExportingMetricReader
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -32,5 +32,5 @@ _logger_provider.add_log_record_processor(
 )
 _reader = PeriodicExportingMetricReader(ConsoleMetricExporter(), _EXPORT_INTERVAL_MS)
 trace.set_tracer_provider(_tracer_provider)
-_logs.set_logger_provider(_logger_provider)
+logs.set_logger_provider(_logger_provider)
 metrics.set_meter_provider(MeterProvider([_reader]))

@@ -4,18 +4,21 @@ This module builds these jobs, and saves a snapshot of how they ended.
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import fields
+from functools import cache
 from gc import get_referents
 from inspect import getgeneratorlocals, isgenerator
 from itertools import count, islice
 from sys import maxsize
 from typing import Any, Final
+from uuid import UUID
 
-from msgspec import Struct
+from msgspec import DecodeError, Raw, Struct, field
+from msgspec.json import Decoder
 
 from backwave_django.core.bounds import MAX_GATHERED_JOBS
-from backwave_django.core.errors import InvalidOption
+from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, ReplayMarker
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
@@ -113,27 +116,80 @@ def read_gather_snapshot(checkpoints: AttemptCheckpoints, name: str) -> list[Job
         pieces.append(piece.value)
     if not pieces:
         return None
-    return [_dict_to_record(values) for values in decode_checkpoint_value("".join(pieces))]
+    try:
+        parts = _SNAPSHOT_DECODER.decode("".join(pieces))
+    except DecodeError as error:
+        raise UndecodablePayload(f"not the snapshot of a gather: {error}") from error
+    read_time = cache(_decode_value)
+    return [part.to_record(read_time) for part in parts]
+
+
+class _StoredId(Struct, gc=False):
+    value: UUID = field(name="$uuid")
+
+
+class _StoredPart(Struct, gc=False):
+    """A part in a snapshot.
+
+    Each replay reads all earlier snapshots, so this leaves only the rare or repeated values to the
+    general decoder, which is slower.
+    """
+
+    id: _StoredId
+    wire_name: str
+    queue: str
+    state: JobState
+    cause: Cause | None
+    priority: int
+    run: int
+    spent: int
+    due_at: Raw
+    deadline: Raw
+    created_at: Raw
+    terminal_at: Raw
+    tags: Raw
+    output: str | None
+    progress: Raw
+
+    def to_record(self, read_time: Callable[[bytes], Any]) -> JobRecord:
+        tags = bytes(self.tags)
+        progress = None
+        if (stored := bytes(self.progress)) != b"null":
+            progress = _list_to_progress(_decode_value(stored), self.wire_name)
+        return JobRecord(
+            id=self.id.value,
+            wire_name=self.wire_name,
+            queue=self.queue,
+            state=self.state,
+            cause=self.cause,
+            priority=self.priority,
+            run=self.run,
+            spent=self.spent,
+            due_at=read_time(bytes(self.due_at)),
+            deadline=read_time(bytes(self.deadline)),
+            created_at=read_time(bytes(self.created_at)),
+            terminal_at=read_time(bytes(self.terminal_at)),
+            tags={} if tags == b"{}" else _decode_value(tags),
+            output=self.output,
+            progress=progress,
+        )
+
+
+_SNAPSHOT_DECODER: Final = Decoder(list[_StoredPart])
+
+
+def _decode_value(text: bytes) -> Any:
+    return decode_checkpoint_value(text.decode())
 
 
 def _record_to_dict(record: JobRecord) -> dict[str, Any]:
     # A finished job waits for nothing, so the format lacks that field.
-    names = [field.name for field in fields(record) if field.name != "waiting_for"]
+    names = [each.name for each in fields(record) if each.name != "waiting_for"]
     return {name: getattr(record, name) for name in names} | {
         "state": record.state.value,
         "cause": record.cause and record.cause.value,
         "progress": record.progress and _progress_to_list(record.progress),
     }
-
-
-def _dict_to_record(values: dict[str, Any]) -> JobRecord:
-    typed: dict[str, Any] = {
-        "state": JobState(values["state"]),
-        "cause": values["cause"] and Cause(values["cause"]),
-        "progress": values["progress"]
-        and _list_to_progress(values["progress"], values["wire_name"]),
-    }
-    return JobRecord(**values | typed)
 
 
 def _progress_to_list(progress: JobProgress) -> list[object]:

@@ -1,0 +1,91 @@
+"""What atomic jobs, chains, gathers and the harness cost, in statements and rows."""
+
+import pytest
+from django.db import connection, transaction
+from django.test.utils import CaptureQueriesContext
+
+import backwave_django as backwave
+from backwave_django.models import Dependency, Job
+from backwave_django.store import default_store
+from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
+from backwave_django.store.hints import hub
+from backwave_django.testing import Harness
+from tests.support.builders import T0, claim_request, edges_to, new_job, succeeded, uid
+from tests.support.store.reads import Recorder, visited
+
+
+@backwave.job("costs.nothing")
+def nothing():
+    pass
+
+
+@pytest.fixture
+def announced():
+    """The number of jobs in each hint that this process gets."""
+    counts = []
+    unsubscribe = hub.subscribe(lambda hint: hint.jobs and counts.append(hint.jobs))
+    yield counts
+    unsubscribe()
+
+
+@pytest.mark.database("postgresql")
+def test_atomic_success_takes_two_statements_and_no_savepoint(store):
+    store.enqueue([new_job(1)])
+    (job,) = store.claim(claim_request(), now=T0).jobs
+    with transaction.atomic(), CaptureQueriesContext(connection) as statements:
+        default_store().report_in_transaction(succeeded(job), max_wait=None, now=T0)
+    assert len(statements) == 2
+    assert "unnest" not in statements[1]["sql"]
+    assert Job.objects.get().state == "succeeded"
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize(("children", "hints"), [(1, []), (2, []), (5, [5])])
+def test_pump_wakes_others_only_for_children_that_it_cannot_take(store, announced, children, hints):
+    store.enqueue([new_job(1), *(new_job(2 + n, parents=edges_to(1)) for n in range(children))])
+    request = claim_request(limit=3)
+    (first,) = store.claim(request, now=T0).jobs
+    announced.clear()
+    _, claimed = store.report_and_claim([succeeded(first)], request, now=T0)
+    assert (len(claimed.jobs), announced) == (min(children, 3), hints)
+
+
+@pytest.mark.database(each=True)
+def test_child_in_another_queue_is_announced(store, announced):
+    store.enqueue([new_job(1), new_job(2, queue="mail", parents=edges_to(1))])
+    (first,) = store.claim(claim_request(), now=T0).jobs
+    announced.clear()
+    _, claimed = store.report_and_claim([succeeded(first)], claim_request(), now=T0)
+    assert (claimed.jobs, announced) == ((), [1])
+
+
+@pytest.mark.database("postgresql")
+def test_link_of_a_chain_takes_one_survey(store):
+    store.enqueue([new_job(1), new_job(2, parents=edges_to(1))])
+    (first,) = store.claim(claim_request(), now=T0).jobs
+    with Recorder(store) as recorder:
+        _, claimed = store.report_and_claim([succeeded(first)], claim_request(), now=T0)
+    assert [job.job_id for job in claimed.jobs] == [uid(2)]
+    assert [statement for statement, _ in recorder.kept].count(SELECT_QUEUE_LEVELS) == 1
+
+
+@pytest.mark.database("postgresql")
+def test_gather_reads_no_edges_of_earlier_gathers(store):
+    store.enqueue([new_job(number) for number in range(1, 12)])
+    Dependency.objects.bulk_create(
+        Dependency(parent_id=uid(n), child_id=uid(1), mode="on_any", kind="gather", settled=True)
+        for n in range(1_000, 3_000)
+    )
+    with Recorder(store) as recorder:
+        store.await_jobs(uid(1), [uid(number) for number in range(2, 12)])
+    assert Job.objects.get(pk=uid(1)).pending_parents == 10
+    assert sum(visited(store, *query) for query in recorder.kept) < 100
+
+
+@pytest.mark.django_db
+def test_harness_surveys_the_queues_once_for_each_run_of_a_schedule():
+    with Harness(schedules=["often"]) as harness:
+        backwave.save_schedule("often", cron="*/5 * * * *", job=nothing.s())
+        with Recorder(harness._store) as recorder:
+            assert harness.advance(minutes=15) == 3
+    assert [statement for statement, _ in recorder.kept].count(SELECT_QUEUE_LEVELS) == 3
