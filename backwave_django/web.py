@@ -1,6 +1,10 @@
 """Pumps in the process that serves the site, for sites too small for a process of their own.
 
 To use them, wrap the application in ``wsgi.py`` or ``asgi.py`` in ``with_pumps``.
+
+Under gunicorn, uvicorn and Daphne, the pumps stop claiming at the server's stop signal, and keep
+their leases until the last request is over. So if such a request waits for a new job, another
+process must run it. Under other servers, the pumps stop only after the last request.
 """
 
 from __future__ import annotations

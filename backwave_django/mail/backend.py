@@ -216,6 +216,7 @@ def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: objec
     )
     replies = DeliveryStatuses(ctx)
     backend = get_delivery_backend(using)
+    # A backend that wraps the SMTP backend, instead of subclassing it, hides rejected recipients.
     deliver = (
         smtp.deliver_via_smtp if isinstance(backend, SMTPBackend) else providers.deliver_via_anymail
     )

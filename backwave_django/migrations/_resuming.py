@@ -5,6 +5,9 @@ statement that fails for that reason. Looking at the schema first would not do: 
 be running the statement of a client that was killed.
 
 The initial migration is left alone, because tables that it finds may be those of another release.
+
+After an interrupted first ``migrate``, the user has to drop our tables, and delete our rows from
+``django_migrations``.
 """
 
 from collections.abc import Callable

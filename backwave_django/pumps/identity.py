@@ -15,6 +15,8 @@ from backwave_django.pumps.process_stat import read_process_stat
 
 #: The version that this process runs. An upgrade in place may change the one on the disk.
 VERSION: Final = metadata.version("backwave-django")
+# Machines that are cloned from one memory snapshot share their boot ID. A worker on one of them can
+# then take a live worker on another for dead, and start its jobs again.
 _BOOT_ID_PATH = Path("/proc/sys/kernel/random/boot_id")
 _PID_NAMESPACE_PATH = Path("/proc/self/ns/pid")
 _STATM_RESIDENT_PAGES_INDEX = 1

@@ -12,6 +12,9 @@ The capture adds no handlers, and changes no levels. Where a project has set no 
 lines are made for the attempt alone, and no handler sees them. The only records that it changes are
 those in which Django or Celery quotes the job's error, which reach the handlers masked.
 
+Even those ``INFO`` lines pass their logger's filters, so that they can be redacted. They therefore
+use up the allowance of a filter that limits the rate of lines.
+
 A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code probably does
 not do what its author means.
 """

@@ -1,6 +1,10 @@
 """The limits that operating systems and connection pools put on pumps.
 
 System checks read them without loading a pump.
+
+Each process of a pool is counted as one connection. It has a second one for 5 s after
+``ctx.throttle`` or ``ctx.spend``. With ``"new_session"`` and Django's pool, it can have up to the
+pool's ``max_size``, because that replaces each closed connection in the background.
 """
 
 from __future__ import annotations

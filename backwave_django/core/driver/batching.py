@@ -4,6 +4,10 @@ Threads that compute slow each other down, because they pass the GIL on at each 
 short jobs that mostly compute share a few threads, and are *held back* until one is free. While
 jobs are held back, the pump has no use for new ones. It therefore delays its report and its next
 claim, and each round trip carries a fuller batch.
+
+If no held-back job has been able to start for 15 ms, the pump starts them all. A held-back job's
+timeout has not begun, and a crash costs it no attempt. A job is never held back if it has
+``at_most_once`` or a deadline, was lost before, counts towards a strict rate, or blocks others.
 """
 
 from collections.abc import Mapping

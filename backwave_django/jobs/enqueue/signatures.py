@@ -129,7 +129,7 @@ class Signature[R = Any]:
         if option is not None:
             hint = "a schedule can only set the queue, priority, tags, about and owner of its jobs"
             if option == "unique":
-                hint += ": remove unique=, and pass no_overlap=True to the schedule"
+                hint += ": schedule a small job that enqueues this one"
             raise InvalidOption("job", option, hint)
 
     def schedule_spec(

@@ -6,6 +6,9 @@ saved result of each step that an earlier attempt has finished. That is a replay
 Positions, results and exceptions are all saved as ``Checkpoint`` rows. A *marker* is such a row
 with bookkeeping for replays, which is queued and then written with the next save. Saving
 *progress*, which means a new position or step, resets the job's failure counts.
+
+On SQLite, an atomic step holds the write lock until it returns. If dozens of jobs take slow ones at
+once, some can fail with "database is locked".
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

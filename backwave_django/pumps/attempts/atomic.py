@@ -5,6 +5,9 @@ returns, its outcome is applied in that transaction, fenced by its lease. These 
 statements before the commit, so the lease's row is locked only briefly. Any other result rolls
 back, and the pump reports it as for any other job. ``core.driver.atomic`` decides what follows from
 each result.
+
+On SQLite, the transaction of a job that hangs in a loop over ``queryset.iterator()`` cannot be
+ended from outside. The job keeps the write lock until the worker is restarted.
 """
 
 from __future__ import annotations

@@ -10,6 +10,14 @@ exit after a minute.
 
 The first process starts alone, and so does each try after a failure. Until it is ready, nobody
 knows whether a process can start at all, or how much memory it needs.
+
+A pump waits only for its first process before it claims, so claimed jobs can wait while the pool
+grows. Under an average rate, they then start in a burst. If the worker is killed meanwhile, those
+with ``at_most_once`` are dead-lettered although they never began. A job that needs a new process
+can begin after its deadline, while one that waits for the pool expires.
+
+Each process takes three of the worker's file descriptors, so the common limit of 1,024 allows about
+300. Beyond that, jobs wait for a busy process, or are released without using an attempt.
 """
 
 import os

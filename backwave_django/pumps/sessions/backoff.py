@@ -1,4 +1,8 @@
-"""Lets attempts wait for a connection while the database server has none left."""
+"""Lets attempts wait for a connection while the database server has none left.
+
+The wait is inside the job's function. So if a shutdown or a cancellation ends it, a job with
+``at_most_once`` does not run again, although it may have done none of its work.
+"""
 
 import threading
 import time

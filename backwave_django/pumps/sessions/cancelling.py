@@ -7,6 +7,9 @@ neither begin another statement nor give the session up. The session is then nev
 A ``COMMIT`` is never cancelled. If it is waiting for a synchronous standby, PostgreSQL would report
 success for a write that a failover can lose. A statement outside a transaction commits too, which
 cannot be seen from outside, so it raises if that has happened to it.
+
+Behind a pooler that cannot reach the server, the cancellation is never answered. The attempt then
+keeps its locks, unless ``idle_in_transaction_session_timeout`` ends its transaction.
 """
 
 from __future__ import annotations

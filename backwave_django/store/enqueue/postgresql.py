@@ -7,6 +7,10 @@ do not cover, they return no row and leave neither a change nor a lock. The gene
 A *script* is several statements in one query; see ``store.sql.scripts``. A key's *holder* is the
 job that has it. A *debounced* job overwrites the waiting job with its key, and postpones it by the
 period ``quiet``.
+
+The scripts need the ``DELETE`` privilege. Without it, the server refuses and logs the first one,
+with the job's arguments, and the process then keeps to the general path. That needs ``DELETE`` only
+if the key's holder finishes during the insert, and the new job is still a duplicate.
 """
 
 from datetime import datetime

@@ -4,6 +4,9 @@ Servers, proxies and clusters have too many errors to list, and a pump must outl
 error counts as an *outage*, and is retried, unless it is a known fault of our statements or tables.
 Jobs have a stricter rule: an atomic job runs again without using an attempt only after an error
 that is known to be *transient*.
+
+If a project's own trigger or constraint on our tables rejects a claim or a report, that can halt
+the pump. The jobs that it was running then start again.
 """
 
 from __future__ import annotations

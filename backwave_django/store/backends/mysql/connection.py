@@ -295,6 +295,7 @@ _EARLY_COMMIT_MESSAGE: Final = (
 )
 #: Matches a statement that commits the open transaction before it runs, and therefore even if it
 #: fails. The first line skips spaces and comments. Temporary tables cause no commit.
+#: A statement inside a stored procedure is not seen, and may commit part of a job's writes.
 _IMPLICIT_COMMIT_PATTERN: Final = re.compile(
     r"(?>(?:\s|/\*.*?\*/|(?:--|#)[^\n]*\n)*)"
     r"(?:ALTER|ANALYZE|BEGIN|COMMIT|LOCK|OPTIMIZE|RENAME|REPAIR|START|TRUNCATE"

@@ -1,4 +1,8 @@
-"""A pump's own connection to SQLite."""
+"""A pump's own connection to SQLite.
+
+SQLite cannot recycle its write-ahead log during a long read, so a busy pump can then grow that file
+by a gigabyte per minute. ``PRAGMA wal_checkpoint(TRUNCATE)`` frees the space afterwards.
+"""
 
 import math
 import sqlite3
