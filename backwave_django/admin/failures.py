@@ -31,7 +31,7 @@ from backwave_django.admin.base.visibility import can_view_all_errors
 from backwave_django.admin.display import cells
 from backwave_django.admin.job_types import PAUSE_ACTION, RESUME_ACTION
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
-from backwave_django.core.strings import readable_job_name
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.models import FailureGroup, Job
 from backwave_django.monitor.formats import format_approximate_duration, format_number
 

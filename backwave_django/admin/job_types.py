@@ -28,8 +28,8 @@ from backwave_django.admin.base.pauses import PauseForm, resolve_pause_end, warn
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.conf import get_config
 from backwave_django.core.actions import Actor
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.settings.fields import format_value
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job, JobType, OperatorAction

@@ -21,9 +21,9 @@ from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
 from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.enqueue.about import format_about_subject
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout

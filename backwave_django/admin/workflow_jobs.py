@@ -14,10 +14,11 @@ from backwave_django import monitor
 from backwave_django.admin.base.permissions import can_view_sensitive_data
 from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.progress import JobReport
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.core.strings import match_ignoring_case, readable_job_name
+from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews

@@ -36,6 +36,7 @@ from backwave_django.admin.jobs.action_warnings import (
 )
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import (
     FAILED_STATES,
@@ -43,7 +44,7 @@ from backwave_django.core.lifecycle.workflows import (
     WorkflowStatus,
     workflow_status_from_counts,
 )
-from backwave_django.core.strings import readable_job_name, strip_invisible
+from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job, Workflow
 from backwave_django.monitor.formats import format_number

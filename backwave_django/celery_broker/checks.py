@@ -35,9 +35,9 @@ from backwave_django.celery_broker.worker import (
     must_choose_pool,
 )
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import CELERY_JOB_PREFIX
 from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.strings import CELERY_JOB_PREFIX
 from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.backends import backend_for_connection

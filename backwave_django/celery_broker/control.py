@@ -34,9 +34,10 @@ from backwave_django.celery_broker.messages import (
 )
 from backwave_django.celery_broker.worker import get_prefork_settings
 from backwave_django.core.actions import Actor
+from backwave_django.core.celery_names import CELERY_JOB_PREFIX
 from backwave_django.core.errors import InvalidOption, UndecodablePayload, UsageError
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.strings import CELERY_JOB_PREFIX, shorten_with_hash
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime.carried import switch_to_public_schema

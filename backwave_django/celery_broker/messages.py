@@ -27,8 +27,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_WIRE_NAME_CHARS
+from backwave_django.core.celery_names import escape_task_name
 from backwave_django.core.errors import UndecodablePayload, UnserializableValue
-from backwave_django.core.strings import escape_task_name, shorten_with_hash
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs.payload.codec import (
     CELERY_MESSAGE_KEY,
     decode,

@@ -15,8 +15,9 @@ from backwave_django.celery_broker.job_type import CeleryTaskJobType
 from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.task_attempts import task_ended_marker_key
 from backwave_django.celery_broker.unreached import iter_unreached_tasks, list_body_steps
+from backwave_django.core.celery_names import CELERY_JOB_PREFIX
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.core.strings import CELERY_JOB_PREFIX, shorten_with_hash
+from backwave_django.core.strings import shorten_with_hash
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store import celery_results as tables
 

@@ -29,11 +29,11 @@ from backwave_django.celery_broker.replacements import replace_and_link_last_tas
 from backwave_django.celery_broker.task_attempts import current_task_attempt
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.bounds import MAX_PRIORITY
+from backwave_django.core.celery_names import CELERY_JOB_PREFIX
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES
 from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
-from backwave_django.core.strings import CELERY_JOB_PREFIX
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import PreforkPoolSettings, ShutdownNotifier, registry

@@ -7,7 +7,7 @@ from django.core import checks
 
 from backwave_django import conf
 from backwave_django.checks.settings import CheckMessages, register_config_check
-from backwave_django.core.strings import CELERY_JOB_PREFIX, readable_job_name
+from backwave_django.core.celery_names import CELERY_JOB_PREFIX, readable_job_name
 from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 

@@ -13,9 +13,9 @@ from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import monitor, operations
 from backwave_django.core.actions import MAY_BE_DONE, OUTDATED, OVERLAPS
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
-from backwave_django.core.strings import readable_job_name
 from backwave_django.management import results
 from backwave_django.management.base import actor_from_options, add_actor_arguments, assume_utc
 from backwave_django.management.ids import check_workflow_id, resolve_job_ids

@@ -3,7 +3,7 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.core.strings import readable_job_name
+from backwave_django.core.celery_names import readable_job_name
 
 
 class FailureGroup(models.Model):

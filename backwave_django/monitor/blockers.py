@@ -15,8 +15,8 @@ from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.limits.keys import parse_queue_key
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Lease, Queue
 from backwave_django.models.queue import JobTypePause

@@ -17,9 +17,9 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 from msgspec import Struct
 
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.masking.values import (

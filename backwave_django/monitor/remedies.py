@@ -5,7 +5,8 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
-from backwave_django.core.strings import quote_for_shell, readable_job_name
+from backwave_django.core.celery_names import readable_job_name
+from backwave_django.core.strings import quote_for_shell
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job
 

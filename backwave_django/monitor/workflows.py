@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import (
     REQUEUEABLE_STATES,
@@ -26,7 +27,6 @@ from backwave_django.core.lifecycle.workflows import (
     FAILED_STATES,
     WorkflowStatus,
 )
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow

@@ -13,8 +13,8 @@ from django.utils.functional import Promise
 from django.utils.html import conditional_escape, format_html, format_html_join
 from django.utils.safestring import mark_safe
 
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.strings import readable_job_name
 
 register = template.Library()
 register.filter("backwave_job_name", stringfilter(readable_job_name))

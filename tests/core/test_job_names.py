@@ -1,6 +1,6 @@
 import pytest
 
-from backwave_django.core.strings import escape_task_name, readable_job_name, stored_job_name
+from backwave_django.core.celery_names import escape_task_name, readable_job_name, stored_job_name
 
 
 @pytest.mark.parametrize("task", ["shop.add", "mail:send", "send mail", "größe/€", "v:1:send"])

@@ -3,7 +3,7 @@
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from backwave_django.core.strings import readable_job_name
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.models import OperatorAction
 from backwave_django.monitor.formats import format_number
 

@@ -19,9 +19,9 @@ from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.core.strings import readable_job_name
 from backwave_django.monitor import GraphNode, WorkflowGraph
 from backwave_django.monitor.formats import format_number
 

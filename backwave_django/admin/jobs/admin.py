@@ -42,9 +42,9 @@ from backwave_django.admin.jobs.selection import (
     JobSelection,
 )
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job
 from backwave_django.store.sql.time_limits import StatementTimeout

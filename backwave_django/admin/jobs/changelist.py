@@ -27,9 +27,10 @@ from backwave_django.admin.base.changelist import KeysetChangeList
 from backwave_django.admin.base.permissions import can_view_sensitive_data
 from backwave_django.admin.base.search import MAX_CHOICES, get_search_term, search_term_condition
 from backwave_django.admin.display import cells
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
-from backwave_django.core.strings import readable_job_name, strip_invisible
+from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.ids import get_id_timestamp
 from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES

@@ -24,8 +24,8 @@ from backwave_django.admin.display.timeline import draw_attempts_timeline
 from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.admin.mixins import related_object_admin_url
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.limits.keys import job_limit_keys
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.masking.names import is_secret

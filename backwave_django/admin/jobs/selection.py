@@ -20,9 +20,9 @@ from backwave_django import monitor, operations
 from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.core.strings import readable_job_name
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
 from backwave_django.operations.requeues import find_cancelled_steps

@@ -13,11 +13,11 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.charts import Chart, recent_runs_chart
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.cron import load_timezone
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.core.schedules.schedule import SkipReason
-from backwave_django.core.strings import readable_job_name
 from backwave_django.monitor import ScheduleView, redaction, remedies
 from backwave_django.monitor.formats import format_number
 

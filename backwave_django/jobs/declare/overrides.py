@@ -9,8 +9,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import ConfigurationError, InvalidOption
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import SETTINGS_PARSERS_BY_OPTION, build_declaration
 from backwave_django.jobs.declare.registry import AnyJobType

@@ -13,6 +13,7 @@ from django.apps import apps
 from msgspec import Struct
 
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import stored_job_name
 from backwave_django.core.errors import (
     DuplicateWireName,
     InvalidDeclaration,
@@ -26,7 +27,6 @@ from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, queue_key
-from backwave_django.core.strings import stored_job_name
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.extended_types import job_functions

@@ -8,7 +8,7 @@ from typing import Any
 
 from backwave_django import monitor
 from backwave_django.conf import get_config
-from backwave_django.core.strings import readable_job_name
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.management.base import DatabaseCommand
 
 

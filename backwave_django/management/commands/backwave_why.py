@@ -11,9 +11,9 @@ from django.core.management.base import CommandError
 
 from backwave_django import monitor
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.records import Reason, WorkflowRecord
 from backwave_django.management.base import DatabaseCommand

@@ -15,11 +15,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_alert_recipient, get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.groups import GroupSettings
 from backwave_django.core.incidents import DELIVERY_TIMEOUT
 from backwave_django.core.lifecycle.leases import MAINTENANCE_FAILURE_PREFIX
 from backwave_django.core.schedules.schedule import UNKNOWN_JOB_TYPE_PROBLEM
-from backwave_django.core.strings import quote_for_shell, readable_job_name
+from backwave_django.core.strings import quote_for_shell
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Lease

@@ -18,9 +18,9 @@ from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
 from backwave_django.core.lifecycle.outcomes import FAILURE_KINDS, OutcomeKind
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.records import Alert
 from backwave_django.models import AttemptCount, FailureGroup
 from backwave_django.monitor import remedies

@@ -17,10 +17,10 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.schedules.schedule import SkipReason
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.records import Alert
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies

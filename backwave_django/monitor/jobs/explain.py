@@ -18,6 +18,7 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode, to_job_type_version
 from backwave_django.core.lifecycle.states import (
@@ -31,7 +32,6 @@ from backwave_django.core.lifecycle.workflows import FAILED_STATES, REQUEUE_REST
 from backwave_django.core.limits.capacity import Reservation
 from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
 from backwave_django.core.limits.subqueues import Subqueue
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Reason
 from backwave_django.jobs.validators import is_autodiscovered_module

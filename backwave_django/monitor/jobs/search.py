@@ -18,8 +18,9 @@ from django.db.models.functions import Concat, Left
 from django.db.models.lookups import IsNull
 from django.utils.translation import gettext as _
 
+from backwave_django.core.celery_names import CELERY_JOB_PREFIX
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
-from backwave_django.core.strings import CELERY_JOB_PREFIX, is_storable
+from backwave_django.core.strings import is_storable
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.values import (

@@ -18,8 +18,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
-from backwave_django.core.strings import readable_job_name
 from backwave_django.jobs import ports
 from backwave_django.jobs.records import Reason
 from backwave_django.models import Job

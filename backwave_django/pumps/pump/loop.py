@@ -1,4 +1,8 @@
-"""A pump's main loop, which runs the commands of its driver and decides nothing."""
+"""A pump's main loop, which runs the commands of its driver and decides nothing.
+
+This thread also enforces timeouts, and a few hundred at once can delay its next heartbeat by
+seconds. That matters only if a lease is as short as that.
+"""
 
 from __future__ import annotations
 

@@ -8,8 +8,9 @@ A ``COMMIT`` is never cancelled. If it is waiting for a synchronous standby, Pos
 success for a write that a failover can lose. A statement outside a transaction commits too, which
 cannot be seen from outside, so it raises if that has happened to it.
 
-Behind a pooler that cannot reach the server, the cancellation is never answered. The attempt then
-keeps its locks, unless ``idle_in_transaction_session_timeout`` ends its transaction.
+Behind a pooler, the answer is awaited without a time limit, because an old PgBouncer can crash if
+its client hangs up first. If the pooler cannot reach the server, the attempt therefore keeps its
+locks, unless ``idle_in_transaction_session_timeout`` ends its transaction.
 """
 
 from __future__ import annotations

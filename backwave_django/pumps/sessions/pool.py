@@ -1,4 +1,9 @@
-"""Supplies attempts with server sessions, and keeps the idle ones in a pool."""
+"""Supplies attempts with server sessions, and keeps the idle ones in a pool.
+
+A session can reach the next job without a reset in two rare setups. A session pooler whose
+``server_reset_query`` keeps settings is taken for a transaction pooler. And groups with different
+``CONNECTIONS`` share Django's own pool if one process serves them.
+"""
 
 import os
 import time

@@ -1,4 +1,7 @@
-"""Reads where other threads and their asyncio tasks are."""
+"""Reads where other threads and their asyncio tasks are.
+
+Tasks that a library has started, such as those of an anyio task group, are not found.
+"""
 
 import asyncio
 import gc

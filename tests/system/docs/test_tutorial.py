@@ -92,8 +92,9 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: st
 
 def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    use, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
+    use, owners, vendors, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
     jobs = use.partition("with transaction")[0]
+    more_jobs = owners.partition("backwave.operations")[0] + vendors
     assert use in (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
     apps = '*INSTALLED_APPS, "orders"'
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
@@ -103,7 +104,7 @@ def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path)
         file.write(settings.replace("...", apps))
     body = 'logging.getLogger(__name__).info("sent %s", order_id)'
     (tmp_path / "orders" / "jobs.py").write_text(
-        "import logging\n" + jobs.replace("...", body), encoding="utf-8"
+        "import logging\n" + jobs.replace("...", body) + more_jobs, encoding="utf-8"
     )
     *setup, worker = re.findall(r"(?m)^python manage.py (.*)", readme)
     steps = (*setup, f"{worker} --drain", "check --deploy --tag backwave")
