@@ -220,6 +220,33 @@ def test_step_that_an_earlier_release_left_cancelled_comes_back(admin_client, wa
     assert_finished()
 
 
+@follows("reason owner")
+def test_job_of_a_closed_owner_runs_after_a_reopening_and_a_requeue():
+    handle = step.options(owner="acme").enqueue()
+    operations.close_owner("acme", actor="ada")
+    with Harness() as harness:
+        harness.run_until_idle()
+    assert "Reopen the owner before you requeue" in reason(handle.id, "owner")
+    operations.reopen_owner("acme", actor="ada")
+    handle.requeue(actor="ada")
+    run_pumps()
+    assert_finished()
+
+
+@follows("alert erasure")
+def test_erasure_finishes_once_the_failed_job_is_requeued():
+    handle = step.options(owner="acme", even_if_closed=True).enqueue()
+    operations.erase_owner("acme", actor="ada")
+    with Harness() as harness:
+        harness.fail_next(step, ValueError())
+        harness.advance(days=1)
+        found = monitor.compute_alerts(clock=harness.now)
+        assert "Requeue or delete it" in next(a.remedy for a in found if a.code == "erasure")
+        handle.requeue(actor="ada")
+        harness.run_until_idle()
+    assert (operations.owner_status("acme"), Job.objects.count()) == ("erased", 0)
+
+
 @follows("alert retrying")
 def test_job_is_retried_once_the_cause_is_fixed(admin_client):
     handle = patient.enqueue()

@@ -2,13 +2,10 @@
 
 import django_tasks
 import pytest
+from django.tasks import signals as built_in_signals
 from django_tasks import exceptions, signals
 
-from backwave_django.jobs import framework
-
-pytestmark = [
-    pytest.mark.cost("slow"),
-]
+pytestmark = pytest.mark.cost("slow")
 
 SIGNALS = ("task_enqueued", "task_started", "task_finished")
 
@@ -26,7 +23,7 @@ def heard():
     def hear(signal, task_result, **_):
         heard.append((signal, type(task_result)))
 
-    both = [getattr(module, name) for module in (signals, framework) for name in SIGNALS]
+    both = [getattr(module, name) for module in (signals, built_in_signals) for name in SIGNALS]
     for signal in both:
         signal.connect(hear)
     yield heard

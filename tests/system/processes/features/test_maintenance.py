@@ -39,7 +39,7 @@ def run_one_job(runner):
 def test_a_pump_that_runs_one_job_recovers_leases_and_purges(runner):
     old = old_job()
     lost_job()
-    earlier_pumps(1_200, 800, 400, 60)
+    earlier_pumps(2_000, 1_600, 1_200, 800, 400, 60)
     run_one_job(runner)
     assert not Lease.objects.exists()
     assert not Job.objects.filter(pk=old.pk).exists()
