@@ -193,7 +193,7 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
                     number=format_number(message.number),
                     text=_truncate_message(message.text) or _("No message"),
                     jobs_url=f"{url}&message={message.code}",
-                    job_actions=_permitted_bulk_actions(request, message) if is_subset else (),
+                    job_actions=_permitted_bulk_actions(request, message, row) if is_subset else (),
                 )
             )
         return FailureListRow(
@@ -211,7 +211,7 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
             sample_url="" if sample is None else self.url("change", sample.job_id, model="job"),
             sample="" if sample is None else traceback_excerpt(sample),
             causes=() if sample is None else sample.causes,
-            job_actions=_permitted_bulk_actions(request, row),
+            job_actions=_permitted_bulk_actions(request, row, row),
             buttons=[
                 *self._job_type_buttons(
                     request, RESUME_ACTION if is_paused else PAUSE_ACTION, row.wire_name
@@ -268,10 +268,14 @@ def _truncate_message(text: str) -> str:
 
 
 def _permitted_bulk_actions(
-    request: HttpRequest, row: monitor.FailureGroupSummary | monitor.FailureMessageGroup
+    request: HttpRequest,
+    row: monitor.FailureGroupSummary | monitor.FailureMessageGroup,
+    failure: monitor.FailureGroupSummary,
 ) -> list[Action[Any]]:
     """Return the bulk actions that the user may take on a failure's jobs, the safest first."""
     job_counts = {"run_now": row.retrying, "requeue": row.dead, "cancel": row.retrying}
+    if failure.has_only_stopped_steps:
+        del job_counts["requeue"]
     actions = {action.name: action for action in JOB_ACTIONS}
     return [
         actions[name]

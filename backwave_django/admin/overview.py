@@ -300,7 +300,9 @@ class _DashboardBuilder:
 
     def _job_links(self, alert: Alert, query: str) -> Iterator[AlertLink]:
         jobs = f"{self._admin_url('job', 'changelist')}?{query}"
-        if alert.code in {"failing", "quarantined"} and has_perm(self._request, "requeue_job"):
+        is_stopped = get_alert_failure(alert) in self._overview.stopped_failures
+        needs_requeue = alert.code in {"failing", "quarantined"} and not is_stopped
+        if needs_requeue and has_perm(self._request, "requeue_job"):
             yield AlertLink(_("Requeue jobs…"), jobs, action="requeue")
         if alert.code in {"failing", "retrying", "no_success"}:
             yield from self._pause_links(get_alert_failure(alert)[0])

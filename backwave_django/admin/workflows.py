@@ -34,10 +34,13 @@ from backwave_django.admin.jobs.action_warnings import (
     warn_of_at_most_once_members,
     warn_of_waiting_dependents,
 )
+from backwave_django.admin.jobs.selection import MAX_LISTED
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.celery_names import readable_job_name
+from backwave_django.core.lifecycle.progress import percent_from_counts
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.workflow_marks import find_restart_refusal, find_retry_refusal
 from backwave_django.core.lifecycle.workflows import (
     FAILED_STATES,
     RetryScope,
@@ -52,6 +55,7 @@ from backwave_django.monitor.formats import format_number
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
     from backwave_django.admin.display.graph import Diagram, NodeGroup
+    from backwave_django.jobs.records import WorkflowRecord
 
 #: How many of a cancelled workflow's unfinished parts its page names.
 _MAX_NAMED_PARTS: Final = 10
@@ -66,12 +70,8 @@ class WorkflowPartsForm(ActionForm):
         help_text=gettext_lazy("Parts are the jobs that a job has gathered, at any depth."),
     )
 
-
-class CancelWorkflowForm(WorkflowPartsForm):
-    """The form that asks whether a cancellation includes the parts, as it does by default."""
-
     def get_initial_values(self, target: monitor.WorkflowDetail) -> dict[str, Any]:
-        """Include the parts, as the cancellation of a single job does."""
+        """Include the parts. Without its failed parts, a retried job would fail again at once."""
         return {"with_parts": True}
 
 
@@ -141,7 +141,7 @@ def _make_action_handler(
                 texts.append(success_text(len(response.jobs)) % {"count": len(response.jobs)})
                 texts += [f"{capfirst(response.detail)}."] if response.detail else []
             elif response.result.changed:  # Only a cancellation can do without changing a job.
-                texts.append(_("Cancelled the workflow. Requeues now skip its failed jobs."))
+                texts.append(_("Cancelled the workflow. Requeues now skip its jobs."))
             texts += describe_parts_and_events([response])
             return ActionMessage(" ".join(texts), key=str(response.restarted_as or ""))
         if response.result is ActionResult.GONE:
@@ -157,9 +157,14 @@ def _can_cancel(workflow: monitor.WorkflowDetail) -> bool:
     return workflow.has_jobs_to_retry and workflow.record.cancelled_at is None
 
 
+def _can_retry(workflow: monitor.WorkflowDetail) -> bool:
+    is_refused = find_retry_refusal(workflow.mark, workflow.record.counts)
+    return workflow.has_jobs_to_retry and not (is_refused or workflow.unfinished_parts)
+
+
 def _can_restart(workflow: monitor.WorkflowDetail) -> bool:
-    has_ended = not (workflow.is_unfinished or workflow.is_being_cancelled)
-    return has_ended and workflow.record.deleted_state is None
+    is_refused = find_restart_refusal(workflow.mark, workflow.record.counts)
+    return not (is_refused or workflow.unfinished_parts or workflow.record.deleted_state)
 
 
 def _warn_of_outside_dependents(workflow: monitor.WorkflowDetail) -> Iterator[str]:
@@ -168,7 +173,12 @@ def _warn_of_outside_dependents(workflow: monitor.WorkflowDetail) -> Iterator[st
 
 def _warn_of_retry(workflow: monitor.WorkflowDetail) -> Iterator[str]:
     if workflow.record.cancelled_at is not None:
-        yield _("This workflow was cancelled. A retry runs its failed jobs nevertheless.")
+        yield _("This workflow was cancelled. A retry takes the cancellation back.")
+        names = monitor.read_cancelled_step_names(workflow.record, count=MAX_LISTED + 1)
+        if names:
+            text = _("These cancelled jobs run too, and keep their delays: %(names)s")
+            more = "…" if len(names) > MAX_LISTED else "."
+            yield text % {"names": ", ".join(names[:MAX_LISTED]) + more}
     yield from warn_of_at_most_once_members(workflow)
 
 
@@ -180,7 +190,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "The jobs run again with all attempts available, and wait for each other as before."
         ),
-        applies_to=lambda found: found.has_jobs_to_retry and not found.is_being_cancelled,
+        applies_to=_can_retry,
         form=RetryWorkflowForm,
         warnings=_warn_of_retry,
         reason_required=True,
@@ -194,7 +204,8 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         permission="restart_workflow",
         label=gettext_lazy("Restart workflow"),
         effect=gettext_lazy(
-            "All jobs run again as a new workflow, even successful ones. This one does not change."
+            "All jobs run again as a new workflow, even successful ones. "
+            "This one can then never run again."
         ),
         applies_to=_can_restart,
         form=RestartWorkflowForm,
@@ -211,10 +222,10 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         label=gettext_lazy("Cancel workflow"),
         effect=gettext_lazy(
             "Waiting jobs will not start. Running jobs are asked to stop, but may still finish. "
-            "Requeues skip the failed jobs, until somebody retries the workflow."
+            "Requeues skip its jobs, until somebody retries the workflow."
         ),
         applies_to=_can_cancel,
-        form=CancelWorkflowForm,
+        form=WorkflowPartsForm,
         warnings=_warn_of_outside_dependents,
         reason_required=True,
         run=_make_action_handler(
@@ -276,6 +287,7 @@ class WorkflowAdmin(RowActionsAdmin):
 
         record = target.record
         sees_log = has_perm(request, "view_operatoraction")
+        percent = monitor.read_workflow_percent(record)
         graph = monitor.read_workflow_graph(record.id, record.steps)
         return {
             **build_job_list_context(self.admin_site, request, record, clock=clock),
@@ -286,7 +298,7 @@ class WorkflowAdmin(RowActionsAdmin):
             "status": monitor.workflow_status_label(
                 # Parts that go on keep the cancellation from being over.
                 WorkflowStatus.FAILING if target.is_being_cancelled else target.status,
-                is_cancelled=record.cancelled_at is not None,
+                record,
             ),
             "cancelled": cells.relative_time_html(record.cancelled_at, now=clock),
             "unfinished": sum(
@@ -295,8 +307,8 @@ class WorkflowAdmin(RowActionsAdmin):
             "parts": self._list_unfinished_parts(request, target),
             "live": target.is_unfinished or target.is_being_cancelled,
             "total": sum(record.counts.values()),
-            "percent": monitor.read_workflow_percent(record),
-            "succeeded": record.counts.get(JobState.SUCCEEDED, 0),
+            "progress": _describe_progress(record, percent=percent),
+            "percent": percent,
             "failed": sum(record.counts.get(state, 0) for state in FAILED_STATES),
             "begun": cells.relative_time_html(record.created_at, now=clock),
             "sees_jobs": has_perm(request, "view_job"),
@@ -339,7 +351,7 @@ class WorkflowAdmin(RowActionsAdmin):
         """Return the status that follows from the states of the workflow's jobs."""
         deleted_state = JobState(workflow.deleted_state) if workflow.deleted_state else None
         status = workflow_status_from_counts(_get_job_counts(workflow), deleted_state=deleted_state)
-        return monitor.workflow_status_label(status, is_cancelled=workflow.cancelled_at is not None)
+        return monitor.workflow_status_label(status, workflow)
 
     @admin.display(description=gettext_lazy("jobs"))
     def jobs(self, workflow: Workflow) -> SafeString | str:
@@ -350,6 +362,17 @@ class WorkflowAdmin(RowActionsAdmin):
     def begun(self, workflow: Workflow) -> SafeString | str:
         """Return when the workflow was created."""
         return cells.relative_time_html(workflow.created_at)
+
+
+def _describe_progress(record: WorkflowRecord, *, percent: int) -> str:
+    """Return the percentage, with the count of succeeded jobs only if that is all it counts."""
+    if percent != percent_from_counts(record.counts, [], parts={}):
+        return _("%(percent)d%% (including parts and partly done jobs)") % {"percent": percent}
+    return _("%(percent)d%% (%(succeeded)s/%(total)s succeeded)") % {
+        "percent": percent,
+        "succeeded": format_number(record.counts.get(JobState.SUCCEEDED, 0)),
+        "total": format_number(sum(record.counts.values())),
+    }
 
 
 def _as_workflow_model(detail: monitor.WorkflowDetail) -> Workflow:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field, fields
 from enum import StrEnum
 from uuid import UUID
@@ -22,8 +25,19 @@ OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 MAY_BE_DONE = "it has at_most_once, and its work may already be done"
 #: The ``detail`` of a requeue that leaves out a step of a cancelled workflow.
 WORKFLOW_CANCELLED = "its workflow was cancelled, so only a retry of the workflow runs it"
+#: The beginning of that ``detail`` for a step of a restarted workflow. The rest names the copy.
+WORKFLOW_RESTARTED = "its workflow was restarted"
 #: The details of a requeue that the operator must hear of, even if it was done.
-REQUEUE_WARNINGS = (KEY_SUCCEEDED, OUTDATED, OVERLAPS, OLD_PARTS, MAY_BE_DONE, WORKFLOW_CANCELLED)
+REQUEUE_WARNINGS = (
+    KEY_SUCCEEDED,
+    OUTDATED,
+    OVERLAPS,
+    OLD_PARTS,
+    MAY_BE_DONE,
+    WORKFLOW_CANCELLED,
+    WORKFLOW_RESTARTED,
+)
+_IDS = r"[0-9a-f-]{36}(?:, [0-9a-f-]{36})*"
 
 
 def join_details(*details: str) -> str:
@@ -34,6 +48,21 @@ def join_details(*details: str) -> str:
 def list_warnings(detail: str) -> list[str]:
     """Return the ``REQUEUE_WARNINGS`` that a ``detail`` has."""
     return [warning for warning in REQUEUE_WARNINGS if warning in detail]
+
+
+def count_reasons(details: Iterable[str]) -> dict[str, int]:
+    """Count the ``detail`` texts of results, the commonest first.
+
+    Texts that differ only in their IDs count as one, which has an ellipsis in place of the IDs.
+    """
+    texts_by_pattern: dict[str, Counter[str]] = {}
+    for detail in details:
+        texts_by_pattern.setdefault(re.sub(_IDS, "…", detail), Counter())[detail] += 1
+    counts = Counter[str]()
+    for pattern, texts in texts_by_pattern.items():
+        reason = pattern if len(texts) > 1 else next(iter(texts))
+        counts[reason] = texts.total()
+    return dict(counts.most_common())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

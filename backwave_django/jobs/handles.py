@@ -617,7 +617,7 @@ class WorkflowHandle:
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> WorkflowAnswer:
         """Cancel all waiting jobs, and ask the running ones to stop.
 
-        Requeues then skip the failed jobs, until the workflow is retried.
+        Requeues then skip its jobs, until the workflow is retried.
         ``with_parts`` includes the jobs that they gather. ``actor`` is your name for the audit log.
         """
         app_ports = ports.get_ports()
@@ -638,6 +638,7 @@ class WorkflowHandle:
     ) -> WorkflowAnswer:
         """Run the failed jobs again, and the jobs that were cancelled because of them.
 
+        In a cancelled workflow, all cancelled jobs run too, and keep their delays.
         With ``scope="failed_and_below"``, all jobs that depend on the failed jobs run again too. A
         job whose unique key has succeeded since is skipped along with its dependents, unless you
         pass ``repeat_succeeded=True``. For the other options, see ``JobHandle.requeue``.
@@ -655,7 +656,7 @@ class WorkflowHandle:
     def restart(
         self, *, repeat_succeeded: bool = False, actor: str, reason: str = ""
     ) -> WorkflowAnswer:
-        """Enqueue a copy of a finished workflow.
+        """Enqueue a copy of a finished workflow, which itself can then never run again.
 
         The response's ``restarted_as`` is the ID of the copy. The result is ``conflict`` if the
         unique key of a failed job has succeeded since, unless you pass ``repeat_succeeded=True``.

@@ -281,8 +281,9 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
     """A snapshot of a workflow.
 
     It has the number of jobs in each state, and the named steps. ``cancelled_at`` is set from a
-    cancellation until a retry. ``deleted_state`` is the worst state among its deleted jobs, unless
-    all of those succeeded.
+    cancellation until a retry or a restart. ``restarted_as`` and ``restart_of`` link a restarted
+    workflow and its copy. ``deleted_state`` is the worst state among its deleted jobs, unless all
+    of those succeeded.
     """
 
     id: UUID
@@ -292,6 +293,8 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
     steps: Mapping[str, UUID]
     cancelled_at: datetime | None = None
     deleted_state: JobState | None = None
+    restarted_as: UUID | None = None
+    restart_of: UUID | None = None
 
     @property
     def status(self) -> WorkflowStatus | None:

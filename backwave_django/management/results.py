@@ -15,6 +15,7 @@ from backwave_django.core.actions import (
     OUTDATED,
     OVERLAPS,
     WORKFLOW_CANCELLED,
+    WORKFLOW_RESTARTED,
     ActionAnswer,
     ActionResult,
     list_warnings,
@@ -42,7 +43,8 @@ KEY_SUCCEEDED_MESSAGE: Final = (
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose unique key has a failed job with newer arguments.",
-    WORKFLOW_CANCELLED: "Left out: {} whose workflow was cancelled.",
+    WORKFLOW_CANCELLED: "Left out: {} whose workflow was cancelled. Retry the workflow instead.",
+    WORKFLOW_RESTARTED: "Left out: {} whose workflow was restarted.",
     OLD_PARTS: "Warning: {} will gather new parts, while the earlier parts are unfinished.",
     MAY_BE_DONE: "Warning: this includes {} with at_most_once, whose work may already be done.",
     OVERLAPS: (

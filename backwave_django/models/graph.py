@@ -80,7 +80,8 @@ class Workflow(models.Model):
     """A named set of jobs with dependencies. Its status follows from the states of the jobs.
 
     ``steps`` maps step names to job IDs; ``size`` is how many jobs the workflow began with.
-    ``cancelled_at`` is set from a cancellation until an operator takes the workflow up again.
+    ``cancelled_at`` is set from a cancellation until a retry. A restart sets it too, for the
+    sake of release 2.0, and links the two workflows with ``restarted_as`` and ``restart_of``.
     ``deleted_state`` is the worst state among its deleted jobs, unless all of those succeeded.
     """
 
@@ -90,6 +91,8 @@ class Workflow(models.Model):
     steps = JSONDictField(null=True)
     size = models.IntegerField(_("jobs"), null=True)
     cancelled_at = models.DateTimeField(_("cancelled"), null=True)
+    restarted_as = models.UUIDField(null=True)
+    restart_of = models.UUIDField(null=True)
     deleted_state = models.CharField(max_length=16, null=True)  # noqa: DJ001 - NULL from earlier releases
 
     class Meta:

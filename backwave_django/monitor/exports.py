@@ -173,6 +173,7 @@ from backwave_django.monitor.workflows import (
     WorkflowDetail,
     WorkflowGraph,
     count_workflow_jobs_by_state,
+    read_cancelled_step_names,
     read_workflow,
     read_workflow_detail,
     read_workflow_graph,

@@ -34,6 +34,8 @@ MAX_GROUPS: Final = 200
 _NO_LIMIT: Final = 2**31 - 1
 #: How far back ``FailureGroupSummary.hours`` goes.
 FAILURE_HISTORY_HOURS: Final = 24
+#: Of a larger failure, nobody asks whether a requeue would skip all its jobs.
+_MAX_JOBS_CHECKED_FOR_MARKS: Final = 1_000
 
 
 class FailureGroupSummary(NamedTuple):
@@ -65,6 +67,8 @@ class FailureGroupSummary(NamedTuple):
     last_dead_at: datetime | None = None
     #: Whether its dead letters have started with ``at_most_once``, and so may have done their work.
     has_at_most_once: bool = False
+    #: Whether the ``dead`` jobs are known to be steps of cancelled or restarted workflows.
+    has_only_stopped_steps: bool = False
 
     @property
     def has_unacknowledged_dead_jobs(self) -> bool:
@@ -189,6 +193,12 @@ WHERE {_SAME_FAILURE_AS_ORM_ROW} AND j.state = 'dead_lettered'"""  # noqa: S608 
 _FIRST_OR_LAST_HAS_AT_MOST_ONCE: Final = f"""
 ({_SELECT_AT_MOST_ONCE_OF_DEAD_LETTERS} ORDER BY j.failed_at LIMIT 1)
 OR ({_SELECT_AT_MOST_ONCE_OF_DEAD_LETTERS} ORDER BY j.failed_at DESC LIMIT 1)"""
+_HAS_NO_JOB_TO_REQUEUE: Final = f"""
+(SELECT j.id FROM {_JOB_TABLE_WITH_FAILING_INDEX}
+WHERE {_SAME_FAILURE_AS_ORM_ROW} AND j.state IN ('dead_lettered', 'quarantined')
+  AND (SELECT w.id FROM {{workflow}} w WHERE w.id = j.workflow
+    AND (w.cancelled_at IS NOT NULL OR w.restarted_as IS NOT NULL)) IS NULL
+LIMIT 1) IS NULL"""  # noqa: S608 - constants
 
 
 def read_failure_groups(
@@ -203,9 +213,15 @@ def read_failure_groups(
     for hourly_counts in default_store().executor.fetch(SELECT_HOURLY_FAILURE_COUNTS, parameters):
         counts_by_group[hourly_counts.failure].append(hourly_counts)
     groups = FailureGroup.objects.using(get_config().database).filter(pk__in=counts_by_group)
+    annotated = groups.annotate(
+        at_most_once=_at_most_once_expression(counts_by_group),
+        is_stopped=_only_stopped_steps_expression(counts_by_group),
+    )
     rows = [
-        _build_failure_row(group, counts_by_group[group.pk], has_at_most_once=group.at_most_once)
-        for group in groups.annotate(at_most_once=_at_most_once_expression(counts_by_group))
+        _build_failure_row(group, counts_by_group[group.pk])._replace(
+            has_at_most_once=group.at_most_once, has_only_stopped_steps=group.is_stopped
+        )
+        for group in annotated
     ]
     return sorted(rows, key=lambda row: (-row.total.number, row.wire_name, row.key))
 
@@ -223,13 +239,34 @@ def _at_most_once_expression(
         for group, hours in counts_by_group.items()
         if any(counts.dead > counts.quarantined for counts in hours)
     ]
-    if not groups_with_dead_letters:
+    return _test_groups(groups_with_dead_letters, _FIRST_OR_LAST_HAS_AT_MOST_ONCE)
+
+
+def _only_stopped_steps_expression(
+    counts_by_group: Mapping[int, Sequence[_HourlyFailureCounts]],
+) -> Case | Value:
+    """Return an expression for whether a requeue would skip all ended jobs of a failure.
+
+    It stops at the first job that a requeue would run, which is usually the first that it reads.
+    """
+    small_groups = [
+        group
+        for group, hours in counts_by_group.items()
+        if any(counts.dead for counts in hours)
+        and sum(counts.number for counts in hours) <= _MAX_JOBS_CHECKED_FOR_MARKS
+    ]
+    return _test_groups(small_groups, _HAS_NO_JOB_TO_REQUEUE)
+
+
+def _test_groups(group_ids: Sequence[int], condition_sql: str) -> Case | Value:
+    """Return an expression that is a condition for these failures, and false for the others."""
+    if not group_ids:
         # Django 6 would reduce the ``Case`` to a cast to ``bool``, which MySQL and MariaDB lack.
         return Value(value=False)
     # The ORM cannot name the index, and MariaDB would then scan all of it for each failure.
-    sql = render_sql(_FIRST_OR_LAST_HAS_AT_MOST_ONCE, load_database_backend(get_config().database))
-    has_option = Q(RawSQL(sql.named, (), BooleanField()))  # noqa: S611 - constants
-    return Case(When(Q(pk__in=groups_with_dead_letters) & has_option, then=True), default=False)
+    sql = render_sql(condition_sql, load_database_backend(get_config().database))
+    condition = Q(RawSQL(sql.named, (), BooleanField()))  # noqa: S611 - constants
+    return Case(When(Q(pk__in=group_ids) & condition, then=True), default=False)
 
 
 def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:
@@ -247,7 +284,7 @@ def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:
 
 
 def _build_failure_row(
-    group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts], *, has_at_most_once: bool
+    group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts]
 ) -> FailureGroupSummary:
     total = sum(counts.number for counts in hourly_counts)
     dead = sum(counts.dead for counts in hourly_counts)
@@ -273,7 +310,6 @@ def _build_failure_row(
         acknowledged_at=group.acknowledged_at,
         acknowledged_by=group.acknowledged_by,
         note=group.note,
-        has_at_most_once=has_at_most_once,
         quarantined=_subtotal_as_capped_count(
             sum(counts.quarantined for counts in hourly_counts), total=total
         ),

@@ -23,6 +23,7 @@ from backwave_django.core.lifecycle.states import (
     Cause,
     JobState,
 )
+from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
 from backwave_django.core.lifecycle.workflows import (
     FAILED_STATES,
     WorkflowStatus,
@@ -62,7 +63,9 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
         created_at=row.created_at,
         counts=count_workflow_jobs_by_state([row.pk])[row.pk],
         steps=dict(_iter_named_steps(row)),
-        cancelled_at=row.cancelled_at,
+        cancelled_at=None if row.restarted_as else row.cancelled_at,
+        restarted_as=row.restarted_as,
+        restart_of=row.restart_of,
         deleted_state=JobState(row.deleted_state) if row.deleted_state else None,
     )
 
@@ -95,7 +98,7 @@ def count_workflow_jobs_by_state(
 
 
 def build_workflow_status_condition(status: WorkflowStatus) -> Q:
-    """Return the condition for workflows with this status, as ``workflow_status_from_counts``."""
+    """Return the condition for the workflows whose ``workflow_status_label`` has this status."""
 
     def has_job(states: Iterable[JobState]) -> Q:
         # With EXISTS, or a plain column, a planner may read all jobs in these states instead of
@@ -111,11 +114,13 @@ def build_workflow_status_condition(status: WorkflowStatus) -> Q:
     has_failed = has_or_had_job(FAILED_STATES)
     has_cancelled = has_or_had_job({JobState.CANCELLED})
     has_problem = has_or_had_job({*FAILED_STATES, JobState.CANCELLED})
+    is_cancelled = Q(cancelled_at__isnull=False, restarted_as__isnull=True)
     return {
-        WorkflowStatus.RUNNING: is_unfinished & ~has_problem,
-        WorkflowStatus.FAILING: is_unfinished & has_problem,
+        WorkflowStatus.RUNNING: is_unfinished & ~has_problem & ~is_cancelled,
+        WorkflowStatus.FAILING: is_unfinished & has_problem & ~is_cancelled,
         WorkflowStatus.FAILED: has_failed & ~is_unfinished,
-        WorkflowStatus.CANCELLED: has_cancelled & ~has_failed & ~is_unfinished,
+        WorkflowStatus.CANCELLED: (is_cancelled & (has_problem | is_unfinished))
+        | (has_cancelled & ~has_failed & ~is_unfinished),
         WorkflowStatus.SUCCEEDED: has_job({JobState.SUCCEEDED}) & ~has_problem & ~is_unfinished,
     }[status]
 
@@ -160,6 +165,14 @@ class WorkflowDetail(NamedTuple):
         return not self.record.counts.keys() <= TERMINAL_JOB_STATES
 
     @property
+    def mark(self) -> WorkflowMark | None:
+        """The mark of a cancellation or a restart, if the workflow has one."""
+        record = self.record
+        if record.cancelled_at is None and record.restarted_as is None:
+            return None
+        return WorkflowMark(record.id, record.restarted_as)
+
+    @property
     def is_being_cancelled(self) -> bool:
         """Whether the workflow was cancelled, but one of its jobs or their parts has not ended."""
         is_cancelled = self.record.cancelled_at is not None
@@ -167,7 +180,11 @@ class WorkflowDetail(NamedTuple):
 
     @property
     def has_jobs_to_retry(self) -> bool:
-        """Whether a job has failed, or was cancelled because of a parent that has been requeued."""
+        """Whether a job has failed or is stranded, or was cancelled with the workflow."""
+        if self.record.restarted_as is not None:
+            return False
+        if self.record.cancelled_at is not None and JobState.CANCELLED in self.record.counts:
+            return True
         return self.stranded or not FAILED_STATES.isdisjoint(self.record.counts)
 
 
@@ -193,6 +210,19 @@ def read_workflow_job_ids(workflow_id: UUID) -> list[UUID]:
     """Return the IDs of all jobs of a workflow."""
     jobs = Job.objects.using(get_config().database).filter(workflow=workflow_id)
     return list(jobs.values_list("pk", flat=True))
+
+
+def read_cancelled_step_names(record: WorkflowRecord, *, count: int) -> list[str]:
+    """Return the names of a workflow's first cancelled jobs, except superseded ones."""
+    # With the plain column, a planner may read all cancelled jobs instead.
+    jobs = Job.objects.using(get_config().database).alias(state_name=Lower("state"))
+    cancelled = jobs.filter(workflow=record.id, state_name=JobState.CANCELLED.value)
+    rows = cancelled.exclude(cause=Cause.SUPERSEDED.value).order_by("id")[:count]
+    steps = {job_id: name for name, job_id in record.steps.items()}
+    return [
+        steps.get(job_id) or readable_job_name(wire_name)
+        for job_id, wire_name in rows.values_list("pk", "wire_name")
+    ]
 
 
 def _find_unfinished_parts(workflow_id: UUID) -> tuple[UUID, ...]:
@@ -284,16 +314,24 @@ def _read_pending_parents(
     return parents_by_child
 
 
-def workflow_status_label(status: WorkflowStatus | None, *, is_cancelled: bool = False) -> str:
+def workflow_status_label(
+    status: WorkflowStatus | None, workflow: Workflow | WorkflowRecord | None = None
+) -> str:
     """Return the label of a workflow's status. ``None``, for no jobs, gives "empty".
 
-    ``is_cancelled`` says whether the workflow has the mark of a cancellation.
+    With a ``workflow``, the label also says whether that was cancelled or restarted.
     """
+    label = _("empty") if status is None else str(_STATUS_LABELS[status])
+    if workflow is None:
+        return label
+    if workflow.restarted_as is not None:
+        return _("%(status)s and restarted") % {"status": label}
+    is_cancelled = workflow.cancelled_at is not None
     if is_cancelled and status in {WorkflowStatus.RUNNING, WorkflowStatus.FAILING}:
         return _("being cancelled")
     if is_cancelled and status is WorkflowStatus.FAILED:
         return _("failed and cancelled")
-    return str(_STATUS_LABELS[status]) if status is not None else _("empty")
+    return label
 
 
 class GraphNode(NamedTuple):

@@ -45,6 +45,7 @@ from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 
 if TYPE_CHECKING:
+    from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
     from backwave_django.operations.batches import BatchAction
 
 
@@ -84,16 +85,12 @@ def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
 
 
 @releases_pooled_connection
-def find_cancelled_steps(job_ids: Iterable[UUID]) -> set[UUID]:
-    """Return the failed jobs that a requeue skips, because their workflows were cancelled."""
-    states = Job.objects.using(get_config().database).values_list("pk", "state")
-    skipped = set[UUID]()
+def find_stopped_steps(job_ids: Iterable[UUID]) -> dict[UUID, WorkflowMark]:
+    """Return the jobs that no requeue runs, with the marks of their workflows."""
+    marks: dict[UUID, WorkflowMark] = {}
     for batch in iter_batches(job_ids):
-        marks = default_store().read_cancelled_workflows(filter_current_tenant_jobs(batch))
-        for job_id, state in states.filter(pk__in=marks.workflow_by_job):
-            if marks.holds_back(job_id, JobState(state), is_named=True):
-                skipped.add(job_id)
-    return skipped
+        marks |= default_store().read_marks_by_job(filter_current_tenant_jobs(batch))
+    return marks
 
 
 @releases_pooled_connection

@@ -12,7 +12,7 @@ from uuid import UUID
 from backwave_django import monitor
 from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer, join_details
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
 from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
@@ -42,7 +42,7 @@ def cancel_workflow(
 ) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop.
 
-    Requeues then skip its failed jobs, until the workflow is retried.
+    Requeues then skip its jobs, until the workflow is retried.
     """
     from backwave_django.operations.cancellations import count_waiting_dependents  # noqa: PLC0415
 
@@ -79,7 +79,7 @@ def retry_workflow(
     reason: str = "",
     now: datetime | None = None,
 ) -> WorkflowAnswer:
-    """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
+    """Requeue the failed jobs of a workflow, or resume a cancelled one; see ``RetryScope``."""
     actor = to_actor(actor, reason)
     now = to_time(now)
     # With this scope, jobs repeat their saved steps, and so may wait for their events again.
@@ -127,13 +127,25 @@ def restart_workflow(
     reason: str = "",
     now: datetime | None = None,
 ) -> WorkflowAnswer:
-    """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs."""
+    """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs.
+
+    The original can then never run again.
+    """
     actor = to_actor(actor, reason)
     now = to_time(now)
-    restart = partial(default_store().restart_workflow, new_id=new_id)
+    store = default_store()
     answer = _apply_to_current_tenant_workflow(
-        restart, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now
+        partial(store.restart_workflow, new_id=new_id),
+        workflow_id,
+        repeat_succeeded=repeat_succeeded,
+        actor=actor,
+        now=now,
     )
+    if answer.restarted_as is not None:
+        # The copy gathers its own parts, so the requeue of an old one would repeat that work.
+        parts = store.find_parts(monitor.read_workflow_job_ids(workflow_id))
+        ended = [part for part in parts if part.state in REQUEUEABLE_STATES]
+        store.mark_workflows_of_parts(ended, now=now)
     started = monitor.find_started_at_most_once_members(workflow_id)
     return _warn_of_second_starts(answer, len(started), actor=actor)
 

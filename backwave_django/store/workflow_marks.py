@@ -1,7 +1,7 @@
-"""What a workflow remembers of operators: that it was cancelled, and that it has lost a job.
+"""What a workflow remembers of operators: that it was cancelled or restarted, or has lost a job.
 
 A requeue reads the mark of a cancellation only after it has locked its jobs, and a cancellation
-locks the failed jobs before it sets the mark. So either the requeue sees the mark, or the
+locks the unsuccessful ones before it sets the mark. So either the requeue sees the mark, or the
 cancellation sees the requeued job.
 """
 
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import CancelledWorkflows
+from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 
@@ -19,14 +19,35 @@ from backwave_django.store.sql.statements import IdRow, Statement
 class _MemberRow(NamedTuple):
     id: UUID
     workflow: UUID
+    restarted_as: UUID | None
 
 
-_SELECT_JOBS_OF_CANCELLED_WORKFLOWS: Final = Statement(
+class _MarkRow(NamedTuple):
+    restarted_as: UUID | None
+
+
+# A process of release 2.0 may clear the ``cancelled_at`` of a restarted workflow.
+_SELECT_JOBS_OF_MARKED_WORKFLOWS: Final = Statement(
     """
-SELECT j.id, j.workflow FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
-  AND (SELECT w.cancelled_at FROM {workflow} w WHERE w.id = j.workflow) IS NOT NULL
+SELECT j.id, j.workflow,
+  (SELECT w.restarted_as FROM {workflow} w WHERE w.id = j.workflow) AS restarted_as
+FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
+  AND (SELECT w.cancelled_at IS NOT NULL OR w.restarted_as IS NOT NULL
+    FROM {workflow} w WHERE w.id = j.workflow)
 """,
     _MemberRow,
+)
+_SELECT_MARK: Final = Statement(
+    "SELECT restarted_as FROM {workflow}"
+    " WHERE id = %(flow)s AND (cancelled_at IS NOT NULL OR restarted_as IS NOT NULL)",
+    _MarkRow,
+)
+_MARK_RESTARTED: Final = Statement(
+    "UPDATE {workflow} SET cancelled_at = COALESCE(cancelled_at, %(now)s), restarted_as = %(copy)s"
+    " WHERE id = %(flow)s"
+)
+_LINK_TO_ORIGINAL: Final = Statement(
+    "UPDATE {workflow} SET restart_of = %(flow)s WHERE id = %(copy)s"
 )
 _MARK_CANCELLED: Final = Statement(
     "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = %(now)s"
@@ -41,7 +62,8 @@ SELECT w.id FROM {workflow} w WHERE w.id {any:flows} AND w.cancelled_at IS NULL
     IdRow,
 )
 _LIFT_MARKS: Final = Statement(
-    "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = NULL WHERE id {any:flows}"
+    "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = NULL"
+    " WHERE id {any:flows} AND restarted_as IS NULL"
 )
 # A failure is worse than a cancellation, so it takes that one's place.
 _RECORD_DELETED_STATE: Final = Statement(
@@ -52,14 +74,27 @@ WHERE id {any:flows} AND COALESCE(deleted_state, 'cancelled') = 'cancelled'
 )
 
 
-def read_cancelled_workflows(session: Session, job_ids: Collection[UUID]) -> CancelledWorkflows:
-    """Return the marks on the workflows of these jobs."""
-    rows = session.executor.fetch(_SELECT_JOBS_OF_CANCELLED_WORKFLOWS, {"jobs": list(job_ids)})
-    return CancelledWorkflows({row.id: row.workflow for row in rows})
+def read_marks_by_job(session: Session, job_ids: Collection[UUID]) -> dict[UUID, WorkflowMark]:
+    """Return the mark of each job's workflow. Jobs without one are left out."""
+    rows = session.executor.fetch(_SELECT_JOBS_OF_MARKED_WORKFLOWS, {"jobs": list(job_ids)})
+    return {row.id: WorkflowMark(row.workflow, row.restarted_as) for row in rows}
+
+
+def read_mark(session: Session, workflow_id: UUID) -> WorkflowMark | None:
+    """Return the mark of a workflow, or ``None``."""
+    rows = session.executor.fetch(_SELECT_MARK, {"flow": workflow_id})
+    return WorkflowMark(workflow_id, rows[0].restarted_as) if rows else None
+
+
+def mark_restarted(session: Session, workflow_id: UUID, *, copy_id: UUID, now: datetime) -> None:
+    """Mark a workflow as restarted, and link it with its copy. Its jobs must be locked."""
+    parameters = {"flow": workflow_id, "copy": copy_id, "now": now}
+    session.executor.execute(_MARK_RESTARTED, parameters)
+    session.executor.execute(_LINK_TO_ORIGINAL, parameters)
 
 
 def mark_cancelled(session: Session, workflow_ids: Collection[UUID], *, now: datetime) -> None:
-    """Mark workflows as cancelled. The caller must have locked their failed jobs."""
+    """Mark workflows as cancelled. The caller must have locked their unsuccessful jobs."""
     if workflow_ids:
         session.executor.execute(_MARK_CANCELLED, {"flows": sorted(workflow_ids), "now": now})
 
@@ -77,7 +112,7 @@ def mark_cancelled_if_wholly_owned(
 
 
 def lift_marks(session: Session, workflow_ids: Collection[UUID]) -> None:
-    """Let requeues include the failed jobs of these workflows again."""
+    """Let requeues include the jobs of these workflows again, unless they were restarted."""
     if workflow_ids:
         session.executor.execute(_LIFT_MARKS, {"flows": sorted(workflow_ids)})
 

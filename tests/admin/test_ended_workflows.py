@@ -12,6 +12,7 @@ from django.urls import reverse
 
 import backwave_django as backwave
 from backwave_django import operations
+from backwave_django.core.actions import WORKFLOW_CANCELLED
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html
@@ -70,7 +71,7 @@ def test_no_requeue_charges_a_cancelled_order(admin_client, harness, capsys, wit
     assert Form(admin_client, url("cancel", flow)).send(reason="refunded").startswith("Cancelled")
     JobFactory.create(state="dead_lettered", queue="other")
     form = Form.for_jobs(admin_client, f"{LIST}?state=dead_lettered", "requeue")
-    left_out = "1 job is left out, because its workflow was cancelled."
+    left_out = f"1 job is left out: {WORKFLOW_CANCELLED}."
     assert left_out in form.text
     assert "dependent job" not in form.text
     assert form.send().startswith(f"Requeued 1 job. {left_out}")
@@ -108,14 +109,6 @@ def test_retry_lifts_the_mark(harness):
     assert done == ["charge", "ship"]
 
 
-def test_requeuing_a_cancelled_step_lifts_the_mark(harness):
-    flow = fail_at_charge(harness, with_side_step=True)
-    flow.cancel(actor="maria")
-    names = ["ship", "charge", "side", "charge"]
-    results = [flow.steps[name].requeue(actor="bob").result for name in names]
-    assert results == ["refused", "refused", "done", "done"]
-
-
 def test_requeue_of_an_outside_parent_leaves_a_cancelled_workflow_alone(harness):
     charge = work.enqueue("charge")
     with backwave.workflow("shipping") as flow:
@@ -136,7 +129,7 @@ def test_cancellation_with_parts_marks_their_workflow_until_they_are_taken_up_ag
     operations.cancel_workflow(flow.id, with_parts=True, actor="maria")
     part = Job.objects.get(state="dead_lettered")
     assert operations.requeue(part.pk, actor="bob")[0].result == "refused"
-    operations.requeue(flow.steps["gather"], with_parts=True, actor="maria")
+    flow.handle.retry(with_parts=True, actor="maria")
     harness.run_until_idle()
     assert sorted(done) == ["charge", "later"]
 
@@ -242,3 +235,69 @@ def test_page_and_retry_form_use_words_that_need_no_explanation(admin_client, ha
     assert "To drop events, choose “failed jobs and all jobs after them”." in form.text
     form.send(drop_events="")
     assert "<div>Waits for charge</div>" in checked_html(admin_client.get(url("change", flow)))
+
+
+def test_restarted_workflow_and_its_copy_link_to_each_other(admin_client, harness):
+    flow = fail_at_charge(harness)
+    Form(admin_client, url("restart", flow)).send(reason="x")
+    copy = backwave.WorkflowHandle(flow.refresh().record.restarted_as)
+    page = checked_html(admin_client.get(url("change", flow)))
+    assert url("change", copy) in page
+    assert "failed and restarted" in page
+    for text in ("Retry workflow", "Restart workflow", "Cancel workflow", "was cancelled "):
+        assert text not in page
+    assert url("change", flow) in checked_html(admin_client.get(url("change", copy)))
+    form = Form.for_jobs(admin_client, f"{LIST}?state=dead_lettered", "requeue")
+    assert f"its workflow was restarted, as workflow {copy.id}" in form.text
+
+
+def test_retry_form_lists_the_cancelled_steps(admin_client, harness):
+    flow = backwave.chain(work.s("check"), work.s("ship")).enqueue()
+    flow.cancel(actor="maria")
+    form = Form(admin_client, url("retry", flow))
+    assert "run too, and keep their delays: ended.work, ended.work." in form.text
+    assert form.send(reason="x") == "Requeued 2 jobs."
+
+
+def test_retry_form_includes_failed_parts_as_it_is(admin_client, harness):
+    with backwave.workflow("batch") as flow:
+        flow.add(gather.s())
+    harness.advance(hours=2)
+    broken.clear()
+    Form(admin_client, url("retry", flow)).send(reason="x")
+    harness.run_until_idle()
+    assert flow.handle.refresh().status == "succeeded"
+
+
+def test_percentage_that_counts_parts_has_no_count_of_steps_beside_it(admin_client, harness):
+    broken.clear()
+    with backwave.workflow("batch") as flow:
+        flow.add(gather.s())
+    harness.run_until_idle()
+    page = checked_html(admin_client.get(url("change", flow)))
+    assert "50% (including parts and partly done jobs)" in page
+
+
+def test_filter_finds_each_status_that_a_label_names(admin_client, harness):
+    failed = fail_at_charge(harness)
+    failed.cancel(actor="maria")
+    stopping = WorkflowFactory.create()
+    LeaseFactory.create(job__workflow=stopping.pk)
+    operations.cancel_workflow(stopping.pk, actor="maria")
+    expected = {"cancelled": {failed.id, stopping.pk}, "failed": {failed.id}, "running": set()}
+    for status, ids in expected.items():
+        rows = admin_client.get(WORKFLOWS, {"status": status}).context["cl"].result_list
+        assert {row.pk for row in rows} == ids
+
+
+def test_dashboard_offers_no_requeue_that_would_change_nothing(admin_client, harness):
+    def offers_requeue():
+        dashboard = admin_client.get(reverse("admin:app_list", args=["backwave"]))
+        failures = admin_client.get(reverse("admin:backwave_failuregroup_changelist"))
+        return ["Requeue" in checked_html(page) for page in (dashboard, failures)]
+
+    fail_at_charge(harness).cancel(actor="maria")
+    assert offers_requeue() == [False, False]
+    broken.add("charge")
+    fail_at_charge(harness)
+    assert offers_requeue() == [True, True]

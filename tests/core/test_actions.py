@@ -6,6 +6,7 @@ from backwave_django.core.actions import (
     OVERLAPS,
     ActionAnswer,
     ActionResult,
+    count_reasons,
     join_details,
     list_warnings,
 )
@@ -27,3 +28,12 @@ def test_pickle_of_an_earlier_release_loads():
     answer = pickle.loads(PICKLED_BY_1_6)  # noqa: S301 - our own
     assert answer == ActionAnswer(job_id=UUID(int=1), result=ActionResult.GONE, state=None)
     assert answer.accepted is False
+
+
+def test_reasons_that_differ_only_in_their_ids_are_counted_together():
+    holders = [f"job {UUID(int=number)} holds its key" for number in range(3)]
+    copy = f"restarted as {UUID(int=9)}"
+    assert list(count_reasons([copy, *holders, copy]).items()) == [
+        ("job … holds its key", 3),
+        (copy, 2),
+    ]

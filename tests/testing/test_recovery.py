@@ -246,7 +246,7 @@ def test_admin_warns_and_leaves_out(harness, admin_client):
     for name, value in re.findall(r'type="hidden" name="(.*?)" value="(.*?)"', page.text):
         hidden.setdefault(name, []).append(html.unescape(value))
     done = admin_client.post(url, hidden, follow=True)
-    assert "Unique keys that have succeeded since: 1." in done.text
+    assert "1 job is left out: another job with its unique key has succeeded since." in done.text
     harness.run_until_idle()
     assert charged == [1, 2]
 

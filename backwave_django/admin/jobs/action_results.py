@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from django.utils.translation import gettext as _
@@ -20,10 +20,10 @@ from backwave_django.admin.jobs.selection import (
 )
 from backwave_django.core.actions import (
     OLD_PARTS,
-    WORKFLOW_CANCELLED,
     ActionAnswer,
     ActionResult,
     WorkflowAnswer,
+    count_reasons,
 )
 from backwave_django.monitor.formats import format_number
 
@@ -49,22 +49,16 @@ _REQUEUED_DEPENDENT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
         number,
     ),
     ActionResult.REFUSED: lambda number: ngettext(
-        "%(count)s dependent job stays cancelled, because its workflow was cancelled.",
-        "%(count)s dependent jobs stay cancelled, because their workflows were cancelled.",
+        "%(count)s dependent job stays cancelled, because its workflow was stopped.",
+        "%(count)s dependent jobs stay cancelled, because their workflows were stopped.",
         number,
     ),
 }
+#: The results whose ``detail`` says why the job is unchanged.
+_WITH_REASON: Final = frozenset({ActionResult.REFUSED, ActionResult.CONFLICT})
 _RESULT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.REQUESTED: lambda number: ngettext(
         "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", number
-    ),
-    ActionResult.REFUSED: lambda number: ngettext(
-        "%(count)s job could not be changed.", "%(count)s jobs could not be changed.", number
-    ),
-    ActionResult.CONFLICT: lambda number: ngettext(
-        "Skipped %(count)s job, because another job has its unique key.",
-        "Skipped %(count)s jobs, because other jobs have their unique keys.",
-        number,
     ),
     ActionResult.GONE: lambda number: ngettext(
         "%(count)s job no longer exists.", "%(count)s jobs no longer exist.", number
@@ -77,14 +71,15 @@ def format_count(text: str, number: int) -> str:
     return text % {"count": format_number(number)}
 
 
-def describe_cancelled_steps(number: int) -> str:
-    """Return a note on the failed jobs that a requeue skips, as their workflows were cancelled."""
-    text = ngettext(
-        "%(count)s job is left out, because its workflow was cancelled.",
-        "%(count)s jobs are left out, because their workflows were cancelled.",
-        number,
-    )
-    return format_count(text, number)
+def describe_reasons(details: Iterable[str]) -> Iterator[str]:
+    """Yield a sentence for each reason why jobs are left out, with its number of jobs."""
+    for reason, number in count_reasons(details).items():
+        text = ngettext(
+            "%(count)s job is left out: %(reason)s.",
+            "%(count)s jobs are left out. For each: %(reason)s.",
+            number,
+        )
+        yield text % {"count": format_number(number), "reason": reason}
 
 
 def describe_results(
@@ -107,8 +102,7 @@ def describe_results(
         message = nothing_changed_message(_("none of the counted jobs needs this change"))
         more = [_("More jobs match: repeat the action to continue.")] if has_more else []
         return ActionMessage(" ".join([message.text, *more]), changed=False)
-    counts = operations.tally(result for result in results if result.detail != WORKFLOW_CANCELLED)
-    cancelled_steps = len(results) - sum(counts.values())
+    counts = operations.tally(result for result in results if result.result not in _WITH_REASON)
     changed = counts.pop(ActionResult.DONE, 0)
     dependents = operations.tally(operations.dependents_of(results))
     counted_texts = [(success_text, changed)] if changed else []
@@ -118,12 +112,7 @@ def describe_results(
     )
     counted_texts += [(of_dependents[result], number) for result, number in dependents.items()]
     texts = [format_count(plural(number), number) for plural, number in counted_texts]
-    if cancelled_steps:
-        texts.append(describe_cancelled_steps(cancelled_steps))
-    if duplicate_count := len(operations.left_out(results)):
-        texts.append(
-            format_count(_("Unique keys that have succeeded since: %(count)s."), duplicate_count)
-        )
+    texts += describe_reasons(result.detail for result in results if result.result in _WITH_REASON)
     if waiting:
         text = ngettext(
             "If they succeed, %(count)s more job follows.",

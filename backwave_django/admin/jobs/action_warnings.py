@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django import monitor, operations
-from backwave_django.admin.jobs.action_results import describe_cancelled_steps, format_count
+from backwave_django.admin.jobs.action_results import describe_reasons, format_count
 from backwave_django.admin.jobs.selection import (
     MAX_LISTED,
     JobSelection,
@@ -131,10 +131,9 @@ def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
         yield format_count(text, number)
 
 
-def warn_steps_of_cancelled_workflows(target: JobSelection) -> Iterator[str]:
-    """Yield a warning about the failed steps of cancelled workflows, which a requeue skips."""
-    if target.cancelled_step_count:
-        yield describe_cancelled_steps(target.cancelled_step_count)
+def warn_steps_of_stopped_workflows(target: JobSelection) -> Iterator[str]:
+    """Yield warnings about the steps of cancelled or restarted workflows, which a requeue skips."""
+    return describe_reasons(mark.requeue_refusal for mark in target.stopped_steps.values())
 
 
 def warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:

@@ -37,7 +37,7 @@ from backwave_django.admin.jobs.action_warnings import (
     warn_of_repeated_work,
     warn_running_jobs,
     warn_schedule_overlap,
-    warn_steps_of_cancelled_workflows,
+    warn_steps_of_stopped_workflows,
     warn_steps_skipped_by_cancel,
     warn_superseded_debounced_jobs,
     warn_unfinished_jobs_excluded,
@@ -94,7 +94,7 @@ def _count_applicable(name: str, target: JobSelection) -> int:
     """Return how many of the selected jobs an action applies to."""
     count = target.count_in_states(operations.STATES[name])
     if name == "requeue":
-        return count - target.cancelled_step_count
+        return count - len(target.stopped_steps)
     if name != "run_now" or target.selection is not None or not count:
         return count
     # The jobs that were picked one by one are loaded, so this needs no ``run_now_skips``.
@@ -211,7 +211,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
         warn_of_at_most_once_jobs,
-        warn_steps_of_cancelled_workflows,
+        warn_steps_of_stopped_workflows,
         warn_mixed_error_messages,
         warn_unique_key_already_succeeded,
         warn_superseded_debounced_jobs,

@@ -21,14 +21,14 @@ from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.celery_names import readable_job_name
-from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import FAILED_STATES
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
-from backwave_django.operations.requeues import find_cancelled_steps
+from backwave_django.operations.requeues import find_stopped_steps
 
 if TYPE_CHECKING:
     from backwave_django.admin.jobs.unaffected import MoveProgress
+    from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
     from backwave_django.operations.reruns import RerunPlan
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
@@ -117,10 +117,12 @@ class JobSelection(Struct, frozen=True, dict=True):
         return len(operations.find_repeats(self.job_ids)) if has_keys else 0
 
     @cached_property
-    def cancelled_step_count(self) -> int:
-        """The number of failed jobs that a requeue skips, as their workflows were cancelled."""
-        has_steps = any(kind.has_workflow and kind.state in FAILED_STATES for kind in self.kinds)
-        return len(find_cancelled_steps(self.job_ids)) if has_steps else 0
+    def stopped_steps(self) -> dict[UUID, WorkflowMark]:
+        """The ended jobs that a requeue skips, with the marks of their workflows."""
+        if not any(kind.has_workflow and kind.state in REQUEUEABLE_STATES for kind in self.kinds):
+            return {}
+        others = {job.pk for job in self.jobs if job.state not in REQUEUEABLE_STATES}
+        return find_stopped_steps(job_id for job_id in self.job_ids if job_id not in others)
 
     @cached_property
     def step_names(self) -> list[str]:

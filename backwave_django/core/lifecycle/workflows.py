@@ -2,9 +2,7 @@
 
 A workflow is a named set of jobs, its *members*, which may depend on each other. All members are
 inserted together, and none is added later. The workflow's status follows from their states.
-
-A cancellation *marks* a workflow, so that requeuing the failures of an outage does not start it
-again. A retry lifts the mark, and so does requeuing one of its cancelled members by name.
+``workflow_marks`` says what a cancellation or a restart forbids afterwards.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -85,6 +83,7 @@ class RetryScope(StrEnum):
 
     ``FAILED``: the failed jobs, and those that were cancelled because of them.
     ``FAILED_AND_BELOW``: also all jobs after them, including successful ones.
+    In a cancelled workflow, both also include the cancelled jobs.
 
     >>> flow = backwave.chain(divide.s(1, 0), add.s(3, 4)).enqueue()
     >>> attempts = harness.run_until_idle()
@@ -108,28 +107,6 @@ def is_retryable(member: StateAndCause) -> bool:
     return member.state in FAILED_STATES or member.cause is Cause.PARENT
 
 
-class CancelledWorkflows(Struct):
-    """The marks that one requeue meets, and those of them that it lifts.
-
-    ``workflow_by_job`` has the jobs whose workflows were marked when the requeue began.
-    """
-
-    workflow_by_job: Mapping[UUID, UUID]
-    lifted: set[UUID] = field(default_factory=set)
-
-    def holds_back(self, job_id: UUID, state: JobState, *, is_named: bool) -> bool:
-        """Return whether the requeue must skip a job, which is named or else a dependent."""
-        workflow_id = self.workflow_by_job.get(job_id)
-        if workflow_id is None:
-            return False
-        return state in FAILED_STATES if is_named else workflow_id not in self.lifted
-
-    def note_requeued(self, job_id: UUID) -> None:
-        """Lift the mark of a requeued job's workflow, if it has one."""
-        if job_id in self.workflow_by_job:
-            self.lifted.add(self.workflow_by_job[job_id])
-
-
 class Edge(NamedTuple):
     """A dependency: ``child`` waits, or waited, for ``parent``."""
 
@@ -144,11 +121,13 @@ def select_jobs_to_retry(
     outside: Mapping[UUID, JobState],
     *,
     scope: RetryScope,
+    is_cancelled: bool = False,
 ) -> tuple[UUID, ...]:
     """Return the jobs of a workflow that a retry requeues, parents before their children.
 
     ``outside`` holds the states of parents outside the workflow. A job that was cancelled by a
-    failed parent is requeued only if all the failed parents that it needs are requeued.
+    failed parent is requeued only if all the failed parents that it needs are requeued. If the
+    workflow ``is_cancelled``, its cancelled jobs are requeued too.
     """
     edges_by_child: dict[UUID, list[Edge]] = {}
     for edge in edges:
@@ -172,16 +151,26 @@ def select_jobs_to_retry(
         )
         has_retried_parent = any(parent_edge.parent in retried for parent_edge in parent_edges)
         if not has_failed_parent and _should_retry_member(
-            members[job_id], has_retried_parent=has_retried_parent, scope=scope
+            members[job_id],
+            has_retried_parent=has_retried_parent,
+            scope=scope,
+            is_cancelled=is_cancelled,
         ):
             retried.add(job_id)
     return tuple(job_id for job_id in ordered if job_id in retried)
 
 
+def _is_due_for_retry(member: StateAndCause, *, is_cancelled: bool) -> bool:
+    """Return whether a retry of either scope wants a job back, if its parents allow that."""
+    if is_cancelled and member.state is JobState.CANCELLED:
+        return member.cause is not Cause.SUPERSEDED
+    return is_retryable(member)
+
+
 def _should_retry_member(
-    member: StateAndCause, *, has_retried_parent: bool, scope: RetryScope
+    member: StateAndCause, *, has_retried_parent: bool, scope: RetryScope, is_cancelled: bool
 ) -> bool:
-    if is_retryable(member):
+    if _is_due_for_retry(member, is_cancelled=is_cancelled):
         return True
     has_ended = member.state in TERMINAL_JOB_STATES and member.cause is not Cause.SUPERSEDED
     return has_ended and has_retried_parent and scope is RetryScope.FAILED_AND_BELOW
@@ -220,7 +209,6 @@ def count_by_state(states: Iterable[JobState]) -> dict[JobState, int]:
 NOTHING_TO_CANCEL = "all jobs of the workflow have finished"
 NOTHING_TO_RETRY = "no job of the workflow has failed"
 PARENT_DELETED = "a job that had to succeed first was deleted without having succeeded"
-WORKFLOW_NOT_ENDED = "the workflow has not finished: cancel its remaining jobs first"
 
 
 def failed_parents_message(parents: Mapping[UUID, JobState | None]) -> str:
@@ -230,9 +218,11 @@ def failed_parents_message(parents: Mapping[UUID, JobState | None]) -> str:
     return f"requeue its parent first: {', '.join(sorted(map(str, parents)))}"
 
 
-def nothing_to_retry_message(members: Iterable[StateAndCause]) -> str:
+def nothing_to_retry_message(
+    members: Iterable[StateAndCause], *, is_cancelled: bool = False
+) -> str:
     """Return why a retry has found no job to requeue."""
-    if any(map(is_retryable, members)):
+    if any(_is_due_for_retry(member, is_cancelled=is_cancelled) for member in members):
         return "its remaining jobs need the success of a job that was cancelled, failed or deleted"
     return NOTHING_TO_RETRY
 

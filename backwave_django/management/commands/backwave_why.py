@@ -60,11 +60,11 @@ class Command(DatabaseCommand):
 
     def _explain_workflow(self, workflow: WorkflowRecord) -> None:
         """Print the workflow's status, and the decisive reason of jobs that have not succeeded."""
-        status = monitor.workflow_status_label(
-            workflow.status, is_cancelled=workflow.cancelled_at is not None
-        )
+        status = monitor.workflow_status_label(workflow.status, workflow)
         counts = ", ".join(f"{n:,} {state_label(state)}" for state, n in workflow.counts.items())
         self.stdout.write(f"Workflow {workflow.name} {workflow.id}: {status} ({counts})")
+        if workflow.restarted_as is not None:
+            self.stdout.write(f"Its copy is workflow {workflow.restarted_as}.")
         clock = monitor.database_clock()
         conditions = monitor.JobConditions({"workflow": str(workflow.id)}, clock)
         states = [state for state in _STATES_BY_INTEREST if state in workflow.counts]

@@ -403,6 +403,11 @@ def _failure_alerts(
                     "ones by their IDs. To list the jobs: %(command)s"
                 )
                 command += " --dry-run"
+            if failure.has_only_stopped_steps:
+                remedy = _(
+                    "Their workflows were cancelled or restarted, so no requeue runs these jobs. "
+                    "To end this alert, acknowledge the failure."
+                )
             yield new_alert("failing", text, remedy % {"command": command}, about)
         elif failure.retrying:
             remedy = _("Fix the cause. The jobs are retried automatically.")

@@ -4,7 +4,7 @@ It is read in a bounded number of bounded statements.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
@@ -64,6 +64,8 @@ class SystemOverview(NamedTuple):
     failures: Sequence[FailureGroupSummary]
     #: The error message for each alert about a failure, by job name and fingerprint.
     error_messages: Mapping[tuple[str, str], str]
+    #: The failures of which no requeue would run a job, with the same keys.
+    stopped_failures: Set[tuple[str, str]]
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
     running: Sequence[tuple[Lease, JobProgress | None]]
@@ -103,6 +105,9 @@ def read_overview(
         due=_add_counts([view.counts.due for view in inputs.queues]),
         retrying=_add_counts([row.retrying for row in inputs.failing]),
         error_messages=_read_error_messages(problems, inputs.failing) if sensitive else {},
+        stopped_failures={
+            (row.wire_name, row.fingerprint) for row in inputs.failing if row.has_only_stopped_steps
+        },
         oldest_due=min(filter(None, oldest_due_times), default=None),
         failures=sorted(inputs.failing, key=lambda row: row.is_acknowledged)[:MAX_ROWS_PER_LIST],
         queues=sort_queues_by_urgency(inputs.queues)[:MAX_ROWS_PER_LIST],

@@ -28,7 +28,8 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.trials import TrialStage
-from backwave_django.core.lifecycle.workflows import FAILED_STATES, REQUEUE_REST_JOB_TYPE
+from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.core.limits.capacity import Reservation
 from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
 from backwave_django.core.limits.subqueues import Subqueue
@@ -229,9 +230,9 @@ def _describe_end(job: Job) -> str:
         text = describe_how_job_ended(job, _read_last_outcome(job) if may_have_error else None)
     if job.state == JobState.DEAD_LETTERED and job.at_most_once:
         text += " " + _("It has at_most_once, and its work may already be done.")
-    has_failed = job.state in FAILED_STATES or job.cause == Cause.PARENT
-    if has_failed and job.workflow and _is_any_in_cancelled_workflow([job.pk]):
-        text += " " + _("Its workflow has been cancelled.")
+    if job.workflow and job.state in REQUEUEABLE_STATES:
+        for mark in default_store().read_marks_by_job([job.pk]).values():
+            text += " " + _describe_workflow_mark(mark)
     return text
 
 
@@ -265,8 +266,14 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
             yield Reason("duplicate", text % params, blocks=False)
 
 
-def _is_any_in_cancelled_workflow(job_ids: Sequence[UUID]) -> bool:
-    return bool(default_store().read_cancelled_workflows(job_ids).workflow_by_job)
+def _describe_workflow_mark(mark: WorkflowMark) -> str:
+    if mark.restarted_as is None:
+        return _("Its workflow has been cancelled. Only a retry of the workflow runs its jobs.")
+    return _("Its workflow has been restarted, as workflow %(copy)s.") % {"copy": mark.restarted_as}
+
+
+def _is_any_in_marked_workflow(job_ids: Sequence[UUID]) -> bool:
+    return bool(default_store().read_marks_by_job(job_ids))
 
 
 def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
@@ -274,7 +281,8 @@ def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
     yield from failed
     # The job that finishes a trial requeue is meant to be cancelled if its parents fail, so it gets
     # no advice to requeue it. See ``operations.trial_requeues``.
-    if not failed and job.wire_name != REQUEUE_REST_JOB_TYPE:
+    needs_advice = not failed and job.wire_name != REQUEUE_REST_JOB_TYPE
+    if needs_advice and not _is_any_in_marked_workflow([job.pk]):
         text = _("That parent has been requeued since. Requeue this job too: %(command)s")
         yield Reason(
             "stranded",
@@ -309,7 +317,7 @@ def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     are_all_listed = len(parent_ids) < MAX_PARENTS
     can_requeue = do_all_exist and are_all_listed and Cause.PARENT not in causes
     needs_advice = parent_ids and can_requeue and job.wire_name != REQUEUE_REST_JOB_TYPE
-    if needs_advice and not _is_any_in_cancelled_workflow([job.pk, *parent_ids]):
+    if needs_advice and not _is_any_in_marked_workflow([job.pk, *parent_ids]):
         text = _("To run this job again, requeue its parents: %(command)s")
         if started_at_most_once_jobs().filter(pk__in=parent_ids).exists():
             text = _(

@@ -15,7 +15,6 @@ from msgspec import Struct, field
 from backwave_django.core.actions import (
     KEY_SUCCEEDED,
     OUTDATED,
-    WORKFLOW_CANCELLED,
     ActionAnswer,
     ActionResult,
     Actor,
@@ -30,9 +29,9 @@ from backwave_django.core.lifecycle.dependencies import (
 )
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
+from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
 from backwave_django.core.lifecycle.workflows import (
     REQUEUE_REST_JOB_TYPE,
-    CancelledWorkflows,
     Edge,
     failed_parents_message,
     find_requeued_parent,
@@ -62,7 +61,7 @@ from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.faults import is_unique_violation
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
-from backwave_django.store.workflow_marks import lift_marks, read_cancelled_workflows
+from backwave_django.store.workflow_marks import lift_marks, read_marks_by_job
 
 _PARENT_EDGES_SQL: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
@@ -107,7 +106,8 @@ class Requeuer(Struct):
     may_repeat: Collection[UUID] | None = None
     #: The jobs that must leave their key to a job with newer arguments.
     outdated: Collection[UUID] = ()
-    marks: CancelledWorkflows = field(default_factory=lambda: CancelledWorkflows({}))
+    #: The jobs whose workflows were cancelled or restarted.
+    marks: Mapping[UUID, WorkflowMark] = field(default_factory=dict)
     #: Writes that cannot conflict. They are sent in one batch.
     _pending_job_rows: list[dict[str, Any]] = field(default_factory=list)
     _ended_parents: dict[UUID, list[UUID]] = field(default_factory=dict)
@@ -123,8 +123,8 @@ class Requeuer(Struct):
         state = self.states[job_id]
         if state not in REQUEUEABLE_STATES:
             return refusal_for_state(state, "requeued")
-        if self.marks.holds_back(job_id, state, is_named=is_named):
-            return ActionResult.REFUSED, WORKFLOW_CANCELLED
+        if mark := self.marks.get(job_id):
+            return ActionResult.REFUSED, mark.requeue_refusal
         failed = {
             edge.parent: self.states.get(edge.parent)
             for edge in self.edges.get(job_id, [])
@@ -132,10 +132,7 @@ class Requeuer(Struct):
         }
         if failed:
             return ActionResult.REFUSED, failed_parents_message(failed)
-        result, detail = self._requeue_if_key_allows(self.jobs[job_id], keeps_due=not is_named)
-        if result is ActionResult.DONE:
-            self.marks.note_requeued(job_id)
-        return result, detail
+        return self._requeue_if_key_allows(self.jobs[job_id], keeps_due=not is_named)
 
     def _requeue_if_key_allows(
         self, job: LockedJob, *, keeps_due: bool
@@ -253,11 +250,10 @@ def requeue(
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         requeuer.may_repeat = may_repeat
         requeuer.outdated = outdated
-        marks = read_cancelled_workflows(session, ids)
         if lifts_marks:
-            lift_marks(session, set(marks.workflow_by_job.values()))
-        else:
-            requeuer.marks = marks
+            marks = read_marks_by_job(session, job_ids).values()
+            lift_marks(session, {mark.workflow_id for mark in marks})
+        requeuer.marks = read_marks_by_job(session, ids)
         audit_fields = requeue_start_audit_fields(
             from_beginning=from_beginning, from_step=from_step
         )
@@ -266,7 +262,6 @@ def requeue(
             requeuer, order, named=set(job_ids), audit=audit, audit_fields=audit_fields
         )
         requeuer.write()
-        lift_marks(session, marks.lifted)
         requeued = [
             job_id for job_id, result in results.items() if result.result is ActionResult.DONE
         ]
@@ -293,7 +288,7 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
         return 0
     edges = read_parent_edges(session, ids)
     states = read_job_states(session, _add_parent_ids(ids, edges))
-    marks = read_cancelled_workflows(session, ids)
+    marks = read_marks_by_job(session, ids)
     requeued: set[UUID] = set()
     for job_id in _order_parents_first(ids, edges):
         parent_edges = edges.get(job_id, [])
@@ -304,9 +299,7 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
             is_requeued = states.get(job_id) in REQUEUEABLE_STATES and not has_failed_parent
         else:
             is_requeued = find_requeued_parent(parent_edges, states, requeued=requeued) is not None
-        is_named = job_id in requested
-        if is_requeued and not marks.holds_back(job_id, states[job_id], is_named=is_named):
-            marks.note_requeued(job_id)
+        if is_requeued and job_id not in marks:
             requeued.add(job_id)
             states[job_id] = JobState.AWAITING
     return len(requeued - requested)

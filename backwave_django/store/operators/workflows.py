@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -20,14 +21,15 @@ from backwave_django.core.lifecycle.dependencies import sort_parents_first
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import (
     CANCELLABLE_STATES,
+    REQUEUEABLE_STATES,
     TERMINAL_JOB_STATES,
     Cause,
     JobState,
 )
+from backwave_django.core.lifecycle.workflow_marks import find_restart_refusal, find_retry_refusal
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     PARENT_DELETED,
-    WORKFLOW_NOT_ENDED,
     Edge,
     NewWorkflow,
     RetryScope,
@@ -45,7 +47,7 @@ from backwave_django.store.enqueue.cancellation import cancel_and_settle
 from backwave_django.store.enqueue.enqueue import enqueue, enqueue_in_transaction
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_columns import COPIED_COLUMNS_SQL, CopiedJobRow
-from backwave_django.store.job_locks import lock_jobs, take_write_lock
+from backwave_django.store.job_locks import LockedJob, lock_jobs, take_write_lock
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
 from backwave_django.store.operators.steps import delete_all_checkpoints
@@ -53,12 +55,13 @@ from backwave_django.store.parts import Part
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chunked_statement
 from backwave_django.store.workflow_marks import (
     lift_marks,
     mark_cancelled,
-    read_cancelled_workflows,
+    mark_restarted,
+    read_mark,
 )
 
 _INSERT_WORKFLOW: Final = Statement(
@@ -107,6 +110,13 @@ class _InheritedEdgeRow(NamedTuple):
 _SELECT_INHERITED_EDGES: Final = Statement(
     "SELECT child_id, parent_id FROM {dependency} WHERE child_id {any:jobs} AND kind = 'inherited'",
     _InheritedEdgeRow,
+)
+_SELECT_JOBS_UNDER_WAY: Final = Statement(
+    """
+SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.run > 0
+  AND (SELECT 1 FROM {checkpoint} c WHERE c.job_id = j.id LIMIT 1) IS NOT NULL
+""",
+    IdRow,
 )
 
 
@@ -277,9 +287,10 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     now = action.now
     members = action.read_job_states()
     retryable = [job_id for job_id, member in members.items() if is_retryable(member)]
+    unsuccessful = [job_id for job_id, job in members.items() if job.state in REQUEUEABLE_STATES]
     # A requeue may have come just before these locks, and its jobs must then be cancelled too.
     states = {job_id: member.state for job_id, member in members.items()}
-    states |= {job.id: job.state for job in lock_jobs(session, retryable).values()}
+    states |= {job.id: job.state for job in lock_jobs(session, unsuccessful).values()}
     unfinished = [job_id for job_id, state in states.items() if state not in TERMINAL_JOB_STATES]
     before, requested = cancel_and_settle(session, unfinished, now=now)
     cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE_STATES)
@@ -287,7 +298,7 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     retryable += [
         job.id for job in before.values() if is_retryable(StateAndCause(job.state, job.cause))
     ]
-    needs_mark = retryable and not read_cancelled_workflows(session, retryable[:1]).workflow_by_job
+    needs_mark = retryable and read_mark(session, action.workflow_id) is None
     if not (cancelled or requested or needs_mark):
         return action.build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
     mark_cancelled(session, [action.workflow_id], now=now)
@@ -303,28 +314,23 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
     # Parents too: one that ends during this read would leave a job waiting forever.
     jobs = lock_jobs(session, {*member_ids, *(edge.parent for edge in all_edges)})
     members = action.read_job_states()
+    mark = read_mark(session, action.workflow_id)
+    if refusal := find_retry_refusal(mark, {member.state for member in members.values()}):
+        return action.build_result(ActionResult.REFUSED, refusal)
+    is_cancelled = mark is not None
     outside = {job.id: job.state for job in jobs.values() if job.id not in members}
-    chosen = select_jobs_to_retry(members, all_edges, outside, scope=scope)
+    choose = partial(select_jobs_to_retry, scope=scope, is_cancelled=is_cancelled)
+    chosen = choose(members, all_edges, outside)
     repeats, detail = action.find_jobs_to_skip(chosen)
     # Treat the jobs to skip as if newer jobs had replaced them, and choose again without them.
     members |= dict.fromkeys(repeats, StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED))
     if repeats:
-        chosen = select_jobs_to_retry(members, all_edges, outside, scope=scope)
+        chosen = choose(members, all_edges, outside)
     if not chosen:
-        detail = detail or nothing_to_retry_message(members.values())
+        detail = detail or nothing_to_retry_message(members.values(), is_cancelled=is_cancelled)
         return action.build_result(ActionResult.REFUSED, detail)
     action.raise_if_unique_key_shared((job_id, jobs[job_id].unique_key) for job_id in chosen)
-    requeuer = Requeuer(
-        session, action.now, jobs, edges, {job.id: job.state for job in jobs.values()}
-    )
-    parents = {
-        child: [edge.parent for edge in parent_edges] for child, parent_edges in edges.items()
-    }
-    for job_id in sort_parents_first(sort_by_unique_key(chosen, jobs), parents=parents):
-        holder = requeuer.reschedule(jobs[job_id], keeps_due=jobs[job_id].cause is Cause.PARENT)
-        if holder is not None:
-            raise action.conflict_error(job_id, holder)
-    requeuer.write()
+    states = _reschedule_all(action, chosen, jobs, edges)
     lift_marks(session, [action.workflow_id])
     # Only now that the jobs hold their keys can no other job succeed with one.
     unsuccessful = [job_id for job_id in chosen if jobs[job_id].cause is not Cause.SUCCEEDED]
@@ -334,9 +340,43 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
     delete_all_checkpoints(
         session, select_jobs_losing_checkpoints(chosen, members, all_edges, scope=scope)
     )
-    due = (jobs[job_id] for job_id in chosen if requeuer.states[job_id] is JobState.SCHEDULED)
+    due = (jobs[job_id] for job_id in chosen if states[job_id] is JobState.SCHEDULED)
     announce_due_jobs(session, [(job.queue, -job.priority) for job in due])
     return action.build_result(ActionResult.DONE, detail, jobs=sorted(chosen))
+
+
+def _reschedule_all(
+    action: _WorkflowAction,
+    chosen: Sequence[UUID],
+    jobs: dict[UUID, LockedJob],
+    edges: dict[UUID, list[Edge]],
+) -> Mapping[UUID, JobState]:
+    """Requeue the ``chosen`` jobs, or raise a conflict. Return the new states of all ``jobs``."""
+    states = {job.id: job.state for job in jobs.values()}
+    requeuer = Requeuer(action.session, action.now, jobs, edges, states)
+    parents = {
+        child: [edge.parent for edge in parent_edges] for child, parent_edges in edges.items()
+    }
+    delayed = _find_jobs_keeping_due_time(action.session, [jobs[job_id] for job_id in chosen])
+    for job_id in sort_parents_first(sort_by_unique_key(chosen, jobs), parents=parents):
+        holder = requeuer.reschedule(jobs[job_id], keeps_due=job_id in delayed)
+        if holder is not None:
+            raise action.conflict_error(job_id, holder)
+    requeuer.write()
+    return requeuer.states
+
+
+def _find_jobs_keeping_due_time(session: Session, retried: Iterable[LockedJob]) -> set[UUID]:
+    """Return the cancelled jobs, except those with saved steps.
+
+    The due time of such a job may be the timeout of a wait that has ended since. If the wait goes
+    on, the job returns to it by itself.
+    """
+    cancelled = [job.id for job in retried if job.state is JobState.CANCELLED]
+    if not cancelled:
+        return set()
+    under_way = session.executor.fetch(_SELECT_JOBS_UNDER_WAY, {"jobs": cancelled})
+    return set(cancelled) - {job.id for job in under_way}
 
 
 def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> WorkflowAnswer:
@@ -346,8 +386,9 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     members = action.read_job_states()
     ((_name, size, _steps),) = session.executor.fetch(_SELECT_WORKFLOW, {"id": action.workflow_id})
     size = len(members) if size is None else size
-    if any(member.state not in TERMINAL_JOB_STATES for member in members.values()):
-        return action.build_result(ActionResult.REFUSED, WORKFLOW_NOT_ENDED)
+    mark = read_mark(session, action.workflow_id)
+    if detail := find_restart_refusal(mark, {member.state for member in members.values()}):
+        return action.build_result(ActionResult.REFUSED, detail)
     if len(members) < size:
         return action.build_result(
             ActionResult.REFUSED, partly_purged_message(size - len(members), size)
@@ -373,6 +414,7 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
             action.build_result(ActionResult.CONFLICT, f"a restart would have {detail}")
         )
     copy_workflow_row(session, action.workflow_id, ids, to=new_workflow_id)
+    mark_restarted(session, action.workflow_id, copy_id=new_workflow_id, now=action.now)
     return action.build_result(
         ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id
     )

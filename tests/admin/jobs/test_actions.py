@@ -63,7 +63,10 @@ def test_confirmed_action_happens_and_is_counted_honestly(login_with):
     client = login_with(*VIEW_PERMISSIONS, "cancel_job")
     response = client.post(LIST, confirmed("cancel", due, ended, running), follow=True)
     assert flash_messages(response) == [
-        "Cancelled 1 job. Asked 1 running job to stop. 1 job could not be changed."
+        (
+            "Cancelled 1 job. Asked 1 running job to stop. "
+            "1 job is left out: a job that is succeeded cannot be cancelled."
+        )
     ]
     assert state_of(due) == "cancelled"
     entry = OperatorAction.objects.get(target=str(due.pk))
@@ -107,18 +110,20 @@ def test_sent_twice_is_done_once_and_says_so(login_with):
     first = client.post(LIST, confirmed("requeue", *dead), follow=True)
     second = client.post(LIST, confirmed("requeue", *dead), follow=True)
     assert flash_messages(first) == ["Requeued 10 jobs."]
-    assert flash_messages(second) == ["10 jobs could not be changed."]
+    assert flash_messages(second) == [
+        "10 jobs are left out. For each: a job that is scheduled cannot be requeued."
+    ]
     assert OperatorAction.objects.filter(result="done", part_of__isnull=False).count() == 10
 
 
 def test_requeue_reports_what_meets_a_live_unique_key(login_with):
-    JobFactory.create(unique_key="k")
+    holder = JobFactory.create(unique_key="k")
     dead = JobFactory.create_batch(2, state="dead_lettered", unique_key="k", unique_live=None)
     other = JobFactory.create(state="dead_lettered")
     client = login_with(*VIEW_PERMISSIONS, "requeue_job")
     response = client.post(LIST, confirmed("requeue", *dead, other), follow=True)
     assert flash_messages(response) == [
-        "Requeued 1 job. Skipped 2 jobs, because other jobs have their unique keys."
+        f"Requeued 1 job. 2 jobs are left out. For each: job {holder.pk} holds its unique key."
     ]
 
 

@@ -4,7 +4,6 @@ from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import (
     PARENT_DELETED,
-    CancelledWorkflows,
     Edge,
     RetryScope,
     StateAndCause,
@@ -132,17 +131,11 @@ def test_workflow_whose_failed_job_was_deleted_has_failed():
     assert status is WorkflowStatus.FAILED
 
 
-def test_cancelled_workflow_holds_its_steps_back_until_a_cancelled_one_is_requeued():
-    failed, cancelled, dependent, stranger = map(uid, range(4))
-    marks = CancelledWorkflows(dict.fromkeys([failed, cancelled, dependent], uid(9)))
-    assert marks.holds_back(failed, JobState.DEAD_LETTERED, is_named=True)
-    assert not marks.holds_back(cancelled, JobState.CANCELLED, is_named=True)
-    assert not marks.holds_back(stranger, JobState.DEAD_LETTERED, is_named=True)
-
-    marks.note_requeued(stranger)
-    assert marks.holds_back(dependent, JobState.CANCELLED, is_named=False)
-    marks.note_requeued(cancelled)
-    assert not marks.holds_back(dependent, JobState.CANCELLED, is_named=False)
+def test_retry_of_a_cancelled_workflow_takes_its_cancelled_jobs_except_superseded_ones():
+    members = dict(zip(map(uid, range(5)), [GOOD, DEAD, STOPPED, CASCADED, REPLACED], strict=True))
+    retried = select_jobs_to_retry(members, [], {}, scope=FAILED, is_cancelled=True)
+    assert retried == (uid(1), uid(2), uid(3))
+    assert "deleted" in nothing_to_retry_message([GOOD, STOPPED], is_cancelled=True)
 
 
 def test_refusals_say_that_a_needed_job_is_gone():

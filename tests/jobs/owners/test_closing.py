@@ -145,7 +145,11 @@ def test_wholly_owned_workflow_stays_cancelled_until_it_is_retried(harness, note
     operations.reopen_owner("acme", actor="ada")
     harness.run_until_idle()
     assert ran == ["invoice"]
-    assert Workflow.objects.get().cancelled_at is not None
+    assert operations.requeue(first.id, actor="ada")[0].result == "refused"
+
+    assert flow.handle.retry(actor="ada").result == "done"
+    harness.run_until_idle()
+    assert ran == ["invoice", "charge", "ship"]
 
 
 def test_shared_workflow_goes_on_without_the_closed_owner(harness, note, ran):

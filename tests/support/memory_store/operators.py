@@ -6,7 +6,7 @@ from copy import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from backwave_django.core.actions import WORKFLOW_CANCELLED, ActionAnswer, ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.lifecycle.checkpoints import event_key, requeue_start_audit_fields
 from backwave_django.core.lifecycle.dependencies import (
     has_parent_ended,
@@ -24,7 +24,6 @@ from backwave_django.core.lifecycle.states import (
 )
 from backwave_django.core.lifecycle.workflows import (
     REQUEUE_REST_JOB_TYPE,
-    CancelledWorkflows,
     Edge,
     failed_parents_message,
     find_requeued_parent,
@@ -74,7 +73,6 @@ class OperatorActions:
         self._tables = tables
         self._actor = actor
         self._now = now
-        self._marks = CancelledWorkflows({})
 
     def cancel(self, job_ids: Sequence[UUID]) -> tuple[ActionAnswer, ...]:
         """Cancel waiting jobs and ask running ones to stop. Then update their dependents."""
@@ -97,13 +95,6 @@ class OperatorActions:
         audit_fields = requeue_start_audit_fields(
             from_beginning=from_beginning, from_step=from_step
         )
-        cancelled = {flow for flow, row in tables.workflows.items() if row.cancelled_at}
-        flows = {
-            job_id: tables.jobs[job_id].new.workflow for job_id in ids if job_id in tables.jobs
-        }
-        self._marks = CancelledWorkflows(
-            {job: flow for job, flow in flows.items() if flow in cancelled}
-        )
         answers: dict[UUID, ActionAnswer] = {}
         roots: dict[UUID, UUID] = {}
         for job_id in sort_parents_first(ids, parents=parents):
@@ -123,8 +114,6 @@ class OperatorActions:
                 answers[root.job_id] = replace(root, dependents=(*root.dependents, answer))
                 if answer.result is ActionResult.DONE:
                     roots[job_id] = root.job_id
-        for workflow_id in self._marks.lifted:
-            tables.change_workflow(workflow_id, cancelled_at=None)
         return tuple(answers[job_id] for job_id in job_ids)
 
     def _with_dependents(self, job_ids: Sequence[UUID]) -> list[UUID]:
@@ -146,7 +135,7 @@ class OperatorActions:
 
     def _requeue_dependent(self, job: JobRow, *, root: UUID) -> ActionAnswer:
         before, due_at = _job_audit_values("requeue", job), job.due_at
-        result, detail = self._requeue(job, is_named=False)
+        result, detail = self._requeue(job)
         job.due_at = max(job.due_at, due_at)
         after = _job_audit_values("requeue", job) | {"with": str(root)}
         self._audit("requeue", ("job", str(job.id)), before, after, result)
@@ -353,17 +342,15 @@ class OperatorActions:
         lease.cancel_requested = True
         return ActionResult.REQUESTED, "it is running, and was asked to stop"
 
-    def _requeue(
-        self, job: JobRow, step: str | None = None, *, is_named: bool = True
-    ) -> tuple[ActionResult, str]:
+    def _requeue(self, job: JobRow, step: str | None = None) -> tuple[ActionResult, str]:
         if step is not None and (
             problem := find_requeue_from_step_error(self._tables, job.id, step)
         ):
             return ActionResult.REFUSED, problem
         if job.state not in REQUEUEABLE_STATES:
             return _refusal_for_state(job, "requeued")
-        if self._marks.holds_back(job.id, job.state, is_named=is_named):
-            return ActionResult.REFUSED, WORKFLOW_CANCELLED
+        if mark := self._tables.mark_of(job.new.workflow):
+            return ActionResult.REFUSED, mark.requeue_refusal
         edges = non_gather_edges_into(self._tables, job.id)
         states = {edge.parent: self._tables.state_of(edge.parent) for edge in edges}
         failed = {
@@ -389,7 +376,6 @@ class OperatorActions:
         job.lost = job.crashed = job.interrupted = job.blamed = 0
         job.spent, job.due_at, job.deadline, job.unroutable_since = 0, self._now, None, None
         job.output = job.progress = None
-        self._marks.note_requeued(job.id)
         return ActionResult.DONE, ""
 
     def _run_now(self, job: JobRow) -> tuple[ActionResult, str]:

@@ -146,6 +146,8 @@ class WorkflowRow:
     size: int
     steps: Mapping[str, UUID]
     cancelled_at: datetime | None = None
+    restarted_as: UUID | None = None
+    restart_of: UUID | None = None
     deleted_state: str | None = None
 
 

@@ -11,14 +11,13 @@ from backwave_django.core.lifecycle.dependencies import has_parent_ended, initia
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import (
     CANCELLABLE_STATES,
-    TERMINAL_JOB_STATES,
     Cause,
     JobState,
 )
+from backwave_django.core.lifecycle.workflow_marks import find_restart_refusal, find_retry_refusal
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     PARENT_DELETED,
-    WORKFLOW_NOT_ENDED,
     Edge,
     StateAndCause,
     count_by_state,
@@ -112,6 +111,10 @@ class WorkflowActions:
 
     def _retry(self, scope: RetryScope) -> WorkflowAnswer:
         tables = self._tables
+        mark = tables.mark_of(self._id)
+        if refusal := find_retry_refusal(mark, {job.state for job in self._members}):
+            return self._build_result(ActionResult.REFUSED, refusal)
+        is_cancelled = mark is not None
         edges = self._edges()
         member_ids = {job.id for job in self._members}
         outside = {
@@ -120,10 +123,13 @@ class WorkflowActions:
             if edge.parent not in member_ids and (state := tables.state_of(edge.parent)) is not None
         }
         members = self._states()
-        chosen = select_jobs_to_retry(members, edges, outside, scope=scope)
+        chosen = select_jobs_to_retry(
+            members, edges, outside, scope=scope, is_cancelled=is_cancelled
+        )
         if not chosen:
             return self._build_result(
-                ActionResult.REFUSED, nothing_to_retry_message(members.values())
+                ActionResult.REFUSED,
+                nothing_to_retry_message(members.values(), is_cancelled=is_cancelled),
             )
         retried = [tables.jobs[job_id] for job_id in chosen]
         conflict = self._find_unique_key_conflict(retried)
@@ -151,7 +157,9 @@ class WorkflowActions:
         for edge in edges:
             edge.settled = has_parent_ended(states[edge.parent])
         initial = initial_state_from_parents((edge.mode, states[edge.parent]) for edge in edges)
-        due_at = max(job.due_at, self._now) if job.cause is Cause.PARENT else self._now
+        is_under_way = job.run > 0 and self._tables.checkpoints.get(job.id)
+        keeps_due = job.state is JobState.CANCELLED and not is_under_way
+        due_at = max(job.due_at, self._now) if keeps_due else self._now
         self._tables.move(job, initial.state, at=self._now)
         job.pending_parents = initial.pending
         job.lost = job.crashed = job.interrupted = job.blamed = 0
@@ -161,8 +169,10 @@ class WorkflowActions:
     def _restart(self, new_id: Callable[[], UUID]) -> WorkflowAnswer:
         tables = self._tables
         row = tables.workflows[self._id]
-        if any(job.state not in TERMINAL_JOB_STATES for job in self._members):
-            return self._build_result(ActionResult.REFUSED, WORKFLOW_NOT_ENDED)
+        if refusal := find_restart_refusal(
+            tables.mark_of(self._id), {job.state for job in self._members}
+        ):
+            return self._build_result(ActionResult.REFUSED, refusal)
         if len(self._members) < row.size:
             detail = partly_purged_message(row.size - len(self._members), row.size)
             return self._build_result(ActionResult.REFUSED, detail)
@@ -183,6 +193,10 @@ class WorkflowActions:
             created_at=tables.clock(),
             size=len(to_copy),
             steps={name: ids.get(step, step) for name, step in row.steps.items()},
+            restart_of=self._id,
+        )
+        tables.change_workflow(
+            self._id, cancelled_at=row.cancelled_at or self._now, restarted_as=new_workflow_id
         )
         return self._build_result(
             ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id

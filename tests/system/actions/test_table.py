@@ -50,6 +50,10 @@ class Expectation:
             self.is_follower_cancelled |= action == "workflow.cancel"
 
     def _is_blocked(self, action):
+        if action == "requeue" and (self.restarts or self.is_follower_cancelled):
+            return True
+        if action.startswith("workflow.") and self.restarts:
+            return True
         if action == "delete":  # The job that has gathered a part must first see how it ended.
             return self.kind == "part" and self.start == "waiting"
         is_key_held = self.kind in {"unique", "debounced"} and (self.reruns or self.successors)

@@ -201,6 +201,8 @@ def _convert_workflow(row: Row) -> WorkflowRow:
         size=row["size"],
         steps=steps,
         cancelled_at=row["cancelled_at"],
+        restarted_as=row["restarted_as"],
+        restart_of=row["restart_of"],
         deleted_state=row["deleted_state"],
     )
 

@@ -7,8 +7,8 @@ import pytest
 from django.core.management import call_command
 from django.db import connection
 
-from backwave_django import UsageError, operations
-from backwave_django.models import Job, Outcome, Pump
+from backwave_django import UsageError, WorkflowHandle, operations
+from backwave_django.models import Job, Outcome, Pump, Workflow
 from tests.support.paths import ROOT
 from tests.system.processes.faults.servers import fetch
 from tests.system.processes.processes import ProcessRunner
@@ -27,6 +27,14 @@ while count < 20 or not os.path.exists(sys.argv[1]):
     count += bool(echo.enqueue(count))
     threading.Event().wait(0.03)
 print(count)
+"""
+START_WORKFLOWS = """
+import django
+django.setup()
+from backwave_django import chain
+from keeper.jobs import echo, end
+chain(end.s("gave_up"), echo.s(1)).enqueue(name="failing")
+chain(echo.s(2), echo.s(3)).enqueue(name="resumed")
 """
 JOBS = """
 import backwave_django as backwave
@@ -102,6 +110,33 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
     assert operations.close_owner("acme", actor="ada") == "closed"
     assert not Job.objects.exclude(spent=0).exists()
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
+
+
+@pytest.mark.database(each=True)
+def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner, tmp_path):
+    path = (unpack(PREVIOUS_RELEASE, directory=tmp_path), HERE / "project")
+    environ = {"PYTHONPATH": os.pathsep.join(map(str, path))}
+
+    def start_old(*arguments):
+        return runner.start(sys.executable, "-P", *arguments, environ=environ)
+
+    call_command("migrate", verbosity=0)
+    assert start_old("-c", START_WORKFLOWS).wait() == 0
+    failing, resumed = (WorkflowHandle(row.pk) for row in Workflow.objects.order_by("name"))
+    resumed.cancel(actor="ada")
+    pump = start_old("-m", "django", "runpumps")
+    runner.until(lambda: failing.refresh().is_finished)
+    copy = WorkflowHandle(failing.restart(actor="ada").restarted_as)
+    assert resumed.retry(actor="ada").result == "done"
+    runner.until(lambda: copy.refresh().is_finished and resumed.refresh().is_finished)
+    assert resumed.status == "succeeded"
+
+    failed = Job.objects.get(workflow=failing.id, state="dead_lettered")
+    requeue = start_old("-m", "django", "backwave_requeue", str(failed.pk))
+    assert (requeue.wait(), "workflow was cancelled" in requeue.log) == (1, True)
+    pump.terminate()
+    assert pump.wait() == 0
+    assert Outcome.objects.filter(job_id=failed.pk).count() == 1
 
 
 class Installation:

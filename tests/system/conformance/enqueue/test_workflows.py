@@ -141,7 +141,7 @@ def test_actions_on_a_workflow_are_audited_as_one(store: Store, observe: Observe
     over, scope = {"cancelled": 2}, {"scope": "failed"}
     assert audited(observe()) == [
         ("cancel", "workflow", str(FLOW), {"scheduled": 1, "awaiting": 1}, over, "done"),
-        ("retry", "workflow", str(FLOW), over, over | scope, "refused"),
+        ("retry", "workflow", str(FLOW), over, {"scheduled": 1, "awaiting": 1} | scope, "done"),
         ("retry", "workflow", str(uid(404)), {}, scope, "gone"),
     ]
 

@@ -1,0 +1,63 @@
+"""What a requeue, a retry and a restart may do to a workflow that was cancelled or restarted.
+
+Both actions *mark* a workflow, so that requeuing the failures of an outage does not start it again.
+
+====================  ==================  ===========================  ===================
+The workflow is       Requeue of a step   Retry                        Restart
+====================  ==================  ===========================  ===================
+not marked            runs it             runs the failed steps        once all have ended
+still stopping        refused             refused                      refused
+cancelled             refused             runs failed and cancelled    once all have ended
+                                          steps, and lifts the mark
+restarted             refused             refused                      refused
+====================  ==================  ===========================  ===================
+
+A cancelled workflow is *still stopping* while one of its steps runs. A retry would then lift the
+mark, only for that step to stop and cancel the later ones again.
+"""
+
+from collections.abc import Collection
+from typing import Final
+from uuid import UUID
+
+from msgspec import Struct
+
+from backwave_django.core.actions import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+
+STILL_STOPPING: Final = "the workflow is being cancelled: wait until its running jobs have stopped"
+WORKFLOW_NOT_ENDED: Final = "the workflow has not finished: cancel its remaining jobs first"
+
+
+class WorkflowMark(Struct, frozen=True):
+    """The mark of a cancellation, or of a restart if there is a copy, ``restarted_as``."""
+
+    workflow_id: UUID
+    restarted_as: UUID | None = None
+
+    @property
+    def requeue_refusal(self) -> str:
+        """Why no step of the workflow can be requeued."""
+        if self.restarted_as is None:
+            return WORKFLOW_CANCELLED
+        return f"{WORKFLOW_RESTARTED}, as workflow {self.restarted_as}"
+
+
+def find_retry_refusal(mark: WorkflowMark | None, states: Collection[JobState]) -> str | None:
+    """Return why a workflow whose jobs have these states can't be retried, or ``None``."""
+    if mark is None:
+        return None
+    if mark.restarted_as is not None:
+        return _point_to_copy(mark.restarted_as)
+    return STILL_STOPPING if JobState.LEASED in states else None
+
+
+def find_restart_refusal(mark: WorkflowMark | None, states: Collection[JobState]) -> str | None:
+    """Return why a workflow whose jobs have these states can't be restarted, or ``None``."""
+    if refusal := find_retry_refusal(mark, states):
+        return refusal
+    return None if TERMINAL_JOB_STATES.issuperset(states) else WORKFLOW_NOT_ENDED
+
+
+def _point_to_copy(copy_id: UUID) -> str:
+    return f"the workflow was restarted: use its copy, workflow {copy_id}"

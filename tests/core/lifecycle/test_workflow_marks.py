@@ -1,0 +1,39 @@
+from uuid import UUID
+
+import pytest
+
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflow_marks import (
+    STILL_STOPPING,
+    WORKFLOW_NOT_ENDED,
+    WorkflowMark,
+    find_restart_refusal,
+    find_retry_refusal,
+)
+
+COPY = UUID(int=2)
+CANCELLED, RESTARTED = WorkflowMark(UUID(int=1)), WorkflowMark(UUID(int=1), COPY)
+USE_COPY = f"the workflow was restarted: use its copy, workflow {COPY}"
+
+
+@pytest.mark.parametrize(
+    ("mark", "state", "retry", "restart"),
+    [
+        (None, JobState.LEASED, None, WORKFLOW_NOT_ENDED),
+        (None, JobState.DEAD_LETTERED, None, None),
+        (CANCELLED, JobState.LEASED, STILL_STOPPING, STILL_STOPPING),
+        (CANCELLED, JobState.SCHEDULED, None, WORKFLOW_NOT_ENDED),
+        (CANCELLED, JobState.CANCELLED, None, None),
+        (RESTARTED, JobState.DEAD_LETTERED, USE_COPY, USE_COPY),
+    ],
+)
+def test_mark_decides_whether_a_workflow_is_retried_or_restarted(mark, state, retry, restart):
+    assert (find_retry_refusal(mark, {state}), find_restart_refusal(mark, {state})) == (
+        retry,
+        restart,
+    )
+
+
+def test_refusal_of_a_requeue_points_to_a_retry_or_to_the_copy():
+    assert "retry" in CANCELLED.requeue_refusal
+    assert str(COPY) in RESTARTED.requeue_refusal
