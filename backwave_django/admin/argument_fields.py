@@ -7,7 +7,8 @@ a dictionary. Its value is therefore not converted to that class.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+import json
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -21,12 +22,11 @@ from django import forms
 from django.utils.text import capfirst, normalize_newlines
 from django.utils.translation import gettext as _
 
-from backwave_django.core.durations import as_duration
+from backwave_django.admin.exact_values import FIELD_CLASS_BY_TYPE, InexactValue, convert_exactly
 from backwave_django.core.errors import (
     InvalidOption,
     ValueDoesNotFit,
 )
-from backwave_django.core.settings.validators import validate_bool
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.payload.documents import read_json
 
@@ -76,16 +76,6 @@ class TextField(forms.CharField):
         return self.to_python(initial) != self.to_python(data)
 
 
-class _DurationField(forms.DurationField):
-    """A field that accepts durations such as ``30m`` as well as Django's formats."""
-
-    def to_python(self, value: Any) -> timedelta | None:
-        try:
-            return as_duration(value, option="")
-        except InvalidOption:
-            return super().to_python(value)
-
-
 class _AllowedValueField(forms.TypedChoiceField):
     """A choice among ``values``. A script may also post the value of an enum member as JSON."""
 
@@ -118,14 +108,7 @@ class _AllowedValueField(forms.TypedChoiceField):
 VARIADIC_KINDS: Final = frozenset({Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD})
 _FIELD_CLASS_BY_TYPE: Final[Mapping[object, Callable[..., forms.Field]]] = {
     str: TextField,
-    int: forms.IntegerField,
-    float: forms.FloatField,
-    Decimal: forms.DecimalField,
-    UUID: forms.UUIDField,
-    date: forms.DateField,
-    datetime: forms.DateTimeField,
-    time: forms.TimeField,
-    timedelta: _DurationField,
+    **FIELD_CLASS_BY_TYPE,
 }
 #: The values that JSON lacks, and that a form therefore shows as strings.
 SHOWN_AS_TEXT: Final = Decimal | UUID | date | time | timedelta
@@ -142,6 +125,7 @@ def coerce_json_arguments(
     arguments: Any,
     *,
     stored: Any = ((), {}),
+    unchanged: Container[str | int] = (),
     plain: Mapping[str, str] | None = None,
     on_notes: Callable[[list[str]], None] = lambda _notes: None,
 ) -> Any:
@@ -149,40 +133,40 @@ def coerce_json_arguments(
 
     Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
     arguments at all is checked later. If they were edited, ``stored`` has the positional and the
-    named arguments from before, whose classes they keep. ``plain`` has the parameters that stay
-    plain data, and ``on_notes`` gets what the operator should know about the conversion.
+    named arguments from before, whose classes they keep, and ``unchanged`` has the names or
+    positions of those that were left alone. ``plain`` has the parameters that stay plain data, and
+    ``on_notes`` gets what the operator should know about the conversion.
     """
-    from backwave_django.jobs.payload.typed.annotations import resolve_annotations  # noqa: PLC0415
+    from backwave_django.jobs.payload.typed.annotations import describe, resolve_annotations  # noqa: PLC0415
     from backwave_django.jobs.payload.typed.decimals import resolve_decimals  # noqa: PLC0415
     from backwave_django.jobs.payload.typed.edits import restore_untouched  # noqa: PLC0415
     from backwave_django.operations.json_arguments import convert_json_arguments  # noqa: PLC0415
 
-    namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
     parameters = job_type.parameters.signature.parameters
     annotations = resolve_annotations(job_type)
 
-    def convert(name: str, value: object) -> object:
+    def convert(name: str, value: object, *, key: str | int) -> object:
         parameter = parameters.get(name)
-        if parameter is None or parameter.kind in VARIADIC_KINDS or value is parameter.default:
+        if parameter is None or parameter.kind in VARIADIC_KINDS:
             return resolve_decimals(value)
-        annotation, may_be_none = _resolve_parameter_type(parameter, namespace)
-        value = resolve_decimals(
-            value, Any if name in (plain or {}) else annotations.get(name, Any)
-        )
+        if key in unchanged or value is parameter.default:
+            return resolve_decimals(value)
+        annotation = annotations.get(name, Any)
+        value = resolve_decimals(value, Any if name in (plain or {}) else annotation)
         try:
-            return None if value is None and may_be_none else _convert_argument(value, annotation)
-        except forms.ValidationError, InvalidOption:
+            return convert_exactly(value, annotation)
+        except InexactValue:
             message = _("The argument %(name)s must be of type %(kind)s.")
-            params = {"name": name, "kind": inspect.formatannotation(annotation)}
+            params = {"name": name, "kind": describe(annotation)}
             raise forms.ValidationError(message, params=params) from None
 
     given: Any
     if isinstance(arguments, list):
         # Surplus arguments get the name "", which no parameter has, so they stay as they are.
         named = zip_longest(job_type.parameters.ordered[: len(arguments)], arguments, fillvalue="")
-        given = tuple(convert(name, value) for name, value in named), {}
+        given = tuple(convert(*pair, key=index) for index, pair in enumerate(named)), {}
     elif isinstance(arguments, dict):
-        given = (), {name: convert(name, value) for name, value in arguments.items()}
+        given = (), {name: convert(name, value, key=name) for name, value in arguments.items()}
     else:
         return arguments
     try:
@@ -193,22 +177,6 @@ def coerce_json_arguments(
         raise forms.ValidationError(f"{capfirst(error.problem)}.") from None
     on_notes(notes)
     return list(args) if isinstance(arguments, list) else kwargs
-
-
-def _convert_argument(value: Any, annotation: Any) -> object:
-    origin = get_origin(annotation) or annotation
-    type_args = get_args(annotation)
-    if origin is bool:
-        return validate_bool(str(value), "")
-    if origin is list and isinstance(value, list):
-        return [_convert_argument(item, type_args[0]) for item in value] if type_args else value
-    if type(value) is origin or (origin is Literal and value in type_args):
-        return value
-    if origin in _FIELD_CLASS_BY_TYPE and isinstance(value, str | int | float | SHOWN_AS_TEXT):
-        return _FIELD_CLASS_BY_TYPE[origin]().clean(str(value))
-    if origin in {*_FIELD_CLASS_BY_TYPE, list, dict, Literal}:
-        raise forms.ValidationError("")
-    return value  # JSON has no form for the other types, so only the job function can judge
 
 
 def build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]:
@@ -235,9 +203,33 @@ def build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]
             and mask_call(job_type.wire_name, (), {name: default})[1] != call
         ):
             field.initial = None  # An empty field stands for the default.
+        if isinstance(field, JsonField):
+            field.help_text = _describe_json_parameter(job_type, name)
         if name in job_type.secret and isinstance(field, TextField):
             field.widget = forms.PasswordInput(attrs={"autocomplete": "new-password"})
     return fields
+
+
+def _describe_json_parameter(job_type: JobType[..., Any], name: str) -> str:
+    """Return the help text of a JSON field: the parameter's type, and its masked default."""
+    from backwave_django.jobs.masking.values import mask_call  # noqa: PLC0415
+    from backwave_django.jobs.payload.typed.annotations import describe, resolve_annotations  # noqa: PLC0415
+
+    annotation = resolve_annotations(job_type).get(name, Any)
+    text = _('JSON, such as "text", 42, [1, 2] or {"name": "value"}.')
+    if annotation is not Any:
+        text = _("JSON for the type %(kind)s.") % {"kind": describe(annotation)}
+    default = job_type.parameters.signature.parameters[name].default
+    if default is Parameter.empty:
+        return text
+    try:
+        plain = json.loads(json.dumps(default))
+    except TypeError, ValueError:  # Its repr() may have secrets, which masking would not find.
+        shown = f"{type(default).__name__}(…)"
+    else:
+        masked = mask_call(job_type.wire_name, (), {name: plain})[1][name]
+        shown = json.dumps(masked, ensure_ascii=False)
+    return f"{text} {_('Default: %(default)s') % {'default': shown}}"
 
 
 def _resolve_parameter_type(parameter: Parameter, namespace: dict[str, Any]) -> tuple[object, bool]:
@@ -290,7 +282,6 @@ def _build_argument_field(
         options["help_text"] = _("For example: %(value)s") % {"value": _EXAMPLE_BY_TYPE[annotation]}
     if annotation in _FIELD_CLASS_BY_TYPE:
         return _FIELD_CLASS_BY_TYPE[annotation](**options)
-    options["help_text"] = _('JSON: "text", 42, [1, 2] or {"name": "value"}')
     widget = forms.Textarea(attrs={"rows": 3, "cols": 60})
     options["initial"] = None
     return JsonField(widget=widget, **options)

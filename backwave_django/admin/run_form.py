@@ -84,11 +84,10 @@ class RunJobForm(ActionForm):
             self._point_out_whitespace(name)
         if isinstance(value, Enum) and name in self._plain:
             self.notes.append(self._plain[name])
-        if value is JSON_NULL:
-            return None
         if isinstance(field.field, JsonField):
+            arguments = {name: None if value is JSON_NULL else value}
             return coerce_json_arguments(
-                self._job_type, {name: value}, plain=self._plain, on_notes=self.notes.extend
+                self._job_type, arguments, plain=self._plain, on_notes=self.notes.extend
             )[name]
         return value
 

@@ -12,6 +12,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
 
 #: The ``detail`` of a requeue that repeats finished work, or leaves a job out for that reason.
 KEY_SUCCEEDED = "another job with its unique key has succeeded since"
@@ -23,10 +24,6 @@ OVERLAPS = "it may run at the same time as another job of its schedule, which ha
 OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 #: The ``detail`` of a requeue that starts an ``at_most_once`` job a second time.
 MAY_BE_DONE = "it has at_most_once, and its work may already be done"
-#: The ``detail`` of a requeue that leaves out a step of a cancelled workflow.
-WORKFLOW_CANCELLED = "its workflow was cancelled, so only a retry of the workflow runs it"
-#: The beginning of that ``detail`` for a step of a restarted workflow. The rest names the copy.
-WORKFLOW_RESTARTED = "its workflow was restarted"
 #: The details of a requeue that the operator must hear of, even if it was done.
 REQUEUE_WARNINGS = (
     KEY_SUCCEEDED,

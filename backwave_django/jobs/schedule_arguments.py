@@ -21,7 +21,7 @@ from backwave_django.jobs.validators import check_key
 
 #: An arbitrary start for the timetables that are only built to validate a rule.
 VALIDATION_ANCHOR: Final = datetime(2024, 1, 1, tzinfo=UTC)
-_RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...), not both'
+_RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...)'
 
 
 def build_operator_schedule_spec(
@@ -84,8 +84,10 @@ def _split_json_arguments(arguments: object) -> tuple[tuple[Any, ...], dict[str,
 
 def parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | None) -> ScheduleRule:
     """Return the rule for either a cron expression or an interval. Raises ``InvalidOption``."""
-    if (cron is None) == (every is None):
-        raise InvalidOption("every" if cron is None else "cron", cron, _RULE_HINT)
+    if cron is None and every is None:
+        raise InvalidOption("every", None, _RULE_HINT)
+    if cron is not None and every is not None:
+        raise InvalidOption("cron", cron, f"{_RULE_HINT}, not both")
     if cron is not None and not isinstance(cron, str):
         raise InvalidOption("cron", cron, _RULE_HINT)
     timezone = get_timezone_name(timezone)

@@ -14,12 +14,11 @@ from backwave_django.core.actions import (
     OLD_PARTS,
     OUTDATED,
     OVERLAPS,
-    WORKFLOW_CANCELLED,
-    WORKFLOW_RESTARTED,
     ActionAnswer,
     ActionResult,
     list_warnings,
 )
+from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
 from backwave_django.management.progress import InterruptibleProgress
 from backwave_django.monitor.remedies import read_hanging_job_advice
 from backwave_django.operations.parts import PartsSummary

@@ -44,6 +44,7 @@ from backwave_django.monitor.jobs.checkpoints import (
     has_any_events,
     has_any_saved_progress,
     prefetch_open_waits,
+    read_event_choices,
     read_gather_workflow_ids,
     read_saved_steps,
     read_steps_skipped_on_cancel,

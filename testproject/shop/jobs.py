@@ -86,10 +86,10 @@ def approve_and_ship(order_id: int, ctx: backwave.JobContext = backwave.context(
     question = EmailMessage(f"Approve order {order.number}?", to=["approvals@example.com"])
     ctx.remember("ask", question.send)
     try:
-        approved = ctx.wait_for("approval", timeout=timedelta(days=3))
+        verdict = ctx.wait_for("approval", timeout="3 days", choices=["approved", "refused"])
     except backwave.WaitTimeout:
-        approved = False
-    if approved is not True:
+        verdict = "refused"
+    if verdict != "approved":
         return 0
     parts = ctx.gather("shipments", (ship.s(line.pk) for line in order.lines.all()))
     return sum(part.state == "succeeded" for part in parts)
@@ -162,7 +162,7 @@ def draft_reply(complaint: Complaint, ctx: backwave.JobContext = backwave.contex
 
     text = ctx.remember("draft", write)
     try:
-        return Reply(text, ctx.wait_for("review", timeout="1 hour"))
+        return Reply(text, ctx.wait_for("review", timeout="1 hour", choices=Verdict))
     except backwave.WaitTimeout:
         return Reply(text, Verdict.DISCARDED)
 

@@ -8,7 +8,6 @@ from django import forms
 from django.contrib.auth.decorators import login_required
 from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.shortcuts import redirect, render
-from django.views.decorators.http import require_POST
 
 import backwave_django as backwave
 from testproject.shop.jobs import draft_reply, export_orders
@@ -34,7 +33,11 @@ def export(request: HttpRequest, job_id: UUID | None = None) -> HttpResponse:
 @signed_in
 def export_progress(request: HttpRequest, job_id: UUID) -> JsonResponse:
     """Return the export's progress, for the bar on its page."""
-    return JsonResponse(backwave.progress_of(_own_job(request, export_orders, job_id)))
+    handle = _own_job(request, export_orders, job_id)
+    progress = backwave.progress_of(handle)
+    if handle.cause == "output_refused":
+        progress["message"] = "There are too many orders for one export."
+    return JsonResponse(progress)
 
 
 @signed_in
@@ -90,9 +93,10 @@ def reply_progress(request: HttpRequest, job_id: UUID) -> JsonResponse:
 
 
 @signed_in
-@require_POST
 def reply_review(request: HttpRequest, job_id: UUID) -> HttpResponse:
     """Send the user's verdict to the job."""
+    if request.method != "POST":  # A new login ends here, but has lost the verdict.
+        return redirect("reply", job_id)
     verdict = Verdict.APPROVED if "approve" in request.POST else Verdict.DISCARDED
     if not _own_job(request, draft_reply, job_id).send("review", verdict).accepted:
         return HttpResponse("This reply was decided otherwise, or is no longer open.", status=409)

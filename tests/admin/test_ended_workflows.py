@@ -12,7 +12,7 @@ from django.urls import reverse
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.actions import WORKFLOW_CANCELLED
+from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html

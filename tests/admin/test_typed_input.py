@@ -227,7 +227,7 @@ def test_event_needs_a_value_and_a_word_needs_quotes(admin_client, harness, send
     form = Form(admin_client, send_event_url).send_mistake()
     assert "To send none, type null." in form.text
     form = form.send_mistake(value="yes")
-    assert 'put it in quotes: "yes"' in form.text
+    assert "JSON has text in double quotes" in form.text
     form.send(value="null")
     assert call_of(harness) is None
 

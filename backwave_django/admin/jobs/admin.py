@@ -243,7 +243,11 @@ class JobAdmin(RowActionsAdmin):
         jobs = [] if job_id is None else list(self.get_queryset(request).filter(pk=job_id))
         if not jobs:
             return None
-        return JobSelection.from_jobs(jobs, sees_queues=has_perm(request, "view_queue"))
+        return JobSelection.from_jobs(
+            jobs,
+            sees_queues=has_perm(request, "view_queue"),
+            sees_arguments=can_view_sensitive_data(request),
+        )
 
     def describe_target(self, target: JobSelection, *, clock: datetime) -> ConfirmationDetails:
         """Return the number of selected jobs and the first few, for the confirmation page."""

@@ -322,7 +322,7 @@ class JobPageBuilder:
             if step.part and (workflow_id := workflows.get(step.part)):
                 url = f"{self._admin.url('changelist')}?{urlencode({'workflow': str(workflow_id)})}"
                 status = format_html('<a href="{}">{}</a>', url, status)
-            result = _render_step_result(step, self._secrets) if self._may_see_sensitive else ""
+            result = render_step_result(step, self._secrets) if self._may_see_sensitive else ""
             yield StepRow(step, cells.relative_time_html(step.at, now=clock), status, result)
 
     def _lease_summary_fields(self, clock: datetime) -> Iterator[LabelledValue]:
@@ -418,7 +418,8 @@ def render_payload_or_output(
     return redaction.render_masked_values(job.output, is_whole=is_whole, mask_string=secrets.mask)
 
 
-def _render_step_result(step: monitor.DurableStepView, secrets: JobSecrets) -> str:
+def render_step_result(step: monitor.DurableStepView, secrets: JobSecrets) -> str:
+    """Return the result of a step or the value of an event, with its secrets masked."""
     # Only the start of a long result has been read from the database.
     prefix = step.result
     if prefix in {"", "null"}:

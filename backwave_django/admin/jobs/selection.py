@@ -21,6 +21,7 @@ from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.celery_names import readable_job_name
+from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
@@ -131,6 +132,16 @@ class JobSelection(Struct, frozen=True, dict=True):
         samples = {job.wire_name: job for job in self.jobs}
         saved = (monitor.read_saved_steps(job, clock=clock) for job in samples.values())
         return list(dict.fromkeys(step.name for each in saved for step in each.steps))
+
+    @cached_property
+    def awaited_events(self) -> Sequence[str]:
+        """The events that the first job is waiting for, and that can still be sent."""
+        from backwave_django.monitor.jobs.checkpoints import read_awaited_events  # noqa: PLC0415
+
+        job = self.jobs[0]
+        if not any(wait.kind is WaitKind.EVENT for wait in monitor.get_open_waits(job)):
+            return ()
+        return read_awaited_events([job], using=get_config().database).get(job.pk, ())
 
     @cached_property
     def rerun_plan(self) -> RerunPlan:

@@ -3,13 +3,11 @@
 A wait of the kind ``SNOOZE`` is what the pages call a sleep: a wait for a time.
 """
 
-import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from django import forms
 from django.http import HttpRequest
-from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -21,15 +19,21 @@ from backwave_django.admin.base.actions import (
     nothing_changed_message,
 )
 from backwave_django.admin.base.conflicts import describe_conflict, filter_changes
-from backwave_django.admin.jobs.selection import JobSelection
-from backwave_django.core.errors import InvalidOption
+from backwave_django.admin.jobs.selection import MAX_NAMED, JobSelection
+from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.payload.documents import read_json
+from backwave_django.jobs.payload.values import decode_value
 
 
 def _pending_wait_names(target: JobSelection, *kinds: WaitKind) -> list[str]:
-    return [wait.name for wait in monitor.get_open_waits(target.jobs[0]) if wait.kind in kinds]
+    waits = [wait for wait in monitor.get_open_waits(target.jobs[0]) if wait.kind in kinds]
+    return [
+        wait.name
+        for wait in waits
+        if wait.kind is WaitKind.SNOOZE or wait.name in target.awaited_events
+    ]
 
 
 def _find_pending_wait(target: JobSelection, typed_name: str, *kinds: WaitKind) -> str:
@@ -72,40 +76,78 @@ class _WaitForm(ActionForm):
 
 
 class SendEventForm(_WaitForm):
-    """The form that asks for the name and the value of the event to send."""
+    """The form that asks for the name of the event to send, and for a choice or else a value."""
 
     name = forms.CharField(label=gettext_lazy("Event"), strip=False)
+    choice = forms.CharField(
+        label=gettext_lazy("Answer"), required=False, strip=False, widget=forms.RadioSelect
+    )
     value = forms.CharField(
         label=gettext_lazy("Value"),
-        help_text=gettext_lazy('JSON, such as true, false, 42 or "text".'),
-        error_messages={
-            "required": gettext_lazy("Enter the value that the job gets. To send none, type null.")
-        },
+        required=False,
+        help_text=gettext_lazy(
+            "JSON. The job's code decides what the value means, so ask its developers if in doubt."
+        ),
     )
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
-        if len(names := _pending_wait_names(target, WaitKind.EVENT)) > 1:
+        names = target.awaited_events
+        all_choices = monitor.read_event_choices(target.jobs[0]) if names else {}
+        self._choices = {name: all_choices[name] for name in names if name in all_choices}
+        if len(names) > 1:
             self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
+        self.fields["choice"].widget.choices = [
+            (label, label if len(names) == 1 else f"{name}: {label}")
+            for name, choices in self._choices.items()
+            for label in choices
+        ]
+        if not self._choices:
+            del self.fields["choice"]
+        if len(self._choices) == len(names):
+            del self.fields["value"]
 
     def get_initial_values(self, target: JobSelection) -> dict[str, Any]:
         """Return the first event that the job is waiting for, as the initial name."""
-        return {"name": next(iter(_pending_wait_names(target, WaitKind.EVENT)), "")}
+        return {"name": next(iter(target.awaited_events), "")}
 
-    def clean_value(self) -> object:
-        """Return the value of the JSON. For plain text, the error says how to write it."""
-        text: str = self.cleaned_data["value"]
+    def clean(self) -> None:
+        """Put what the job gets into ``value``, from the field that belongs to the event."""
+        if self.errors:
+            return
+        try:
+            name = _find_pending_wait(self._target, self.cleaned_data["name"], WaitKind.EVENT)
+        except InvalidOption as error:
+            self.add_usage_error(error)
+            return
+        self.cleaned_data["name"] = name
+        if name in self._choices:
+            self.cleaned_data["value"] = self._read_choice(self._choices[name])
+        else:
+            self.cleaned_data["value"] = self._read_value()
+
+    def _read_choice(self, choices: Mapping[str, str]) -> object:
+        label = self.cleaned_data["choice"]
+        if label not in choices or self.cleaned_data.get("value"):
+            text = _("This event takes only one of these: %s.") % ", ".join(choices)
+            raise forms.ValidationError({"choice": text})
+        try:
+            return decode_value(
+                choices[label], wire_name=self._target.jobs[0].wire_name, where=label
+            )
+        except UndecodablePayload as error:
+            raise forms.ValidationError({"choice": str(error)}) from None
+
+    def _read_value(self) -> object:
+        """Return the value of the JSON. An error suggests none, as only the job knows its sense."""
+        if not (text := self.cleaned_data["value"]):
+            problem = _("Enter the value that the job gets. To send none, type null.")
+            raise forms.ValidationError({"value": problem})
         try:
             return read_json(text, option="value")
         except InvalidOption as error:
-            if text.startswith(("{", "[", '"')):
-                raise forms.ValidationError(f"{capfirst(error.hint)}.") from None
-            advice = _(
-                "To send text, put it in quotes: %(text)s. For yes or no, type true or false."
-            )
-            raise forms.ValidationError(
-                advice, params={"text": json.dumps(text, ensure_ascii=False)}
-            ) from None
+            problem = _("This is %(problem)s. JSON has text in double quotes.")
+            raise forms.ValidationError({"value": problem % {"problem": error.hint}}) from None
 
 
 class EndWaitForm(_WaitForm):
@@ -119,10 +161,27 @@ class EndWaitForm(_WaitForm):
         self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
 
 
+def _describe_received_events(target: JobSelection) -> Iterator[str]:
+    """Tell a latecomer which events have arrived, and their values if they may see those."""
+    from backwave_django.admin.jobs.detail import render_step_result  # noqa: PLC0415
+    from backwave_django.monitor.redaction import collect_secrets  # noqa: PLC0415
+
+    job = target.jobs[0]
+    steps = monitor.read_saved_steps(job, clock=monitor.database_clock()).steps
+    received = [step for step in steps if step.is_wait and step.result]
+    for step in received[-MAX_NAMED:]:
+        params = {"name": step.name, "status": step.status}
+        if target.sees_arguments:
+            params["value"] = render_step_result(step, collect_secrets(job, steps)) or "null"
+            yield _("The event “%(name)s” was %(status)s, with the value %(value)s.") % params
+        else:
+            yield _("The event “%(name)s” was %(status)s.") % params
+
+
 def _send_event(
     target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
-    name = _find_pending_wait(target, values["name"], WaitKind.EVENT)
+    name = values["name"]
     job_result = operations.send_event(target.jobs[0].pk, name, values["value"], **actor_and_now)
     if not job_result.result.changed:
         return nothing_changed_message(job_result.detail or _("the job no longer exists"))
@@ -147,6 +206,7 @@ SEND_EVENT: Final[Action[JobSelection]] = Action(
     label=gettext_lazy("Send event"),
     effect=gettext_lazy("The job continues with this value. You cannot send the event again."),
     form=SendEventForm,
+    warnings=_describe_received_events,
 )
 END_WAIT: Final[Action[JobSelection]] = Action(
     name="end_wait",

@@ -70,9 +70,10 @@ def _save_schedule(
         and monitor.read_schedule_view(spec.name, clock=actor_and_now["now"]) is not None
     ):
         raise InvalidOption("name", spec.name, _("a schedule with this name already exists"))
-    return _describe_result(
-        operations.save_schedule(spec, **actor_and_now), _("Saved schedule %(schedule)s.")
-    )
+    text = _("Saved schedule %(schedule)s.")
+    if spec.rule.end_at is not None and spec.rule.end_at <= actor_and_now["now"]:
+        text = _("Saved schedule %(schedule)s. Its end has passed, so it will not run.")
+    return _describe_result(operations.save_schedule(spec, **actor_and_now), text)
 
 
 def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec:
@@ -83,6 +84,8 @@ def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec
     every_text = values["every"].strip()
     cron = values["cron"].strip() or None
     every = monitor.parse_duration(every_text, option="every") if every_text else None
+    if cron is None and every is None:
+        raise InvalidOption("cron", None, _("enter a cron expression or an interval"))
     timezone = values["timezone"].strip()
     dates = {"start_at": values["start_at"] or None, "end_at": values["end_at"] or None}
     policies = {"catch_up": values["catch_up"], "no_overlap": values["no_overlap"]}

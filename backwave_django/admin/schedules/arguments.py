@@ -55,6 +55,20 @@ def render_masked_arguments(row: Schedule) -> str:
     return json.dumps(masked, ensure_ascii=False, default=str)
 
 
+def find_unchanged_arguments(submitted: object, row: Schedule) -> set[str | int]:
+    """Return the names or positions of the submitted arguments that are as the form showed them."""
+
+    def to_texts(arguments: object) -> set[tuple[Any, str]]:
+        if isinstance(arguments, dict):
+            return {(name, json.dumps(value)) for name, value in arguments.items()}
+        if isinstance(arguments, list):
+            return set(enumerate(map(json.dumps, arguments)))
+        return set()
+
+    shown = json.loads(render_masked_arguments(row))
+    return {key for key, _text in to_texts(submitted) & to_texts(shown)}
+
+
 def restore_masked_arguments(submitted: object, row: Schedule) -> object:
     """Return the submitted arguments with the schedule's values in place of their masks.
 

@@ -141,6 +141,8 @@ class ScheduleForm(ActionForm):
 
         row = target.schedule
         every = row.every_seconds
+        # The job type's own values are shown as empty fields, so that they follow a new type.
+        job_type = registry.find(row.wire_name) if row.wire_name in schedulable_types() else None
         return {
             "name": row.name,
             "wire_name": row.wire_name,
@@ -153,8 +155,8 @@ class ScheduleForm(ActionForm):
             "end_at": _format_local_time(row.end_at, row.timezone),
             "catch_up": row.catch_up,
             "no_overlap": row.no_overlap,
-            "queue": row.queue,
-            "priority": row.priority,
+            "queue": "" if job_type and row.queue == job_type.queue else row.queue,
+            "priority": "" if job_type and row.priority == job_type.priority else row.priority,
         }
 
     def field_name_for_error(self, error: UsageError) -> str:
@@ -177,18 +179,21 @@ class ScheduleForm(ActionForm):
         if wire_name not in schedulable_types():  # The schedule keeps its call; see ``clean``.
             return arguments
         stored: object = (), {}
+        unchanged: set[str | int] = set()
         if self._target is not None:
             from backwave_django.admin.schedules import arguments as saved  # noqa: PLC0415
 
-            arguments = saved.restore_masked_arguments(arguments, self._target.schedule)
             if job_type is registry.find(self._target.schedule.wire_name):
                 stored = saved.read_stored_call(self._target.schedule)
+                unchanged = saved.find_unchanged_arguments(arguments, self._target.schedule)
+            arguments = saved.restore_masked_arguments(arguments, self._target.schedule)
         if job_type is None:
             return arguments
         return coerce_json_arguments(
             job_type,
             arguments,
             stored=stored,
+            unchanged=unchanged,
             plain=find_plain_parameters(job_type),
             on_notes=self.notes.extend,
         )

@@ -38,6 +38,9 @@ ALL_WAITS_CHECKPOINT: Final = "ctx.waiting for several"
 PROGRESS_CHECKPOINT: Final = "ctx.waiting with progress"
 #: The same for the rest of its progress: ``done``, ``total`` and the message.
 PROGRESS_COUNT_CHECKPOINT: Final = "ctx.waiting with progress count"
+#: The name under which a waiting attempt saves the ``choices`` of its waits for events. The JSON
+#: has the encoded values by the name of the event, and then by their labels.
+CHOICES_CHECKPOINT: Final = "ctx.waiting with choices"
 #: The name under which a waiting attempt lists the calls that it skipped, as in a ``finally``
 #: block. If the job is cancelled, these calls never run.
 SKIPPED_STEPS_CHECKPOINT: Final = "ctx.waiting holds back"

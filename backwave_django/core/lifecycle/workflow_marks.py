@@ -22,9 +22,12 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.core.actions import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 
+#: The ``detail`` of a requeue that leaves out a step of a cancelled workflow.
+WORKFLOW_CANCELLED: Final = "its workflow was cancelled, so only a retry of the workflow runs it"
+#: The beginning of that ``detail`` for a step of a restarted workflow. The rest names the copy.
+WORKFLOW_RESTARTED: Final = "its workflow was restarted"
 STILL_STOPPING: Final = "the workflow is being cancelled: wait until its running jobs have stopped"
 WORKFLOW_NOT_ENDED: Final = "the workflow has not finished: cancel its remaining jobs first"
 

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from datetime import datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import cached_property
 from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
@@ -521,14 +522,22 @@ class JobContext:
         """
         self._run_durable_wait("asnooze", lambda waits: waits.begin_snooze(name, until))
 
-    def wait_for(self, name: str, *, timeout: Duration | datetime) -> Any:
+    def wait_for(
+        self,
+        name: str,
+        *,
+        timeout: Duration | datetime,
+        choices: Iterable[str | int | Enum | None] | None = None,
+    ) -> Any:
         """Return the value of the event ``name``, which ``JobHandle.send`` sends to this job.
 
         Until the event arrives, the job waits as in ``snooze``. After ``timeout``, this raises
         ``WaitTimeout``. Every later attempt gets the same result.
+
+        With ``choices``, the admin offers exactly these values. ``send`` still takes any value.
         """
         return self._run_durable_wait(
-            "await_for", lambda waits: waits.begin_wait_for(name, timeout)
+            "await_for", lambda waits: waits.begin_wait_for(name, timeout, choices)
         )
 
     def gather[T](
@@ -555,9 +564,17 @@ class JobContext:
         """``snooze`` for async job functions."""
         await self._arun_durable_wait(lambda waits: waits.begin_snooze(name, until))
 
-    async def await_for(self, name: str, *, timeout: Duration | datetime) -> Any:
+    async def await_for(
+        self,
+        name: str,
+        *,
+        timeout: Duration | datetime,
+        choices: Iterable[str | int | Enum | None] | None = None,
+    ) -> Any:
         """``wait_for`` for async job functions."""
-        return await self._arun_durable_wait(lambda waits: waits.begin_wait_for(name, timeout))
+        return await self._arun_durable_wait(
+            lambda waits: waits.begin_wait_for(name, timeout, choices)
+        )
 
     async def agather[T](
         self, name: str, calls: Iterable[GatherableSignature[T]], *, raises: bool = False

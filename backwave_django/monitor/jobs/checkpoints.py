@@ -21,6 +21,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS_CHECKPOINT,
+    CHOICES_CHECKPOINT,
     CLEARED_EXCEPTION,
     EVENT_PREFIX,
     EVENT_TIMED_OUT,
@@ -315,6 +316,15 @@ def read_awaited_events(jobs: Sequence[Job], *, using: str) -> dict[UUID, tuple[
         if (job_id, key) not in sent and wait.until and wait.until > now:
             names[job_id] = (*names.get(job_id, ()), wait.name)
     return names
+
+
+def read_event_choices(job: Job) -> dict[str, dict[str, str]]:
+    """Return the ``choices`` of a job's current waits: encoded values, by event and by label."""
+    rows = _checkpoint_queryset().filter(job_id=job.pk, name=CHOICES_CHECKPOINT, run=job.run)
+    choices: dict[str, dict[str, str]] = json.loads(
+        rows.values_list("value", flat=True).first() or "{}"
+    )
+    return choices
 
 
 def has_open_wait_condition() -> Q:

@@ -116,15 +116,16 @@ def test_operator_sends_the_event_once(login_with, waiting):
     client, action = login_with(*VIEW_PERMISSIONS, "send_job_event"), url(waiting, "send_event")
     assert "Send event" in checked_html(client.get(url(waiting)))
     name = client.get(action).context["form"].initial["name"]
-    assert "Not valid JSON" in checked_html(confirm_action(client, action, name=name, value="{"))
+    assert "This is not valid JSON" in checked_html(
+        confirm_action(client, action, name=name, value="{")
+    )
     mistyped = checked_html(confirm_action(client, action, name="aproval", value="1"))
     assert "”, not for “aproval”" in mistyped
-    answers = [
-        flash_messages(confirm_action(client, action, name=name, value=f' "{word}" '))
-        for word in "ab"
-    ]
-    assert answers[0] == ["Sent the event “<b>approval”."]
-    assert "sent before" in answers[1][0]
+    first, second = (
+        confirm_action(client, action, name=name, value=f' "{word}" ') for word in "ab"
+    )
+    assert flash_messages(first) == ["Sent the event “<b>approval”."]
+    assert "got there first" in checked_html(second)
     assert waiting.wait(60).output == "a"
     assert OperatorAction.objects.get(result="done").after == {"event": name}
     assert steps_on(client, waiting)[-1] == (name, "event", "received", "")

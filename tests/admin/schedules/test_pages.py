@@ -335,7 +335,7 @@ def test_an_interval_is_written_as_users_write_it(login_with):
         ({"arguments": '{"days": NaN}'}, "NaN"),
         ({"cron": "61 * * * *"}, "The minute field cannot be"),
         ({"cron": "@reboot"}, "Use five fields"),
-        ({"cron": ""}, "Pass a cron expression"),
+        ({"cron": ""}, "Enter a cron expression"),
         ({"every": "15m"}, "not both"),
         ({"cron": "", "every": "often"}, "Use 90 (seconds), 30m, 4h or 1d"),
         ({"cron": "", "every": "0.1"}, "Must be from one second to ten years"),

@@ -1,5 +1,6 @@
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -19,6 +20,10 @@ SECONDS = 150
 TIMEOUTS = "print(backwave.find_jobs(type='shop.track_parcel')[0].history().attempts)"
 WAITING_REPORT = "backwave.find_jobs(limit_key='customer-reports:1', state='scheduled')[0]"
 WHY_NOT_SHIPPED = "print(backwave.find_jobs(type='shop.ship', state='scheduled')[0].explain())"
+LIVE_PUMP_PID = (
+    "from backwave_django.models import Pump; "
+    "print(*{pump.pid for pump in Pump.objects.filter(stopped_at=None)})"
+)
 SHUT_DOWN_PUMPS = (
     "from backwave_django.models import Pump; "
     "[backwave.operations.drain(pump.pk, actor='a') for pump in Pump.objects.all()]"
@@ -95,13 +100,16 @@ def assert_large_order_ships_once_approved(shell):
     (approval,) = shell(
         "print(*(job.id for job in backwave.find_jobs(type='shop.approve_and_ship')))"
     ).split()
-    shell(f"backwave.JobHandle('{approval}').send('approval', True)")
+    shell(f"backwave.JobHandle('{approval}').send('approval', 'approved')")
     assert shell(f"print(backwave.JobHandle('{approval}').wait(90).output)") == "2"
 
 
 def assert_pump_is_replaced(shell, served):
     shell(SHUT_DOWN_PUMPS)
     assert any("Starting a new one" in line for line in served.stdout)
+    pid = until(lambda: shell(LIVE_PUMP_PID), seconds=60)
+    os.kill(int(pid), getattr(signal, "SIGKILL", signal.SIGTERM))
+    assert any("has died. Starting a new one" in line for line in served.stdout)
 
 
 @pytest.mark.database("sqlite")

@@ -15,7 +15,7 @@ def test_each_effect_of_an_order_happens_once(db, mailoutbox):
         approval = jobs.approve_and_ship.enqueue(order.pk)
         jobs.write_report.enqueue(order.customer_id, 1)
         harness.advance(minutes=1)
-        approval.send("approval", value=True)
+        approval.send("approval", "approved")
         assert approval.wait(60, raises=True).output == order.lines.count()
     assert not backwave.find_jobs(state="dead_lettered")
     assert Payment.objects.count() == 1

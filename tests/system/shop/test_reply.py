@@ -1,6 +1,7 @@
 """The page of a reply follows its job in a real browser, while a real pump runs it."""
 
 from threading import Event
+from uuid import UUID
 
 import pytest
 from django.http import HttpResponse
@@ -63,3 +64,9 @@ def test_page_does_not_blame_the_job_for_a_bad_gateway(
         note = "document.querySelector('output').value"
         browser.wait_for(note)
         assert browser.run(note) == "The server is not responding. Trying again."
+
+
+@pytest.mark.django_db
+def test_new_login_leads_back_to_the_reply(admin_client):
+    page = f"/reply/{UUID(int=1)}/"
+    assert admin_client.get(f"{page}review").url == page

@@ -1,10 +1,11 @@
 """Waits that free their worker: for a time, for an event, and for other jobs.
 
 A wait saves what it waits for, and ends the attempt as a snooze. The next attempt starts from the
-top of the function, and finds each wait by its name. A wait that is found ignores its arguments.
+top of the function, and finds each wait by its name. A wait that is found keeps its time or jobs.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from typing import Any, Final, Protocol, cast, runtime_checkable
@@ -18,6 +19,7 @@ from backwave_django.core.bounds import MAX_WORKFLOW_CHARS
 from backwave_django.core.durations import ZERO, as_delay
 from backwave_django.core.errors import JobGone, UsageError, WaitTimeout
 from backwave_django.core.lifecycle.checkpoints import (
+    CHOICES_CHECKPOINT,
     EVENT_TIMED_OUT,
     PROGRESS_CHECKPOINT,
     PROGRESS_COUNT_CHECKPOINT,
@@ -39,6 +41,7 @@ from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.records import JobRecord
 from backwave_django.jobs.runtime.calls import RememberedCalls, current_remembered_call
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
+from backwave_django.jobs.runtime.durable.choices import encode_choices
 from backwave_django.jobs.runtime.durable.parts import (
     GatherSnapshot,
     build_gather_jobs,
@@ -104,6 +107,8 @@ class PendingWait(Struct, eq=False):
     parts: Sequence[JobRecord] = ()
     is_from_snapshot: bool = False
     raises: bool = False
+    #: The encoded values that the admin offers for the event, by their labels.
+    choices: Mapping[str, str] | None = None
 
     def ended_at(self, now: datetime) -> datetime | None:
         """Return when the wait ended, or ``None`` if it is still going on."""
@@ -160,15 +165,18 @@ class DurableWaits:
             self._save_wait_end_time(wait)
         return PendingWait(wait)
 
-    def begin_wait_for(self, name: str, timeout: object) -> PendingWait:
+    def begin_wait_for(self, name: str, timeout: object, choices: object) -> PendingWait:
         """Start the wait for a ``ctx.wait_for`` call.
 
         A replay gets the wait that an earlier attempt started.
         """
+        offered = None if choices is None else encode_choices(choices)
         saved = self._begin_wait_step(WaitKind.EVENT, name)
         event = self._checkpoints.take(event_key(name))
         if saved is not None:
-            return PendingWait(_restore_timed_wait(WaitKind.EVENT, name, saved), event)
+            return PendingWait(
+                _restore_timed_wait(WaitKind.EVENT, name, saved), event, choices=offered
+            )
         wait = Wait(WaitKind.EVENT, name, self._resolve_end_time("timeout", timeout))
         with self._checkpoints.save_transaction():
             self._save_wait_end_time(wait)
@@ -177,7 +185,7 @@ class DurableWaits:
                 event = event._replace(value=EVENT_TIMED_OUT)
                 timed_out = Checkpoint(event.name, EVENT_TIMED_OUT, saves=event.saves)
                 self._checkpoints.save(timed_out, differs=False)
-        return PendingWait(wait, event)
+        return PendingWait(wait, event, choices=offered)
 
     def begin_gather(self, name: str, calls: Iterable[Any], *, raises: bool) -> PendingWait:
         """Enqueue the jobs of a ``ctx.gather`` call.
@@ -254,6 +262,8 @@ class DurableWaits:
         checkpoints = self._checkpoints
         saved_waits = [_wait_with_slowest_gathered_job(pending) for pending in waits]
         values = encode_waits(saved_waits)
+        if choices := {pending.wait.name: pending.choices for pending in waits if pending.choices}:
+            values[CHOICES_CHECKPOINT] = json.dumps(choices)
         if (data := self._progress.stored_data) is not None:
             values[PROGRESS_CHECKPOINT] = encode({saved_waits[0].name: data}, where="progress data")
         progress = self._progress.stored

@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -21,6 +22,7 @@ from testproject.shop.children import MANAGE, ask_to_stop, interrupt_on_signals,
 
 USER, PASSWORD = "admin", "demo"  # for a server that listens on the loopback address only
 CHILD_SECONDS = 60
+START_SECONDS = 5
 TOUR = """
 The gateway is back, and a pump is running. Try these in the admin:
 
@@ -28,7 +30,7 @@ The gateway is back, and a pump is running. Try these in the admin:
    {address}failuregroup/
 2. The carrier was down too, so shipping is on hold. Find its outage, and press "Lift hold".
    {address}limit/
-3. A large order waits for approval. Open its job, press "Send event", and type true.
+3. A large order waits for approval. Open its job, press "Send event", and choose "approved".
    {address}job/?type=shop.approve_and_ship
 4. A schedule exports the orders each minute. Pause it, or run it now.
    {address}schedule/
@@ -122,9 +124,8 @@ class Command(BaseCommand):
                 _manage(environ, "set_scenes")
                 self._say(f"{TOUR.format(address=address)}\n{where}\nCtrl-C ends the demo.")
                 with suppress(KeyboardInterrupt):
-                    while True:  # As a supervisor would, after "Shut down pump" in the admin.
-                        _wait_for(pumps, "runpumps")
-                        self._say("The pump has shut down. Starting a new one.")
+                    while True:
+                        self._say(f"{_wait_for_end_of_pump(pumps)} Starting a new one.")
                         pumps = stack.enter_context(start_pumps())
             self._say("Stopped.")
 
@@ -190,6 +191,19 @@ def _running(
         if child.poll() is None:
             ask_to_stop(child)
             child.wait(timeout=CHILD_SECONDS)
+
+
+def _wait_for_end_of_pump(pump: subprocess.Popen[bytes]) -> str:
+    """Wait as a supervisor would, and say how the pump has ended."""
+    started_at = time.perf_counter()
+    try:
+        _wait_for(pump, "runpumps")
+    except CommandError:
+        was_killed = pump.returncode < 0
+        if not was_killed and time.perf_counter() - started_at < START_SECONDS:
+            raise  # It can't start, and neither could the next one.
+        return "The pump has died."
+    return "The pump has shut down."
 
 
 def _wait_for(child: subprocess.Popen[bytes], name: str) -> None:
