@@ -18,7 +18,7 @@ from backwave_django.store.sql.statements import Statement
 
 Converter = Callable[[Any], Any]
 
-_UNCONVERTED_TYPES: Final = frozenset({str, int, float, bool, type(None)})
+UNCONVERTED_TYPES: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class ValueConverter:
@@ -92,7 +92,7 @@ class StringValueConverter(ValueConverter):
         """Return the ``parameters`` listed in ``names``, converted for the driver."""
         write = self.to_database_value
         return {
-            name: value if type(value := parameters[name]) in _UNCONVERTED_TYPES else write(value)
+            name: value if type(value := parameters[name]) in UNCONVERTED_TYPES else write(value)
             for name in names
         }
 

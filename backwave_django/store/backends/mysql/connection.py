@@ -27,7 +27,7 @@ from backwave_django.store.sql.faults import (
 )
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.transactions import atomic_preserving_exception
-from backwave_django.store.sql.values import StringValueConverter, ValueConverter
+from backwave_django.store.sql.values import UNCONVERTED_TYPES, StringValueConverter, ValueConverter
 
 #: A healthy server gives up on a lock before its client gives up on the server, and reports why.
 _SERVER_TIMEOUT_FRACTION: Final = 0.8
@@ -60,7 +60,9 @@ class MySQLValueConverter(StringValueConverter):
         for name in names:
             parameter, _dot, suffix = name.partition(".")
             value = parameters[parameter]
-            if not isinstance(value, list | tuple):
+            if type(value) in UNCONVERTED_TYPES:
+                converted[name] = value
+            elif not isinstance(value, list | tuple):
                 converted[name] = self.to_database_value(value)
             elif suffix:
                 converted[name] = json.dumps(

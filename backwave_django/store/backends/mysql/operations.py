@@ -29,6 +29,7 @@ from backwave_django.store.backends.mysql.connection import (
     hold_named_lock,
     round_up_timeout,
 )
+from backwave_django.store.insert import non_null_columns
 from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
@@ -179,11 +180,12 @@ def insert_jobs(
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.
     full_rows = [{**_INITIAL_COUNTERS, **row, "share": row["share"] or ""} for row in rows]
+    statement = _build_job_insert((*non_null_columns(full_rows), "run", "spent"))
     if len(full_rows) == 1:
-        session.executor.execute(_build_job_insert(tuple(full_rows[0])), full_rows[0])
+        session.executor.execute(statement, full_rows[0])
     elif full_rows:
         with nullcontext() if keyed else session.executor.transaction():
-            session.executor.execute_many(_build_job_insert(tuple(full_rows[0])), full_rows)
+            session.executor.execute_many(statement, full_rows)
     return {row["id"]: row["created_at"] for row in rows}
 
 
