@@ -197,7 +197,7 @@ STORE = (
     ),
     Mutation(
         "ticks overlap",
-        "memory_store.schedules:_has_unfinished_job",
+        "memory_store.schedules:_list_unfinished_jobs",
         "job.new.schedule == name",
         "False",
     ),
