@@ -374,6 +374,8 @@ def _refuse_unfilled_key(
     is a value, whatever it looks like.
     """
     names = api_suggestions.find_meant_parameters(key, job_type.parameters.names)
+    if names and _has_value_after_dot(key, names[0], arguments):
+        names = []
     for text in _PLACEHOLDER_PATTERN.findall(key) or names:
         if text in repr(arguments):
             continue
@@ -383,6 +385,16 @@ def _refuse_unfilled_key(
             f'f-string, as in unique=f"{job_type.wire_name}:{{{meant}}}"'
         )
         raise InvalidOption("unique", key, hint)
+
+
+def _has_value_after_dot(key: str, name: str, arguments: tuple[Any, ...]) -> bool:
+    """Return whether ``key`` is like ``"order.42"``, as opposed to ``"order.id"``."""
+    if not key.startswith(f"{name}."):
+        return False
+    attribute = key.removeprefix(f"{name}.").partition(",")[0]
+    if attribute in {"id", "pk"}:
+        return False
+    return not any(hasattr(each, attribute) for each in arguments if not isinstance(each, str))
 
 
 def _refuse_parameter_name_as_owner(job_type: _EnqueueableJobType, owner: object) -> None:

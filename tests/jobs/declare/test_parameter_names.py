@@ -1,6 +1,7 @@
 """A parameter's name or a placeholder in an option works, or gets the right spelling."""
 
 import re
+from dataclasses import dataclass
 
 import pytest
 from django.core import checks
@@ -184,6 +185,29 @@ def test_unique_key_may_have_any_text_of_an_argument(db, caplog, text):
     job = declare().options(unique=text, if_duplicate="allow")
     assert job.enqueue(text) == job.enqueue(1, region={"texts": [text]})
     assert not caplog.messages
+
+
+@pytest.mark.parametrize("key", ["region.{}", "region.{}.sync", "region.id.{}", "region.{}:1"])
+@pytest.mark.parametrize("regions", [(1, 2), ("eu", "title")])
+def test_unique_key_may_have_a_dot_between_a_parameters_name_and_a_value(db, key, regions):
+    job = declare()
+    for region in regions:
+        keyed = job.options(unique=key.format(region), if_duplicate="allow")
+        assert keyed.enqueue(7, region).created
+
+
+@dataclass
+class Region:
+    code: str
+
+
+def test_unique_key_that_names_an_attribute_of_an_argument_is_refused(db):
+    @backwave.job("guess.typed")
+    def sync(region: Region):
+        pass
+
+    with pytest.raises(backwave.InvalidOption, match="f-string"):
+        sync.options(unique="region.code", if_duplicate="allow").enqueue(Region("eu"))
 
 
 def test_tag_whose_value_happens_to_be_a_parameters_name_gets_no_warning(caplog):
