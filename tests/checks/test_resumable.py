@@ -46,6 +46,7 @@ WRONG = [
     f"rows = User.objects.filter(is_active=True){GATHER}{ZIP}  # here",
     f"rows = list(User.objects.values_list('pk')[:9]){GATHER}{ZIP}  # here",
     f"user = User.objects.get()\nrows = user.groups.all(){GATHER}{ZIP}  # here",
+    f"rows = User.objects.filter(last_name__in=ids){GATHER}{ZIP}  # here",
     "for chunk in ctx.chunks(User.objects.order_by('email')):  # here\n  pass",
     "rows = User.objects.order_by('-pk').filter()\nfor chunk in ctx.chunks(rows):  # here\n  pass",
 ]
@@ -75,6 +76,8 @@ CORRECT = [
     "n = 0\nfor chunk in ids.chunks():\n  n += 1\nreturn n",
     f"rows = ctx.remember('rows', lambda: list(User.objects.all())){GATHER}{ZIP}",
     f"rows = User.objects.filter(pk__in=ids).order_by('pk'){GATHER}{ZIP}",
+    f"rows = User.objects.filter(username__in=ids).order_by('pk'){GATHER}{ZIP}",
+    f"seen = []{LOOP}new = rows not in seen\n    seen.append(rows)\n    keyed.enqueue(new)",
     f"rows = User.objects.all(){GATHER}return [part.output for part in parts]",
     "for chunk in ctx.chunks(User.objects.order_by('email').order_by('id')):\n  pass",
     "for chunk in ctx.chunks(list(User.objects.order_by('email'))):\n  pass",
@@ -128,6 +131,14 @@ class Job:
         charge.enqueue(7)  # here
         self.ctx.snooze("pause", 60)
 """)
+
+
+@pytest.mark.parametrize(
+    "body", ["lazy.create()" + WAIT, "lazy.enqueue()" + WAIT, "for _ in ctx.chunks(lazy): pass"]
+)
+def test_lazy_object_is_not_evaluated(check, body):
+    head = "from django.utils.functional import SimpleLazyObject\n"
+    check(head + "lazy = SimpleLazyObject(lambda: 1 / 0)\n" + FUNCTION + indent(body, "  "))
 
 
 def test_function_without_source_is_left_alone(check):

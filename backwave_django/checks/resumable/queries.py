@@ -136,7 +136,9 @@ def _may_change(source: FunctionSource, node: ast.expr) -> bool:
     if query is None or not query.calls or get_method_name(query.calls[-1]) not in _LISTINGS:
         return False
     lookups = {keyword.arg for call in query.calls for keyword in call.keywords}
-    return lookups.isdisjoint({"pk__in", "id__in"})
+    fields = () if query.model is None else query.model._meta.fields  # noqa: SLF001 - Django's API
+    keys = {"pk", "id", *(field.attname for field in fields if field.unique)}
+    return lookups.isdisjoint(f"{key}__in" for key in keys)
 
 
 def _get_argument(call: ast.Call, position: int, name: str) -> ast.expr | None:

@@ -64,16 +64,18 @@ class FunctionSource:
         }
 
     def resolve(self, node: ast.AST) -> object:
-        """Return the object that a dotted name from outside stands for, or else ``None``."""
+        """Return the object that a dotted name from outside stands for, or else ``None``.
+
+        A lazy object also gives ``None``, because even ``isinstance`` would run its code.
+        """
+        value = None
         if isinstance(node, ast.Name):
-            return self._namespace.get(node.id)
-        if not isinstance(node, ast.Attribute):
-            return None
-        owner = self.resolve(node.value)
-        # Unlike ``isinstance``, this does not evaluate a lazy object.
-        if issubclass(type(owner), ModelBase | ModuleType):
-            return getattr(owner, node.attr, None)
-        return None
+            value = self._namespace.get(node.id)
+        elif isinstance(node, ast.Attribute):
+            owner = self.resolve(node.value)
+            if isinstance(owner, ModelBase | ModuleType):
+                value = getattr(owner, node.attr, None)
+        return None if _is_proxy(value) else value
 
     def expand(self, node: ast.expr) -> ast.expr:
         """Return the value of a variable that is assigned only once, or else ``node`` itself."""
@@ -115,6 +117,11 @@ class FunctionSource:
             return False
         is_file = ast.unparse(call.func).rpartition(".")[2] == "open"
         return is_file or self.resolve(call.func) is transaction.atomic
+
+
+def _is_proxy(value: object) -> bool:
+    """Return whether an object reports the class of another one as its own."""
+    return any("__class__" in vars(kind) for kind in type(value).__mro__ if kind is not object)
 
 
 def read_namespace(function: FunctionType) -> dict[str, object]:

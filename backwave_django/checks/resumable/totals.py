@@ -1,6 +1,7 @@
 """Finds a total or a list that grows in a loop of chunks, and then becomes a part of the result.
 
-A dict or a set may be a cache, and an unknown function may only log the total, so neither counts.
+A dict, a set or a list that is searched may be a cache, and an unknown function may only log the
+total, so none of these counts.
 """
 
 import ast
@@ -36,6 +37,8 @@ def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
         if not source.find_steps(source.expand(statement.iter), {"chunks"}):
             continue
         for name in empty:
+            if _is_searched(statement, name):
+                continue
             line = _find_growth(source, statement, name)
             if line and _reaches_result(source, source.statements[index:], name):
                 yield Mistake(
@@ -58,6 +61,15 @@ def _is_empty(source: FunctionSource, value: ast.expr) -> bool:
 
 def _is_constant(node: ast.expr) -> bool:
     return isinstance(node, ast.Constant | ast.JoinedStr)
+
+
+def _is_searched(loop: ast.For, name: str) -> bool:
+    return any(
+        isinstance(node, ast.Compare)
+        and isinstance(node.ops[0], ast.In | ast.NotIn)
+        and ast.unparse(node.comparators[0]) == name
+        for node in ast.walk(loop)
+    )
 
 
 def _find_growth(source: FunctionSource, loop: ast.For, name: str) -> int | None:
