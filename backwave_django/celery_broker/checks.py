@@ -40,6 +40,7 @@ from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.overrides import matches_any_name
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.validators import DECLARATION_ATTRIBUTE
 from backwave_django.store.backends import backend_for_connection
 
 #: The tracer is not a public interface, so each of these versions is tested.
@@ -250,6 +251,8 @@ def _ignored_task_options(jobs: list[CeleryTaskJobType]) -> Iterator[str]:
     for job in jobs:
         if job.task.Strategy != celery.Task.Strategy:
             yield f"Strategy of {job.task.name}"
+        if hasattr(job.task.run, DECLARATION_ATTRIBUTE):
+            yield f"@backwave.job_options on {job.task.name}"
         for option in sorted(job.overridden_by.keys() & {"retry", "retry_on", "give_up_on"}):
             yield f"{option} in JOB_OPTIONS for {job.task.name}"
 

@@ -6,6 +6,7 @@ from celery.schedules import crontab
 from django.core import checks
 from kombu import Queue
 
+import backwave_django as backwave
 from tests.celery_broker.test_effects import declare, note
 
 pytestmark = pytest.mark.django_db
@@ -129,6 +130,16 @@ def test_a_project_must_choose_a_pool_unless_all_its_groups_have_processes(make_
     assert (message.id, message.level) == ("backwave.E073", checks.ERROR)
     settings.BACKWAVE = {"GROUPS": {"default": {"POOL_TYPE": "processes"}}}
     assert messages("backwave.E07") == []
+
+
+def test_job_options_on_a_celery_task_are_reported_as_ignored(make_app):
+    @make_app().task(name="optioned", shared=False)
+    @backwave.job_options(owner=lambda: "acme")
+    def optioned():
+        pass
+
+    (message,) = messages("backwave.W041")
+    assert "@backwave.job_options on optioned" in message.msg
 
 
 def test_the_warning_about_ignored_parts_says_how_to_silence_it(make_app):
