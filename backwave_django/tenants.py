@@ -318,6 +318,12 @@ class _PerSchemaCache(dict[object, Any]):
 _content_type_cache: Final = _PerSchemaCache()
 
 
+def find_tenant_row(schema: str) -> Model | None:
+    """Return the tenant that has a schema, with only its key loaded, or ``None``."""
+    row: Model | None = _query_tenants_by_schema(schema).only("pk").first()
+    return row
+
+
 def _get_tenant_pk(schema: str) -> str | None:
     tenant = _get_tenant_connection().tenant
     if isinstance(tenant, Model):
@@ -325,7 +331,7 @@ def _get_tenant_pk(schema: str) -> str | None:
     # ``schema_context`` sets a stand-in without a key. No query can run on an event loop, so the
     # stand-in keeps what the last one has found.
     with suppress(SynchronousOnlyOperation) if hasattr(tenant, "backwave_pk") else nullcontext():
-        row = _query_tenants_by_schema(schema).only("pk").first()
+        row = find_tenant_row(schema)
         tenant.backwave_pk = None if row is None else str(row.pk)
     tenant_pk: str | None = tenant.backwave_pk
     return tenant_pk

@@ -8,7 +8,11 @@ from backwave_django import monitor
 from backwave_django.core.actions import Actor
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import UsageError
-from backwave_django.jobs.enqueue.owners import Owner, is_in_unmarked_scope_of
+from backwave_django.jobs.enqueue.owners import (
+    Owner,
+    check_owner_is_of_current_tenant,
+    is_in_unmarked_scope_of,
+)
 from backwave_django.jobs.records import OwnerStatus
 from backwave_django.operations.arguments import to_actor, to_time
 from backwave_django.store import default_store
@@ -57,6 +61,7 @@ def erase_owner(
 
 def _close(owner: Owner, *, erase_at: datetime | None, actor: Actor, now: datetime) -> OwnerStatus:
     name = monitor.resolve_owner(owner)
+    check_owner_is_of_current_tenant(name)
     if is_in_unmarked_scope_of(name):
         raise UsageError(
             f"{name!r} cannot be closed inside its own job or owned_by() block, because the work "
@@ -79,6 +84,7 @@ def reopen_owner(
     open
     """
     name = monitor.resolve_owner(owner)
+    check_owner_is_of_current_tenant(name)
     default_store().reopen_owner(name, actor=to_actor(actor, reason), now=to_time(now))
     return monitor.read_owner_status(name)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from difflib import get_close_matches
 from enum import Enum
@@ -64,35 +64,38 @@ class _Attempt(Protocol):
     has_ended: bool
 
 
-class _Scope(NamedTuple):
+class Scope(NamedTuple):
     """The owner that new jobs inherit, and the owners whose new jobs are ``marked``.
 
     A job's scope ends with its ``attempt``, because a copy of its context can outlive it, as in an
     event loop that a module keeps. Later jobs must not work for that owner there.
+
+    The scope of an ``owned_by`` block has the ``outer`` one in which the block began.
     """
 
     owner: str | None = None
     marked: frozenset[str] = frozenset()
     attempt: _Attempt | None = None
+    outer: Scope | None = None
 
 
-_NO_SCOPE: Final = _Scope()
-owner_scope: Final[ContextVar[_Scope | None]] = ContextVar("backwave_owner", default=None)
+_NO_SCOPE: Final = Scope()
+owner_scope: Final[ContextVar[Scope | None]] = ContextVar("backwave_owner", default=None)
 
 
-def _get_scope() -> _Scope:
+def _get_scope() -> Scope:
     scope = owner_scope.get()
     if scope is None or (scope.attempt is not None and scope.attempt.has_ended):
         return _NO_SCOPE
     return scope
 
 
-def scope_of_job(job: LeasedJob, *, attempt: _Attempt | None = None) -> _Scope | None:
+def scope_of_job(job: LeasedJob, *, attempt: _Attempt | None = None) -> Scope | None:
     """Return the value of ``owner_scope`` for the code of a job."""
     if job.owner is None:
         return None
     marked = [job.owner] if job.exemption is Exemption.MARKED else []
-    return _Scope(job.owner, frozenset(marked), attempt)
+    return Scope(job.owner, frozenset(marked), attempt)
 
 
 @contextmanager
@@ -110,17 +113,35 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     True
     """
     scope = _get_scope()
+    scope = scope._replace(outer=scope)
     if owner is NOBODY:
         scope = scope._replace(owner=None)
     elif owner is not None:
         scope = scope._replace(owner=format_owner(owner))
     if check_mark(even_if_closed) and scope.owner is not None:
         scope = scope._replace(marked=scope.marked | {scope.owner})
-    token = owner_scope.set(scope)
-    try:
+    with owner_scope.set(scope):
         yield
-    finally:
-        owner_scope.reset(token)
+
+
+def get_scope_of_block() -> Scope | None:
+    """Return the scope of the innermost ``owned_by`` block, or ``None`` outside such a block."""
+    scope = _get_scope()
+    return None if scope.outer is None else scope
+
+
+def resume_block(block: Scope | None) -> AbstractContextManager[object]:
+    """Return a context manager in which jobs inherit from a ``block`` that the caller has left.
+
+    It changes nothing if the caller has entered another block or job since, because that one wins.
+    """
+    current = _get_scope()
+    scope = block
+    while scope is not None:
+        scope = scope.outer
+        if scope is current:
+            return owner_scope.set(block)
+    return nullcontext()
 
 
 def current_owner() -> str | None:
@@ -164,7 +185,7 @@ def format_owner(owner: object) -> str:
     A row has the same name whether it is given as an instance or as a string.
     """
     if isinstance(owner, Model):
-        name = _add_schema(format_row(owner, option="owner"), schema=None)
+        name = _add_schema(_format_root_row(owner), schema=None)
     elif not isinstance(owner, str):
         hint = "must be a model instance, such as Customer(pk=42), or a string"
         raise InvalidOption("owner", owner, hint)
@@ -182,7 +203,26 @@ def _normalize_name(text: str) -> str:
         return text
     if not match["pk"]:
         raise InvalidOption("owner", text, "must end in a primary key, as in shop.customer:42")
-    return _add_schema(format_row(model(pk=match["pk"]), option="owner"), schema=match["schema"])
+    _refuse_composite_key(model)
+    return _add_schema(_format_root_row(model(pk=match["pk"])), schema=match["schema"])
+
+
+def _format_root_row(row: Model) -> str:
+    """Name a row after its topmost parent, with which it shares its key in multi-table inheritance.
+
+    Otherwise, closing a ``Company`` would not stop the jobs of the same row as a ``Customer``.
+    """
+    _refuse_composite_key(type(row))
+    while (link := row._meta.pk.remote_field) is not None and link.parent_link:  # noqa: SLF001 - documented
+        row = link.model(pk=row.pk)
+    return format_row(row, option="owner")
+
+
+def _refuse_composite_key(model: type[Model]) -> None:
+    meta = model._meta  # noqa: SLF001 - documented
+    if meta.is_composite_pk:
+        hint = "has a composite primary key: use a string of your own as the owner"
+        raise InvalidOption("owner", meta.label, hint)
 
 
 def _find_model(label: str, *, text: str) -> type[Model] | None:
@@ -224,6 +264,24 @@ def _add_schema(row: str, *, schema: str | None) -> str:
         hint = f"each tenant has its own such row: activate the tenant, or write SCHEMA/{row}"
         raise InvalidOption("owner", row, hint)
     return row
+
+
+def check_owner_is_of_current_tenant(name: str) -> None:
+    """Raise ``InvalidOption`` inside a tenant, if the jobs of other tenants may have this owner.
+
+    A string or a shared row is the same owner in every schema.
+    """
+    tenants = import_tenants_module()
+    schema = current_tenant_schema()
+    if tenants is None or schema is None or name.startswith(f"{schema}/"):
+        return
+    tenant = tenants.find_tenant_row(schema)
+    if tenant is None or name != format_owner(tenant):
+        hint = (
+            f"may have jobs in other tenants than {schema!r}: change it from the public schema, or "
+            f"give this tenant's jobs an owner that starts with '{schema}/'"
+        )
+        raise InvalidOption("owner", name, hint)
 
 
 def add_owner(

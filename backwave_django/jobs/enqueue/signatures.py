@@ -12,6 +12,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LINE_POLICIES, NewJob
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
+from backwave_django.jobs.enqueue.owners import Scope, get_scope_of_block, resume_block
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime.context import is_event_loop_running
@@ -52,6 +53,12 @@ def _get_owning_tenant() -> str | None:
     return None if tenant is None or is_called_during_import() else tenant
 
 
+def _get_owning_block() -> Scope | None:
+    """Return the ``owned_by`` block that a new signature belongs to. A module belongs to none."""
+    block = get_scope_of_block()
+    return None if block is None or is_called_during_import() else block
+
+
 def is_called_during_import() -> bool:
     """Return whether the caller runs because a module is being imported."""
     frame = currentframe()
@@ -76,11 +83,15 @@ class Signature[R = Any]:
     _tenant: str | None = field(
         default_factory=_get_owning_tenant, init=False, repr=False, compare=False
     )
+    _block: Scope | None = field(
+        default_factory=_get_owning_block, init=False, repr=False, compare=False
+    )
 
     def enqueue(self) -> JobHandle[R]:
         """Enqueue one job with these arguments. See ``BoundOptions.enqueue``."""
         self._check_same_tenant()
-        return self.caller.enqueue(*self.args, **self.kwargs)
+        with resume_block(self._block):
+            return self.caller.enqueue(*self.args, **self.kwargs)
 
     if not TYPE_CHECKING:
 
@@ -93,7 +104,8 @@ class Signature[R = Any]:
         Raises the same errors as ``enqueue``.
         """
         self._check_same_tenant()
-        return self.caller.new_job(self.args, self.kwargs)
+        with resume_block(self._block):
+            return self.caller.new_job(self.args, self.kwargs)
 
     def _check_same_tenant(self) -> None:
         """Raise ``InvalidOption`` if this signature was created in another tenant."""

@@ -1,10 +1,15 @@
 """Which owner a new job gets."""
 
 import asyncio
+import sys
 from contextvars import copy_context
+from importlib import import_module
+from types import SimpleNamespace
 
 import pytest
 from django.contrib.auth.models import Group, User
+from django.db import models
+from django.test.utils import isolate_apps
 
 import backwave_django as backwave
 from backwave_django import NOBODY, current_owner, operations, owned_by
@@ -65,6 +70,56 @@ def test_every_way_to_start_work_inherits(harness, note):
     assert (Job.objects.count(), owners()) == (14, {"acme"})
 
 
+def test_call_keeps_the_owner_of_a_block_that_has_ended(harness, note):
+    def make_call(owner):
+        with owned_by(owner):
+            return note.s(str(owner))
+
+    @backwave.job("owners.fan_out")
+    def fan_out(ctx=backwave.context()):
+        ctx.gather("parts", [make_call("gathered"), make_call(NOBODY)])
+
+    fan_out.options(owner="parent").enqueue()
+    make_call("alone").enqueue()
+    backwave.parallel([make_call("first"), make_call("second")]).enqueue()
+    backwave.save_schedule("report", job=make_call("scheduled"), every="1 hour")
+    harness.advance(hours=1)
+    assert {job.output: job.owner for job in Job.objects.filter(wire_name="owners.note")} == {
+        f'"{NOBODY}"': None,
+        **{f'"{name}"': name for name in ("gathered", "alone", "first", "second", "scheduled")},
+    }
+
+
+def test_call_follows_a_block_that_begins_after_it_was_made(note):
+    with owned_by("staff"):
+        call = note.s()
+        with owned_by("acme"):
+            assert owner_of(call.enqueue()) == "acme"
+    with owned_by("globex"):
+        assert owner_of(call.enqueue()) == "globex"
+
+
+def test_call_keeps_the_mark_of_its_block(harness, note, ran):
+    with owned_by("acme"):
+        with owned_by("acme", even_if_closed=True):
+            call = note.s("farewell")
+            operations.close_owner("acme", actor="ada")
+        call.enqueue()
+    harness.run_until_idle()
+    assert ran == ["farewell"]
+
+
+def test_call_of_a_module_keeps_no_owner_from_the_block_that_imports_it(
+    note, tmp_path, monkeypatch
+):
+    (tmp_path / "lazy_calls.py").write_text("import sys\nCALL = sys.modules['notes'].note.s()")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(sys.modules, "notes", SimpleNamespace(note=note))
+    with owned_by("acme"):
+        import_module("lazy_calls")
+    assert owner_of(sys.modules.pop("lazy_calls").CALL.enqueue()) is None
+
+
 def test_observer_and_rerun_take_the_owner_of_their_job(harness, note):
     @backwave.on_outcome("succeeded", jobs=note)
     @backwave.job("owners.observer")
@@ -120,6 +175,41 @@ def test_row_has_one_name_however_it_is_spelt(note, owner):
     note.options(owner=Group(pk=42)).enqueue()
     assert owner_of(handle) == "auth.user:42"
     assert backwave.find_jobs(owner=owner) == [handle]
+
+
+@isolate_apps("tests.system.shop")
+def test_closing_the_row_of_a_child_model_stops_the_work_of_its_parent_row(harness, note):
+    class Customer(models.Model):  # noqa: DJ008
+        class Meta:
+            app_label = "shop"
+
+    class Company(Customer):  # noqa: DJ008
+        class Meta:
+            app_label = "shop"
+
+    class Bank(Company):  # noqa: DJ008
+        class Meta:
+            app_label = "shop"
+
+    with owned_by(Customer(pk=42)):
+        handle = note.enqueue()
+    operations.close_owner(Bank(pk=42), actor="ada")
+    harness.run_until_idle()
+    assert state_of(handle) == ["cancelled"]
+
+
+@isolate_apps("tests.system.shop")
+def test_row_with_a_composite_key_is_refused():
+    class Seat(models.Model):  # noqa: DJ008
+        pk = models.CompositePrimaryKey("row", "number")
+        row = models.IntegerField()
+        number = models.IntegerField()
+
+        class Meta:
+            app_label = "shop"
+
+    with pytest.raises(backwave.InvalidOption, match="composite primary key"):
+        owned_by(Seat(row=1, number=2)).__enter__()
 
 
 @pytest.mark.parametrize(

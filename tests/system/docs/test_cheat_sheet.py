@@ -128,6 +128,14 @@ def test_jobs_are_superseded_and_cancelled(jobs, run, harness):
     assert states() == ["cancelled"] * 3
 
 
+def test_work_of_an_owner_is_cancelled_and_later_erased(run, harness):
+    run(SHEET.block("erase_owner"))
+    harness.run_until_idle()
+    assert states() == ["cancelled"]
+    harness.advance(days=30)
+    assert (backwave.operations.owner_status("customer 7"), states()) == ("erased", [])
+
+
 def test_burst_runs_once(run, harness):
     reindex = run(SHEET.block("def reindex")).reindex
     for _ in range(3):

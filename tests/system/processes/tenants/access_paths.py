@@ -4,6 +4,7 @@ import inspect
 from contextlib import suppress
 from functools import partial
 from io import StringIO
+from itertools import product
 from types import SimpleNamespace
 from unittest import TestCase
 
@@ -20,6 +21,7 @@ from backwave_django.tasks import BackwaveBackend
 from backwave_django.testing import Harness
 from tests.system.processes.tenants import tasks
 from tests.system.processes.tenants.jobs import child, reset
+from tests.system.processes.tenants.models import Tenant
 
 SECRET = "link-of-acme"  # noqa: S105
 AS_OTHER_TENANT_ACTOR = {"actor": "eve"}
@@ -180,6 +182,17 @@ ACCESS_PATHS = {
     "backwave_run_now": lambda it: capture_command_output("backwave_run_now", it.later),
     "backwave_rerun": lambda it: capture_command_output("backwave_rerun", it.done),
 }
+#: Each way takes the name of an owner. It must leave alone one that other tenants' jobs may have.
+OWNER_CHANGES = {
+    **{
+        f"operations.{name}": partial(getattr(operations, name), **AS_OTHER_TENANT_ACTOR)
+        for name in ("close_owner", "erase_owner", "reopen_owner")
+    },
+    **{
+        f"backwave_owner {action}": partial(capture_command_output, "backwave_owner", action)
+        for action in ("close", "erase", "reopen")
+    },
+}
 #: These report on the whole system. They must show no job's ID or data.
 REPORTS = {
     "backwave.status": backwave.status,
@@ -194,6 +207,8 @@ REPORTS = {
 COVERED_BY_SCENARIOS = {
     "admin.BackwaveJobsAdminMixin": "browsing",
     "backwave.on_outcome": "observing",
+    "backwave.owned_by": "closing_owners",
+    "backwave.current_owner": "closing_owners",
 }
 #: These take no stored job, or only one that a way above has given them.
 WITHOUT_JOB_ACCESS = {
@@ -281,12 +296,50 @@ def try_in_schema(access_path, schema, jobs, *, deleted=False):
     return answer, has_changed
 
 
+def find_schemas_that_change(owner, change, *, is_closed):
+    """Return the schemas from which a way changes the status of an owner of acme's job."""
+    schemas = []
+    for schema in ("acme", "globex", "public"):
+        with transaction.atomic():
+            with schema_context("acme"):
+                child.options(owner=owner, delay=60).enqueue("x")
+            if is_closed:
+                operations.close_owner(owner, actor="ada")
+            before = operations.owner_status(owner)
+            with schema_context(schema), suppress(backwave.InvalidOption):
+                change(owner)
+            if operations.owner_status(owner).state != before.state:
+                schemas.append(schema)
+            transaction.set_rollback(True)
+    return schemas
+
+
+def try_owner_changes():
+    """Return the ways that change an owner from a wrong schema, and those that wrongly don't."""
+    acme, globex = (Tenant.objects.get(schema_name=name).pk for name in ("acme", "globex"))
+    allowed_by_owner = {
+        "acme/auth.user:1": {"acme", "public"},
+        "acme/team 7": {"acme", "public"},
+        f"tenants.tenant:{acme}": {"acme", "public"},
+        f"tenants.tenant:{globex}": {"globex", "public"},
+        "team 7": {"public"},
+        "tenants.domain:1": {"public"},
+    }
+    leaks, blocked = [], []
+    for (name, change), owner in product(OWNER_CHANGES.items(), allowed_by_owner):
+        allowed = allowed_by_owner[owner]
+        schemas = set(find_schemas_that_change(owner, change, is_closed="reopen" in name))
+        leaks += [(name, owner, schema) for schema in schemas - allowed]
+        blocked += [(name, owner, schema) for schema in allowed - schemas]
+    return leaks, blocked
+
+
 def reaching(_tenants):
     with Harness(raises=False) as harness:
         with schema_context("acme"):
             ids = enqueue_all(harness)
         jobs = SimpleNamespace(now=harness.now, **ids)
-        leaks, blocked = [], []
+        leaks, blocked = try_owner_changes()
         for name, access_path in ACCESS_PATHS.items():
             gone = try_in_schema(access_path, "globex", jobs, deleted=True)
             if try_in_schema(access_path, "globex", jobs) != gone:
@@ -307,7 +360,8 @@ def reaching(_tenants):
         for kind, names in WITHOUT_JOB_ACCESS.items()
         for x in names.split()
     }
-    listed = {name.split()[0] for name in (*ACCESS_PATHS, *REPORTS, *COVERED_BY_SCENARIOS)} | others
+    rows = (*ACCESS_PATHS, *OWNER_CHANGES, *REPORTS, *COVERED_BY_SCENARIOS)
+    listed = {name.split()[0] for name in rows} | others
     return {"leaks": leaks, "blocked": blocked, "without a row": sorted(list_public_api() - listed)}
 
 
