@@ -26,10 +26,10 @@ ORDER BY calls DESC
 
 def measure(bench: Bench, feature: str) -> dict[str, Any]:
     """Return the cost of each job from its enqueue to its end, with one worker."""
+    bench.contestant.clear()
     if feature in _IN_THE_HARNESS:
         run_tests = partial(_IN_THE_HARNESS[feature], bench.jobs)
         return _measure_costs(bench.jobs, run_tests, cpu=time.process_time)
-    bench.contestant.clear()
     bench.ledger.clear()
     with bench.workers(1) as workers:
         warm_up(bench, workers)
