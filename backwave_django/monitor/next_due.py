@@ -2,8 +2,9 @@
 
 from collections.abc import Collection, Iterator
 from datetime import datetime
+from typing import Final, NamedTuple
 
-from django.db.models import Min, Q, QuerySet
+from django.db.models import Q, QuerySet
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
@@ -11,11 +12,30 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import queue_and_limit_keys
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import JobRecord
-from backwave_django.models import Job, Lease, Queue, Schedule
-from backwave_django.models.queue import JobTypePause
+from backwave_django.models import Job, Schedule
 from backwave_django.monitor.blockers import BlockerFinder
 from backwave_django.monitor.jobs.records import to_job_record
 from backwave_django.monitor.schedules import IS_ACTIVE_SCHEDULE, iter_one_schedule_per_call_kind
+from backwave_django.store.opening import DjangoExecutor
+from backwave_django.store.sql.statements import Statement
+
+
+class _TimeRow(NamedTuple):
+    at: datetime | None
+
+
+# A harness asks at each virtual instant, and the ORM would take longer than the database.
+_SELECT_NEXT_TIMES: Final = Statement(
+    """
+SELECT min(due_at) AS at FROM {job}
+  WHERE state = 'scheduled' AND due_at > %(after)s AND due_at < %(never)s
+UNION ALL SELECT min(deadline) FROM {job} WHERE state = 'scheduled' AND deadline > %(after)s
+UNION ALL SELECT min(expires_at) FROM {lease} WHERE expires_at > %(after)s
+UNION ALL SELECT min(paused_until) FROM {queue} WHERE paused AND paused_until > %(after)s
+UNION ALL SELECT min(paused_until) FROM {type_pause} WHERE paused_until > %(after)s
+""",
+    _TimeRow,
+)
 
 
 def find_next_due_time(
@@ -34,17 +54,8 @@ def find_next_due_time(
         active_schedules = active_schedules.filter(
             Q(name__in=schedules) | Q(wire_name__in=schedules)
         )
-    sources = (
-        (scheduled.filter(due_at__lt=UNTIL_RESUMED), "due_at"),
-        (scheduled, "deadline"),
-        (Lease.objects.using(using), "expires_at"),
-        (Queue.objects.using(using).filter(paused=True), "paused_until"),
-        (JobTypePause.objects.using(using), "paused_until"),
-    )
-    instants = [
-        rows.filter(**{f"{field}__gt": after}).aggregate(first=Min(field))["first"]
-        for rows, field in sources
-    ]
+    parameters = {"after": after, "never": UNTIL_RESUMED}
+    instants = [row.at for row in DjangoExecutor(using).fetch(_SELECT_NEXT_TIMES, parameters)]
     upcoming_schedules = active_schedules.filter(next_at__gt=after).order_by("next_at")
     instants += upcoming_schedules.values_list("next_at", flat=True)[:1]
     instants += _iter_unblock_times(scheduled.filter(due_at__lte=after), after=after)
