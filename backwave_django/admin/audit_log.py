@@ -64,7 +64,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
     @admin.display(description=gettext_lazy("target"))
     def what(self, entry: OperatorAction) -> SafeString | str:
-        """Return an entry's target, with a link if that is a job, a failure or many jobs."""
+        """Return an entry's target, with a link if that is jobs, a failure or a workflow."""
         text = audit.describe_target(entry)
         if entry.target_kind == "jobs":
             url = f"{self.url('changelist')}?part_of={entry.pk}"
@@ -72,6 +72,8 @@ class OperatorActionAdmin(ReadOnlyAdmin):
             url = f"{self.url('changelist', model='failuregroup')}#failure-{entry.target}"
         elif entry.target_kind == "job" and entry.target:
             url = self.url("change", entry.target, model="job")
+        elif getattr(entry, "workflow_name", None):
+            url = self.url("change", entry.target, model="workflow")
         else:
             return text
         return format_html('<a href="{}">{}</a>', url, text)

@@ -166,11 +166,12 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
                 self.row_url(view.name),
                 history.format_attempt_stats(view.history.total),
                 charts.attempts_sparkline(view.history),
+                RUN_NOW_ACTION.applies_to(view),
                 [
                     Button(
                         action.label, self.url(action.name, view.name), view.name, destructive=False
                     )
-                    for action in (PAUSE_ACTION, RESUME_ACTION)
+                    for action in self.row_actions
                     if action.applies_to(view) and self.has_action_permission(request, action)
                 ],
             )

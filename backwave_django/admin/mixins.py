@@ -23,7 +23,7 @@ from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.enqueue.about import format_about_subject
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
@@ -106,7 +106,7 @@ def _jobs_section_context(
             jobs = [each.job for each in related_jobs]
             texts = _read_sensitive_texts(filter_visible_jobs(site, request, jobs))
     labels = monitor.read_wait_labels(
-        [each.job for each in related_jobs or () if each.job.state == JobState.AWAITING],
+        [each.job for each in related_jobs or () if each.job.terminal_at is None],
         clock=clock,
     )
     changelist_url = reverse(f"admin:{APP_LABEL}_job_changelist", current_app=site.name)

@@ -173,6 +173,8 @@ class _DashboardBuilder:
         first_rows, more_rows = _split_alert_rows(rows)
         marks = [mark for mark in overview.marks if self._visible_sections[mark.source]]
         failures_url = self._admin_url("failuregroup", "changelist")
+        if has_perm(self._request, "view_workflow"):
+            audit.prefetch_workflow_names(overview.actions)
         return {
             "found": overview,
             "alerts": first_rows,

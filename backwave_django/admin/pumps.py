@@ -74,10 +74,14 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context with a row for each pump.
 
-        Pumps that take jobs are first, and those that have stopped are listed separately.
+        Pumps that take jobs are first, and those that have stopped cleanly are listed separately.
         """
         from backwave_django.monitor.health.deploys import killed_worker_alerts  # noqa: PLC0415
-        from backwave_django.monitor.pumps import PumpLiveness, count_leases_by_pump  # noqa: PLC0415
+        from backwave_django.monitor.pumps import (  # noqa: PLC0415
+            ENDED_PUMP_STATES,
+            PumpLiveness,
+            count_leases_by_pump,
+        )
 
         views = sorted(monitor.read_pump_views(clock=clock), key=lambda view: not view.is_claiming)
         alerts = list(killed_worker_alerts(views))
@@ -99,14 +103,19 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
             )
             for view in views
         ]
-        stopped = PumpLiveness.STOPPED
+        stopped = {
+            view.pump.pk
+            for view in views
+            if view.liveness is PumpLiveness.STOPPED and not view.was_killed
+        }
+        working = [view for view in views if view.liveness not in ENDED_PUMP_STATES]
         return {
-            "pumps": [row for row in rows if row[0].liveness is not stopped],
-            "stopped_pumps": [row for row in rows if row[0].liveness is stopped],
+            "pumps": [row for row in rows if row[0].pump.pk not in stopped],
+            "stopped_pumps": [row for row in rows if row[0].pump.pk in stopped],
             "alerts": alerts,
             "live": len(claiming),
-            "executing": sum(running[view.pump.pk] for view in claiming),
-            "slots": sum(view.pump.pool_size for view in claiming),
+            "executing": sum(running[view.pump.pk] for view in working),
+            "slots": sum(view.pump.pool_size for view in working),
         }
 
     def get_target(

@@ -214,4 +214,6 @@ def _describe_queue_restrictions(view: monitor.QueueView) -> list[str]:
         )
     elif view.window is not None:
         notes.append(_("Window: %(window)s.") % {"window": view.window})
+    if view.counts.of_paused_types:
+        notes.append(_("Jobs of paused types: %(count)s.") % {"count": view.counts.of_paused_types})
     return [*notes, *monitor.describe_limits(view.limit)]

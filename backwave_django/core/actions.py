@@ -24,6 +24,8 @@ OVERLAPS = "it may run at the same time as another job of its schedule, which ha
 OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 #: The ``detail`` of a requeue that starts an ``at_most_once`` job a second time.
 MAY_BE_DONE = "it has at_most_once, and its work may already be done"
+#: The ``detail`` of a deletion that leaves an ended job alone.
+STILL_NEEDED = "unfinished jobs depend on it, or belong to its workflow"
 #: The details of a requeue that the operator must hear of, even if it was done.
 REQUEUE_WARNINGS = (
     KEY_SUCCEEDED,

@@ -16,6 +16,7 @@ from backwave_django.core.actions import (
     OVERLAPS,
     ActionAnswer,
     ActionResult,
+    count_reasons,
     list_warnings,
 )
 from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
@@ -91,7 +92,7 @@ def run_action_and_print_results(
             for answer in operations.on_jobs(action, work.until_interrupted(ids), **options):
                 counts[answer.result] += 1
                 parts.add(answer)
-                advice |= dict.fromkeys(_iter_advice(action, answer, is_listed=is_listed))
+                advice |= dict.fromkeys(_iter_advice(action, answer))
                 repeats |= operations.left_out([answer])
                 # A job with a result of its own is not also counted as a dependent job.
                 dependents.pop(answer.job_id, None)
@@ -124,6 +125,9 @@ def _iter_warning_lines(details: Counter[str], *, repeats: int) -> Iterator[str]
     for detail, message in REQUEUE_MESSAGE_BY_DETAIL.items():
         if details[detail]:
             yield message.format(format_job_count(details[detail]))
+    others = (detail for detail in details.elements() if not list_warnings(detail))
+    for reason, number in count_reasons(others).items():
+        yield f"Left out: {format_job_count(number)}. Reason: {reason}."
 
 
 def _print_lines(command: BaseCommand, *, results: Iterable[str], advice: Iterable[str]) -> None:
@@ -134,13 +138,16 @@ def _print_lines(command: BaseCommand, *, results: Iterable[str], advice: Iterab
 
 
 def _iter_unlisted_warnings(answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
-    """Yield the warnings about a job's parts, and about the job unless it has its own line."""
+    """Yield the warnings and refusals of a job's parts, and its own unless it has a line."""
     for each in answer.parts if is_listed else (answer, *answer.parts):
-        yield from list_warnings(each.detail)
+        if warnings := list_warnings(each.detail):
+            yield from warnings
+        elif each.detail and not each.result.changed:
+            yield each.detail
 
 
-def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
-    """Yield what the operator should know or do next. ``is_listed``: the job has its own line."""
+def _iter_advice(action: str, answer: ActionAnswer) -> Iterator[str]:
+    """Yield what the operator should know or do next."""
     if answer.result is ActionResult.REQUESTED:
         yield "To see where a job is still running, use backwave_why."
         if hanging_advice := read_hanging_job_advice(answer.job_id):
@@ -149,8 +156,6 @@ def _iter_advice(action: str, answer: ActionAnswer, *, is_listed: bool) -> Itera
         for other_action, advice in ADVICE_BY_RUN_ACTION.items():
             if other_action != action and answer.state in operations.STATES[other_action]:
                 yield advice
-    if action in {"delete", "rerun"} and answer.result is ActionResult.REFUSED and not is_listed:
-        yield f"A job was left out, because {answer.detail}."
     for name in answer.kept_events:
         yield f"Kept the event {name!r}, so its wait ends immediately. See --drop-events."
 

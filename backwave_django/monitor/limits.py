@@ -44,6 +44,7 @@ from backwave_django.models import Bucket, Job, Lease, Limit, Queue
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_instant, format_number
+from backwave_django.monitor.waiting_keys import find_waiting_keys
 from backwave_django.store import default_store
 from backwave_django.store.claim.capacity import LimitUsage
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -164,7 +165,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
     """Return every limit whose queue, key or pattern starts with ``prefix``, at most 200.
 
     Held keys come first, then queues, patterns and other keys. A key is listed if it has a limit of
-    its own, or if it falls under a pattern and has running jobs or debt.
+    its own, or if it falls under a pattern and has running jobs or lets no job start.
     """
     keys = {
         *_list_declared_keys(prefix),
@@ -172,14 +173,25 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
         *_list_keys_of_running_jobs(prefix),
         *_list_held_keys(prefix, clock=clock),
     }
-    # Only its view tells whether a key is in debt, so read those of all keys that may be.
+    # Only its view tells whether a key's rate is used up, so read those of all that may be.
     candidates = keys.union(_list_keys_with_used_tokens(prefix, clock=clock))
-    views = read_limit_views(sorted(candidates, key=_limit_display_order), clock=clock)
+    # The view of the prefix itself shows whether a shorter pattern stops its keys.
+    views = read_limit_views(sorted(candidates | ({prefix} - {""})), clock=clock)
+    stopped_prefixes = {
+        key.removesuffix("*")
+        for key, view in views.items()
+        if view.number == 0 and (is_pattern(key) or key == prefix)
+    }
+    if stopped_keys := find_waiting_keys(stopped_prefixes, count=MAX_SHOWN):
+        keys.update(stopped_keys)
+        views |= read_limit_views(stopped_keys, clock=clock)
     shown = []
-    for view in views.values():
-        is_of_interest = view.key in keys or view.debt
+    for view in sorted(views.values(), key=lambda view: _limit_display_order(view.key)):
+        is_of_interest = view.key in keys or view.debt or view.next_start
         if view.is_held_or_reopening or (is_of_interest and view.is_limited):
             shown.append(view)
+    if len(shown) > MAX_SHOWN:
+        shown.sort(key=lambda view: not (view.number == 0 or view.next_start))
     # The sort is stable, so this moves the held keys to the front and keeps the order otherwise.
     shown.sort(key=lambda view: not view.is_held_or_reopening)
     return shown[:MAX_SHOWN]
@@ -218,7 +230,7 @@ def _list_keys_with_used_tokens(prefix: str, *, clock: datetime) -> list[str]:
     """Return the keys whose buckets will take longest to fill up again."""
     # The purge deletes full buckets, so this table has only the keys that are in use.
     buckets = Bucket.objects.using(get_config().database)
-    not_full = buckets.filter(key__startswith=prefix, full_at__gt=clock, starts=None)
+    not_full = buckets.filter(key__startswith=prefix, full_at__gt=clock)
     return list(not_full.order_by("-full_at").values_list("key", flat=True)[:MAX_SHOWN])
 
 
@@ -378,6 +390,19 @@ def describe_reached_rate_limit(view: LimitView, next_start: datetime, *, clock:
     if view.debt:
         return f"{text % params} {_describe_debt(view.debt)}"
     return text % params
+
+
+def describe_blocking_key(view: LimitView) -> str | None:
+    """Return why a limit key lets no job start now, or ``None`` if it does or is no such key."""
+    if view.is_held_or_reopening:
+        return describe_hold_or_reopening(view)
+    if is_pattern(view.key) or parse_queue_key(view.key) is not None:
+        return None
+    if view.number is not None and view.running >= view.number:
+        return describe_reached_concurrency_limit(view)
+    if view.next_start is not None:
+        return describe_reached_rate_limit(view, view.next_start, clock=view.clock)
+    return None
 
 
 def describe_invalid_rate(key: str, rate: UnreadableRate) -> str:

@@ -18,9 +18,10 @@ from django.db.models import F
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, SKIPPED_STEPS_CHECKPOINT
+from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import SafeLogger
-from backwave_django.models import Checkpoint
+from backwave_django.models import Checkpoint, Dependency
 from backwave_django.operations.arguments import (
     filter_current_tenant_jobs,
     iter_batches,
@@ -39,11 +40,32 @@ logger = SafeLogger("backwave.job")
 @releases_pooled_connection
 def count_waiting_dependents(job_ids: Iterable[UUID]) -> int:
     """Return how many other jobs cancelling ``job_ids`` would cancel. This changes nothing."""
+    return len(_find_waiting_dependents(filter_current_tenant_jobs(job_ids)))
+
+
+@releases_pooled_connection
+def count_affected_dependents(job_ids: Iterable[UUID]) -> tuple[int, int]:
+    """Return ``count_waiting_dependents``, and how many ``on_any`` dependents may then start."""
     selected = filter_current_tenant_jobs(job_ids)
+    cancelled = _find_waiting_dependents(selected)
+    ending = cancelled.union(selected)
+    edges = Dependency.objects.using(get_config().database).filter(mode=EdgeMode.ON_ANY.value)
+    # The conditions are tested here, so that no planner reads the index of all open edges.
+    columns = edges.values_list("child_id", "settled", "kind", "child__state")
+    released = {
+        child
+        for batch in iter_batches(ending)
+        for child, is_settled, kind, state in columns.filter(parent_id__in=batch)
+        if not is_settled and kind not in {"line", "gather"} and state == JobState.AWAITING
+    }
+    return len(cancelled), len(released - ending)
+
+
+def _find_waiting_dependents(job_ids: Sequence[UUID]) -> set[UUID]:
     found = set[UUID]()
-    for batch in iter_batches(selected):
+    for batch in iter_batches(job_ids):
         found.update(*default_store().find_waiting_dependents(batch).values())
-    return len(found.difference(selected))
+    return found.difference(job_ids)
 
 
 def cancel_and_report_dependents(

@@ -115,6 +115,7 @@ class DatabaseStore(Session):
     rerun = translate_errors(rerun.rerun)
     run_now = translate_errors(jobs.run_now)
     move = translate_errors(jobs.move)
+    find_needed_jobs = translate_errors(delete.find_needed_jobs)
     delete = translate_errors(delete.delete)
     cancel_workflow = translate_errors(workflows.cancel_workflow)
     retry_workflow = translate_errors(workflows.retry_workflow)

@@ -76,7 +76,7 @@ def test_list_shows_the_most_failures_first_and_how_long_runs_took(login_with):
     count(5, name="ever", period=ALL_TIME)
     client = login_with(VIEW)
     rows = client.get(LIST).context["rows"]
-    figures = {view.name: astuple(runs) for view, _url, runs, _chart, _buttons in rows}
+    figures = {view.name: astuple(runs) for view, _url, runs, *_rest in rows}
     assert next(iter(figures)) == "elsewhere"
     assert figures["elsewhere"] == ("4", "75 %", True, ("1.7 s", "2.9 s"), ("6.7 ms", "6.2 s"))
     assert figures["tests.admin.export"][:4] == ("900", "0 %", False, ("200 ms", "290 ms"))

@@ -9,9 +9,11 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
+import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.models import Job
 from backwave_django.monitor.jobs import details
+from backwave_django.testing import Harness
 from testproject.shop.models import Customer, Order
 from tests.admin.conftest import checked_html
 from tests.support.factories import (
@@ -164,3 +166,16 @@ def test_any_text_can_be_a_subject(login_with, text):
     )
     found = login_with().get(JOBS, {"about": text})
     assert [each.pk for each in found.context["cl"].result_list] == [job.pk]
+
+
+def test_job_that_waits_for_an_event_is_not_just_scheduled(supporter, order):
+    @backwave.job("mixins.approve")
+    def approve():
+        backwave.current().wait_for("approval", timeout="1 day")
+
+    with Harness() as harness:
+        approve.options(about=order).enqueue()
+        harness.run_until_idle()
+        page = supporter().get(reverse("admin:shop_order_change", args=[order.pk]))
+    (row,) = page.context["backwave"]["jobs"]
+    assert "waiting for an event" in row.badge

@@ -218,6 +218,8 @@ class RowActionsAdmin(ReadOnlyAdmin):
 
     def get_urls(self) -> list[URLPattern]:
         """Return a URL pattern for each action, followed by Django's own."""
+        from backwave_django.admin.base.logins import report_lost_confirmations  # noqa: PLC0415
+
         view = self.admin_site.admin_view(self.row_action_view)
         action_urls = [
             path(
@@ -228,7 +230,12 @@ class RowActionsAdmin(ReadOnlyAdmin):
             )
             for action in self.row_actions
         ]
-        return [*action_urls, *super().get_urls()]
+        urls = [*action_urls, *super().get_urls()]
+        for url in urls:
+            url.callback = report_lost_confirmations(
+                url.callback, self.admin_site, form_field=NEWEST_LOG_ID_FIELD
+            )
+        return urls
 
     def has_action_permission(self, request: HttpRequest, action: Action[Any]) -> bool:
         """Return whether the user has the permission for an action."""

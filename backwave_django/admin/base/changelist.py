@@ -18,6 +18,8 @@ from django.utils.safestring import SafeString, mark_safe
 
 from backwave_django import monitor
 from backwave_django.admin.base.conflicts import parse_audit_log_id
+from backwave_django.admin.base.permissions import has_perm
+from backwave_django.admin.display.audit import prefetch_workflow_names
 from backwave_django.core.lifecycle.workflows import WorkflowStatus
 from backwave_django.core.strings import match_ignoring_case, strip_invisible
 from backwave_django.jobs.ids import parse_id_or_none
@@ -194,6 +196,12 @@ class AuditLogChangeList(KeysetChangeList):
             entry_id = parse_audit_log_id(bulk_entry_id)
             return rows.none() if entry_id is None else rows.filter(part_of=entry_id)
         return rows if self.query.strip() else rows.filter(part_of__isnull=True)
+
+    def get_results(self, request: HttpRequest) -> None:
+        """Read one page, and the names of its workflows."""
+        super().get_results(request)
+        if has_perm(request, "view_workflow"):
+            prefetch_workflow_names(self.page.rows)
 
 
 class WorkflowChangeList(KeysetChangeList):

@@ -1,11 +1,24 @@
 """The target and the result of an entry in the audit log, in words."""
 
+from collections.abc import Iterable
+from uuid import UUID
+
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from backwave_django.conf import get_config
 from backwave_django.core.celery_names import readable_job_name
-from backwave_django.models import OperatorAction
+from backwave_django.models import OperatorAction, Workflow
 from backwave_django.monitor.formats import format_number
+
+
+def prefetch_workflow_names(entries: Iterable[OperatorAction]) -> None:
+    """Let ``describe_target`` name the workflows of these entries. This takes one statement."""
+    about_workflows = [entry for entry in entries if entry.target_kind == "workflow"]
+    workflows = Workflow.objects.using(get_config().database).values_list("pk", "name")
+    names = dict(workflows.filter(pk__in={entry.target for entry in about_workflows}))
+    for entry in about_workflows:
+        vars(entry)["workflow_name"] = names.get(UUID(entry.target))
 
 
 def describe_target(entry: OperatorAction) -> str:
@@ -19,6 +32,8 @@ def describe_target(entry: OperatorAction) -> str:
         return f"{_('failure')} {readable_job_name(entry.before['wire_name'])}"
     if entry.target_kind == "job":
         return f"{_('job')} {entry.target}" if entry.target else _("a deleted job")
+    if name := getattr(entry, "workflow_name", None):
+        return f"{_('workflow')} {name} (…{entry.target[-4:]})"
     return f"{entry.target_kind} {entry.target}"
 
 

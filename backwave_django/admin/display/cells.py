@@ -140,6 +140,8 @@ def format_attempt_number(job: Job) -> str:
         return EMPTY_CELL
     ended_without_success = job.terminal_at is not None and job.state != JobState.SUCCEEDED
     number = job.spent if ended_without_success else job.spent + 1
+    if job.state == JobState.CANCELLED and not (job.spent and job.fingerprint):
+        number += 1  # It was cancelled during an attempt, which that does not use up.
     text = f"{number}/{job.max_attempts}" if _is_maximum_relevant(job) else str(number)
     is_waiting = job.terminal_at is None and job.state != JobState.LEASED
     return _("next: %(attempt)s") % {"attempt": text} if is_waiting else text

@@ -17,6 +17,7 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.jobs.selection import (
     MAX_LISTED,
+    JobSelection,
 )
 from backwave_django.core.actions import (
     OLD_PARTS,
@@ -130,15 +131,42 @@ def describe_results(
     return ActionMessage(" ".join(texts), changed=has_changed, key=str(new_job or ""))
 
 
-def mention_dropped_jobs(message: ActionMessage, number: int) -> ActionMessage:
-    """Add to a result how many of the jobs that its confirmation counted no longer match."""
-    if not number:
+def mention_skipped_jobs(
+    message: ActionMessage,
+    action: str,
+    target: JobSelection,
+    results: Sequence[ActionAnswer],
+    *,
+    waiting: int,
+    is_out_of_time: bool,
+) -> ActionMessage:
+    """Add to a result the selected jobs that never reached the operation, with the reason."""
+    answered = {each.job_id for job in results for each in (job, *job.dependents, *job.parts)}
+    number = len(set(target.job_ids) - answered) - waiting
+    if number <= 0 or not results:
+        return message
+    reasons = {
+        "move": _("it already has this queue and priority"),
+        "run_now": _("it is already due, sleeps or waits for an event"),
+        "rerun": _("it is a part of another selected job"),
+    }
+    reason = reasons.get(action, _("it has changed meanwhile, or follows only a successful trial"))
+    if is_out_of_time:
+        reason = _("the time for one request ran out, or it needs no change")
+    return replace(message, text=" ".join([message.text, *describe_reasons([reason] * number)]))
+
+
+def mention_dropped_jobs(message: ActionMessage, target: JobSelection) -> ActionMessage:
+    """Add to a result how many of the jobs that its confirmation counted are no longer there."""
+    if not (number := target.dropped_count):
         return message
     text = ngettext(
         "%(count)s counted job no longer matches the filters, or has changed its state.",
         "%(count)s counted jobs no longer match the filters, or have changed their state.",
         number,
     )
+    if target.selection is None:
+        text = _RESULT_MESSAGES[ActionResult.GONE](number)
     return replace(message, text=f"{message.text} {format_count(text, number)}")
 
 

@@ -19,6 +19,7 @@ from backwave_django.admin.jobs.selection import (
     MAX_LISTED,
     JobSelection,
 )
+from backwave_django.core.actions import STILL_NEEDED
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.database import statement_timeout
@@ -113,22 +114,30 @@ def warn_dependents_cancelled(target: JobSelection) -> Iterator[str]:
 
 
 def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
-    """Yield a warning if other jobs wait for the success of these."""
-    from backwave_django.operations.cancellations import count_waiting_dependents  # noqa: PLC0415
+    """Yield warnings about the other jobs that a cancellation of these ends, or lets start."""
+    from backwave_django.operations.cancellations import count_affected_dependents  # noqa: PLC0415
 
     try:
         with statement_timeout():
-            number = count_waiting_dependents(job_ids)
+            cancelled, released = count_affected_dependents(job_ids)
     except StatementTimeout, StoreUnavailable:  # The store calls a timeout unavailable.
         yield _("Dependent jobs that wait for these are cancelled too.")
+        yield _("Those that wait for any end of them may start.")
         return
-    if number:
+    if cancelled:
         text = ngettext(
             "%(count)s dependent job is cancelled too.",
             "%(count)s dependent jobs are cancelled too.",
-            number,
+            cancelled,
         )
-        yield format_count(text, number)
+        yield format_count(text, cancelled)
+    if released:
+        text = ngettext(
+            "%(count)s dependent job waits for any end, so the cancellation may start it.",
+            "%(count)s dependent jobs wait for any end, so the cancellation may start them.",
+            released,
+        )
+        yield format_count(text, released)
 
 
 def warn_steps_of_stopped_workflows(target: JobSelection) -> Iterator[str]:
@@ -177,6 +186,11 @@ def warn_unfinished_jobs_excluded(target: JobSelection) -> Iterator[str]:
     """Yield a note that deleting all matches skips unfinished jobs, if that applies."""
     if target.selection is not None and "state" not in target.filter_values:
         yield _("Unfinished jobs are not included. To delete them, cancel them first.")
+
+
+def warn_needed_jobs_stay(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the ended jobs that a deletion leaves, as unfinished jobs need them."""
+    return describe_reasons([STILL_NEEDED] * target.needed_count)
 
 
 def warn_matching_schedules(target: JobSelection) -> Iterator[str]:

@@ -25,7 +25,11 @@ from backwave_django.admin.base.actions import (
     ActionMessage,
     PluralText,
 )
-from backwave_django.admin.jobs.action_results import describe_results, mention_dropped_jobs
+from backwave_django.admin.jobs.action_results import (
+    describe_results,
+    mention_dropped_jobs,
+    mention_skipped_jobs,
+)
 from backwave_django.admin.jobs.action_warnings import (
     warn_cancelled_jobs_excluded,
     warn_dependents_cancelled,
@@ -33,6 +37,7 @@ from backwave_django.admin.jobs.action_warnings import (
     warn_jobs_cannot_start,
     warn_matching_schedules,
     warn_mixed_error_messages,
+    warn_needed_jobs_stay,
     warn_of_at_most_once_jobs,
     warn_of_repeated_work,
     warn_running_jobs,
@@ -174,7 +179,10 @@ def _make_job_action(
                 queue=options["queue"], priority=options["priority"], has_more=has_more
             )
         message = describe_results(name, success_text, results, has_more=has_more, waiting=waiting)
-        message = mention_dropped_jobs(message, target.dropped_count)
+        message = mention_skipped_jobs(
+            message, name, target, results, waiting=waiting, is_out_of_time=job_ids.has_more
+        )
+        message = mention_dropped_jobs(message, target)
         if name == "run_now":
             # Users who pick a job that is already due get the reasons why it does not start.
             reasons = monitor.blocking_reasons(
@@ -287,6 +295,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         "delete",
         lambda number: ngettext("Deleted %(count)s job.", "Deleted %(count)s jobs.", number),
         warn_unfinished_jobs_excluded,
+        warn_needed_jobs_stay,
         warn_matching_schedules,
         permission="delete_job",
         label=gettext_lazy("Delete job"),

@@ -236,10 +236,10 @@ class DeleteForm(_PartsForm):
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
-        self._expected_count = target.count_in_states(TERMINAL_JOB_STATES)
+        self._expected_count = target.count_in_states(TERMINAL_JOB_STATES) - target.needed_count
         text = _("Type %(number)d to confirm how many jobs will be deleted.")
         self.fields["number"].help_text = text % {"number": self._expected_count}
-        if self._expected_count == 1:
+        if self._expected_count <= 1:
             del self.fields["number"]
 
     def clean_number(self) -> None:

@@ -67,7 +67,11 @@ def _select_ticked_jobs(admin: ReadOnlyAdmin, request: HttpRequest) -> JobSelect
         raise UsageError(_("choose 1 to %(most)d jobs") % {"most": bounds.MAX_BATCH})
     hidden_fields = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
     return JobSelection.from_jobs(
-        jobs, back_url=request.get_full_path(), hidden=hidden_fields, **_view_permissions(request)
+        jobs,
+        back_url=request.get_full_path(),
+        hidden=hidden_fields,
+        dropped_count=len(ids - {None}) - len(jobs),
+        **_view_permissions(request),
     )
 
 

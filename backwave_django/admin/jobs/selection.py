@@ -22,10 +22,12 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.checkpoints import WaitKind
-from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
+from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, TERMINAL_JOB_STATES, JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
+from backwave_django.operations.arguments import iter_batches
 from backwave_django.operations.requeues import find_stopped_steps
+from backwave_django.store import default_store
 
 if TYPE_CHECKING:
     from backwave_django.admin.jobs.unaffected import MoveProgress
@@ -122,8 +124,21 @@ class JobSelection(Struct, frozen=True, dict=True):
         """The ended jobs that a requeue skips, with the marks of their workflows."""
         if not any(kind.has_workflow and kind.state in REQUEUEABLE_STATES for kind in self.kinds):
             return {}
-        others = {job.pk for job in self.jobs if job.state not in REQUEUEABLE_STATES}
-        return find_stopped_steps(job_id for job_id in self.job_ids if job_id not in others)
+        return find_stopped_steps(self._list_ids_in_states(REQUEUEABLE_STATES))
+
+    @cached_property
+    def needed_count(self) -> int:
+        """The number of ended jobs that can't be deleted, because unfinished jobs need them."""
+        has_links = any(kind.is_parent or kind.has_workflow for kind in self.kinds)
+        if self.selection is not None and not has_links:
+            return 0
+        batches = iter_batches(self._list_ids_in_states(TERMINAL_JOB_STATES))
+        return sum(len(default_store().find_needed_jobs(batch)) for batch in batches)
+
+    def _list_ids_in_states(self, states: frozenset[JobState]) -> list[UUID]:
+        # Only jobs that were picked one by one can be in other states than an action takes.
+        others = {job.pk for job in self.jobs if job.state not in states}
+        return [job_id for job_id in self.job_ids if job_id not in others]
 
     @cached_property
     def step_names(self) -> list[str]:

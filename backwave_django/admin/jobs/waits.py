@@ -3,7 +3,7 @@
 A wait of the kind ``SNOOZE`` is what the pages call a sleep: a wait for a time.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from django import forms
@@ -63,6 +63,12 @@ class _WaitForm(ActionForm):
         self._target = target
         self._request = request
 
+    def offer_names(self, names: Sequence[str]) -> None:
+        """Make the name a choice. One that was sent stays, so that no other takes its place."""
+        sent = [self.data["name"]] if self.data.get("name") else []
+        choices = [(name, name) for name in dict.fromkeys([*names, *sent])]
+        self.fields["name"].widget = forms.Select(choices=choices)
+
     def clean_name(self) -> str:
         """Raise ``ValidationError`` if an operator has already decided this wait."""
         name: str = self.cleaned_data["name"]
@@ -96,7 +102,7 @@ class SendEventForm(_WaitForm):
         all_choices = monitor.read_event_choices(target.jobs[0]) if names else {}
         self._choices = {name: all_choices[name] for name in names if name in all_choices}
         if len(names) > 1:
-            self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
+            self.offer_names(names)
         self.fields["choice"].widget.choices = [
             (label, label if len(names) == 1 else f"{name}: {label}")
             for name, choices in self._choices.items()
@@ -157,8 +163,7 @@ class EndWaitForm(_WaitForm):
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
-        names = _pending_wait_names(target, WaitKind.SNOOZE, WaitKind.EVENT)
-        self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
+        self.offer_names(_pending_wait_names(target, WaitKind.SNOOZE, WaitKind.EVENT))
 
 
 def _describe_received_events(target: JobSelection) -> Iterator[str]:

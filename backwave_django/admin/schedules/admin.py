@@ -10,14 +10,17 @@ from typing import Any, Final
 
 from django.http import HttpRequest
 from django.utils.html import format_html
+from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor
 from backwave_django.admin.base.actions import ConfirmationDetails, RowActionsAdmin
+from backwave_django.admin.base.conflicts import filter_changes
 from backwave_django.admin.base.pages import SinglePageListAdmin
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.schedules.actions import ACTIONS, ADD_SCHEDULE_ACTION
+from backwave_django.monitor.formats import format_instant
 
 DEFINED_IN_CODE_NOTE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
 
@@ -88,6 +91,7 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
             ),
             "title": name,
             "runs": [(*self._build_run_row(run, clock), run in manual_runs) for run in runs],
+            "pause": _describe_pause(request, target, clock=clock),
             "in_code": DEFINED_IN_CODE_NOTE if target.is_defined_in_code else "",
             "buttons": self.get_action_buttons(request, target, target.schedule),
             "back": self.url("changelist"),
@@ -104,3 +108,18 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
             cells.state_badge(run.state),
             cells.relative_time_html(run.terminal_at, now=clock),
         )
+
+
+def _describe_pause(request: HttpRequest, view: monitor.ScheduleView, *, clock: datetime) -> str:
+    """Return who has paused a schedule and why, if the user may read the audit log."""
+    if view.schedule.enabled or not has_perm(request, "view_operatoraction"):
+        return ""
+    changes = filter_changes(target_kind="schedule", target=view.schedule.name)
+    entry = changes.filter(action__in=["pause", "resume"]).first()
+    if entry is None or entry.action != "pause":
+        return ""
+    params = {"who": entry.actor_name, "when": format_instant(entry.at, now=clock)}
+    sentences = [_("%(who)s paused it %(when)s.") % params]
+    if entry.reason:
+        sentences.append(_("Reason: “%(reason)s”.") % {"reason": entry.reason})
+    return " ".join(sentences)

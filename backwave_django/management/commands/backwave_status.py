@@ -20,11 +20,12 @@ from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import UnescapedString
 from backwave_django.monitor.database import read_with_timeout
 from backwave_django.monitor.health.alert_rules import shorten_alerts
-from backwave_django.monitor.limits import describe_hold_or_reopening
+from backwave_django.monitor.limits import describe_blocking_key
 
 #: The exit code when jobs are not being run.
 EXIT_UNHEALTHY = 2
 HOUR = timedelta(hours=1)
+_MAX_KEYS = 10
 
 
 class Command(DatabaseCommand):
@@ -89,16 +90,19 @@ class Command(DatabaseCommand):
         for queue in queues:
             counts = queue.counts
             columns = "".join(
-                f"{job_count!s:>9}" for job_count in (counts.running, counts.due, counts.later)
+                f"{job_count!s:>9}"
+                for job_count in (counts.running, counts.due, counts.later_unpaused)
             )
             restrictions = "".join(
                 f"  {restriction}" for restriction in _describe_queue_restrictions(queue)
             )
             self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{restrictions}")
         limits = monitor.list_known_limits(clock=clock)
-        held = [view for view in limits if view.is_held_or_reopening]
-        for limit in held[:10]:
-            self.stdout.write(describe_hold_or_reopening(limit))
+        blocking = list(filter(None, map(describe_blocking_key, limits)))
+        for text in blocking[:_MAX_KEYS]:
+            self.stdout.write(text)
+        if blocking[_MAX_KEYS:]:
+            self.stdout.write("More limit keys let no job start. See the admin's Limits page.")
         for group, health in monitor.group_health(pumps).items():
             self.stdout.write(f"group {group}: {health}")
         for view in pumps:
@@ -129,6 +133,8 @@ def _describe_queue_restrictions(view: monitor.QueueView) -> Iterator[str]:
 
     if view.paused:
         yield "paused"
+    if view.counts.of_paused_types:
+        yield f"{view.counts.of_paused_types} of paused types"
     if view.limit.number is not None:
         yield f"limit {view.limit.number} ({view.setting_sources['limit']})"
     if view.limit.rate is not None:

@@ -43,6 +43,13 @@ class QueueCounts(NamedTuple):
     running: CappedCount
     oldest_due: datetime | None
     awaiting_trial: int = 0
+    #: The ``later`` jobs whose type is paused. Pumps postpone these when they become due.
+    of_paused_types: CappedCount = CappedCount(0, more=False)
+
+    @property
+    def later_unpaused(self) -> CappedCount:
+        """The ``later`` jobs without those of paused types."""
+        return self.later._replace(number=max(self.later.number - self.of_paused_types.number, 0))
 
 
 ZERO: Final = CappedCount(0, more=False)
@@ -58,6 +65,7 @@ class _QueueCountsRow(NamedTuple):
     name: str
     due: int
     later: int
+    of_paused_types: int
     leased: int
     awaiting_trial: int
     oldest_due: datetime | None
@@ -123,7 +131,18 @@ def _oldest_wait_sql(select_sql: str) -> str:
   FROM (SELECT id, due_at FROM {jobs} ORDER BY due_at LIMIT 1) AS due)"""  # noqa: S608 - constants
 
 
-def _build_queue_counts_query(due_condition: str) -> Statement[_QueueCountsRow]:
+def _count_later_jobs_of_paused_types_sql() -> str:
+    """Return SQL that looks only at those later jobs that are counted."""
+    return " + ".join(
+        f"(SELECT count(*) FROM ({select} LIMIT {COUNT_LIMIT + 1}) AS counted"  # noqa: S608 - constants
+        " WHERE wire_name {any:paused})"
+        for select in _select_queue_jobs_sql("due_at > %(now)s", columns="wire_name")
+    )
+
+
+def _build_queue_counts_query(
+    due_condition: str, *, paused_count: str = "0"
+) -> Statement[_QueueCountsRow]:
     unkeyed, keyed = _select_queue_jobs_sql(due_condition, columns="id, due_at")
     leases = "SELECT id FROM {lease} WHERE queue = {queue_name}"
     waiting_leases = f"{leases} AND trial = '{TrialStage.WAITING}'"
@@ -131,6 +150,7 @@ def _build_queue_counts_query(due_condition: str) -> Statement[_QueueCountsRow]:
 SELECT {{queue_name}} AS name,
   {" + ".join(map(_count_sql, _select_queue_jobs_sql(due_condition)))} AS due,
   {" + ".join(map(_count_sql, _select_queue_jobs_sql("due_at > %(now)s")))} AS later,
+  {paused_count} AS of_paused_types,
   {_count_sql(leases)} AS leased,
   {_count_sql(waiting_leases)} AS awaiting_trial,
   {_oldest_wait_sql(unkeyed)} AS oldest_due,
@@ -149,7 +169,8 @@ SELECT {{queue_name}} AS name,
 _COUNT_JOBS_BY_QUEUE: Final = _build_queue_counts_query("due_at <= %(now)s")
 # This form has to read the jobs' rows, where the first one needs only their indexes.
 _COUNT_UNPAUSED_JOBS_BY_QUEUE: Final = _build_queue_counts_query(
-    "due_at <= %(now)s AND NOT wire_name {any:paused}"
+    "due_at <= %(now)s AND NOT wire_name {any:paused}",
+    paused_count=_count_later_jobs_of_paused_types_sql(),
 )
 
 
@@ -258,6 +279,7 @@ def count_jobs_by_queue(
             _to_capped_count(row.leased - row.awaiting_trial),
             min(filter(None, (row.oldest_due, row.oldest_keyed_due)), default=None),
             awaiting_trial=row.awaiting_trial,
+            of_paused_types=_to_capped_count(row.of_paused_types),
         )
         for row in rows
     }

@@ -3,10 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Final
 from uuid import UUID
 
-from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
+from backwave_django.core.actions import STILL_NEEDED, ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.store.job_deletion import delete_jobs, find_deletable_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
@@ -14,8 +13,6 @@ from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import action_result_for_state, order_results_by_job
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
-
-_STILL_NEEDED_MESSAGE: Final = "unfinished jobs depend on it, or belong to its workflow"
 
 
 @retry_after_deadlock
@@ -42,11 +39,16 @@ def delete(
     return order_results_by_job(job_ids, results)
 
 
+def find_needed_jobs(session: Session, ended_ids: Sequence[UUID]) -> set[UUID]:
+    """Return those of these ended jobs that ``delete`` would now refuse. No locks."""
+    return set(ended_ids) - {job.id for job in find_deletable_jobs(session, ended_ids)}
+
+
 def _build_delete_result(job_id: UUID, job: LockedJob | None, *, unneeded: bool) -> ActionAnswer:
     """Return the result for one job. An ended job that others still need is refused."""
     if unneeded:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=None)
     result = action_result_for_state(job_id, job, TERMINAL_JOB_STATES, "deleted")
     if result.result.changed:
-        return replace(result, result=ActionResult.REFUSED, detail=_STILL_NEEDED_MESSAGE)
+        return replace(result, result=ActionResult.REFUSED, detail=STILL_NEEDED)
     return result

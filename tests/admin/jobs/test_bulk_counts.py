@@ -85,7 +85,9 @@ def test_each_job_is_changed_once_across_batches_queues_and_repeats(
 def test_ticked_jobs_that_already_have_the_priority_are_not_counted(admin_client):
     jobs = many(2) + many(1, priority=-5)
     sent = {"action": "move", "seen": 0, "priority": 5, "_selected_action": [j.pk for j in jobs]}
-    assert flash_messages(admin_client.post(LIST, sent, follow=True)) == ["Changed 2 jobs."]
+    assert flash_messages(admin_client.post(LIST, sent, follow=True)) == [
+        "Changed 2 jobs. 1 job is left out: it already has this queue and priority."
+    ]
 
 
 def test_cancel_counts_the_selected_dependents_of_selected_jobs(admin_client):

@@ -140,7 +140,10 @@ def test_request_that_takes_long_stops_after_a_step(login_with, monkeypatch):
     many(1_100)
     client = login_with(*VIEW_PERMISSIONS, "cancel_job")
     assert flash_messages(confirm(client, LIST, "cancel")) == [
-        "Cancelled 500 jobs. More jobs match: repeat the action to continue."
+        (
+            "Cancelled 500 jobs. More jobs match: repeat the action to continue. 600 jobs are left "
+            "out. For each: the time for one request ran out, or it needs no change."
+        )
     ]
 
 

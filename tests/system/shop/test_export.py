@@ -35,3 +35,11 @@ def test_export_has_all_orders():
     )
     with Harness():
         assert len(export_orders.enqueue().wait(60).output.splitlines()) == 1 + 831
+
+
+def test_export_that_is_too_large_says_so(admin_client):
+    page = admin_client.post("/export/").url
+    Job.objects.update(
+        state="dead_lettered", cause="output_refused", terminal_at=T0, unique_live=None
+    )
+    assert "too many orders" in admin_client.get(f"{page}progress").json()["message"]
