@@ -33,7 +33,7 @@ from backwave_django.jobs.enqueue.options import (
     UniquenessOptions,
     validate_unique_key,
 )
-from backwave_django.jobs.enqueue.owners import Nobody, OwnerFunction, add_owner, owner_scope
+from backwave_django.jobs.enqueue.owners import Nobody, OwnerFunction, add_owner, current_owner
 from backwave_django.jobs.enqueue.shares import Share, compute_share
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, set_enqueued
@@ -272,7 +272,7 @@ class BoundOptions[**P, R]:
         job = self._build_job(args, kwargs, now=now, include_carried_values=include_carried_values)
         job_type = self._target
         options = self._options
-        if options.owner is None and job_type.owner is None and owner_scope.get() is None:
+        if options.owner is None and job_type.owner is None and current_owner() is None:
             return job
         even_if_closed = options.even_if_closed
         if even_if_closed is None and job_type.even_if_closed:

@@ -7,6 +7,7 @@ does ``owned_by``.
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
@@ -83,8 +84,20 @@ _NO_SCOPE: Final = Scope()
 owner_scope: Final[ContextVar[Scope | None]] = ContextVar("backwave_owner", default=None)
 
 
+class _ThreadState(threading.local):
+    #: The scope of the synchronous job for which the thread is working. It also applies in the
+    #: context of another job, which an ``asyncio.Runner`` may have kept.
+    scope: Scope | None = None
+
+
+this_thread: Final = _ThreadState()
+
+
 def _get_scope() -> Scope:
     scope = owner_scope.get()
+    own = this_thread.scope
+    if own is not None and (scope is None or scope.attempt is not own.attempt):
+        scope = own
     if scope is None or (scope.attempt is not None and scope.attempt.has_ended):
         return _NO_SCOPE
     return scope

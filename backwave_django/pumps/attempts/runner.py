@@ -41,7 +41,7 @@ from backwave_django.jobs.declare.registry import (
     registry,
     resolve_stored_job,
 )
-from backwave_django.jobs.enqueue.owners import owner_scope, scope_of_job
+from backwave_django.jobs.enqueue.owners import Scope, owner_scope, scope_of_job, this_thread
 from backwave_django.jobs.runtime.carried import (
     NoEntry,
     aapply_carried_values,
@@ -347,6 +347,7 @@ class AttemptRunner:
         except BaseException as error:
             return self._fail_after_scope_error(assignment, error, started_at=started_at)
         finally:
+            this_thread.scope = None
             if assignment.log is not None:
                 assignment.log.has_ended = True
             self._progress.forget(job.lease_id)
@@ -435,6 +436,7 @@ class AttemptRunner:
         )
         if not isinstance(execution, JobExecution):
             return execution
+        this_thread.scope = owner_scope.get() or Scope(attempt=assignment.log)
         ended: e.AttemptEnded
         if assignment.permit is not None and has_one_writer():
             ended = self._run_with_permit_in_hand(execution, assignment.permit)

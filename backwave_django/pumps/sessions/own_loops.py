@@ -24,6 +24,7 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import BaseConnectionHandler
 
+from backwave_django.jobs.enqueue import owners
 from backwave_django.pumps.sessions.connections import thread_connections
 
 
@@ -43,6 +44,7 @@ class _HelperThread:
             for wrapper in wrappers.values():
                 self._lend(wrapper)
             call = partial(_call_with_connections, call, wrappers)
+            call = partial(_call_in_owner_scope, owners.this_thread.scope, call)
         future = self._last_call = self._executor.submit(call)
         return future
 
@@ -122,6 +124,14 @@ def _call_with_connections[T](call: Callable[[], T], wrappers: dict[str, BaseDat
     finally:
         if this_thread.helper is not None:  # The call has run a loop of its own.
             this_thread.helper.end()
+
+
+def _call_in_owner_scope[T](scope: owners.Scope | None, call: Callable[[], T]) -> T:
+    owners.this_thread.scope = scope
+    try:
+        return call()
+    finally:
+        owners.this_thread.scope = None
 
 
 def _close_if_lost(wrapper: BaseDatabaseWrapper) -> None:
