@@ -20,11 +20,7 @@ class BackwaveConfig(AppConfig):
         This happens here so that it precedes every app's ``ready``.
         """
         super().import_models()
-        from backwave_django.conf.celery import is_celery_turned_on  # noqa: PLC0415 - as in ready
-
-        # Without the setting, the URL only leads to an error that names the setting.
-        if is_celery_turned_on() or "celery" in sys.modules:
-            import backwave_django.celery_broker  # noqa: F401, PLC0415 - It imports Celery.
+        _register_url_with_celery()
 
     def ready(self) -> None:
         """Register the checks, set up Backwave, and import each app's job modules.
@@ -35,3 +31,12 @@ class BackwaveConfig(AppConfig):
         from backwave_django.wiring import set_up_backwave  # noqa: PLC0415 - imports models
 
         set_up_backwave(self)
+        _register_url_with_celery()  # A job module may have been the first to import Celery.
+
+
+def _register_url_with_celery() -> None:
+    from backwave_django.conf.celery import is_celery_turned_on  # noqa: PLC0415 - as in ready
+
+    # Without the setting, the URL only leads to an error that names the setting.
+    if is_celery_turned_on() or "celery" in sys.modules:
+        import backwave_django.celery_broker  # noqa: F401, PLC0415 - It imports Celery.

@@ -161,6 +161,15 @@ def test_backwave_url_that_only_the_app_names_is_refused(site, name):
     assert cure in site.run("django", "shell", "-c", code, code=1)
 
 
+@pytest.mark.database("sqlite")
+def test_refusal_names_the_setting_if_only_a_job_module_imports_celery(site):
+    move_urls_to_the_app(site, broker_url="backwave://")
+    (site.place / "accounts" / "__init__.py").write_text("")
+    (site.place / "accounts" / "jobs.py").write_text("import site_app")
+    code = "from accounts.tasks import total; total.delay([1])"
+    assert "Add CELERY_BROKER_URL" in site.run("django", "shell", "-c", code, code=1)
+
+
 @pytest.mark.parametrize("backend", ["backwave", "django-db"])
 @pytest.mark.cost("long")
 def test_jobs_have_a_database_of_their_own(site, postgres_server, results_package, backend):
