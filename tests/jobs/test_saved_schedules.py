@@ -220,12 +220,22 @@ def test_schedules_due_together_run_once_while_other_work_goes_on(count, monkeyp
     call = {"wire_name": "saved.report", "payload": '{"args": [1], "kwargs": {}}'}
     minted = Job.objects.filter(schedule__startswith="copy:")
     often = {"HEARTBEAT_INTERVAL": 0.1, "MAINTENANCE_INTERVAL": 0.1}
+
+    def create_lost_job():
+        with transaction.atomic():
+            job = f.JobFactory.create(state="leased", run=1, **call)
+            f.LeaseFactory.create(job=job, expires_at=long_ago)
+        return job
+
     with RunningNode(**often), RunningNode(**often):
+        # A new pump waits before it recovers leases, and the runs may take less time than that.
+        create_lost_job()
+        until(lambda: SENT)
+        SENT.clear()
         with transaction.atomic():
             copy_schedule(count, created_at=now - DAY, cursor=now - DAY, next_at=now)
             old = f.JobFactory.create(state="succeeded", terminal_at=long_ago)
-            lost = f.JobFactory.create(state="leased", run=1, **call)
-            f.LeaseFactory.create(job=lost, expires_at=long_ago)
+            lost = create_lost_job()
             ordinary = report.enqueue(2)
         others = Job.objects.filter(pk__in=[old.pk, lost.pk, ordinary.id])
         until(lambda: list(others.values_list("state", flat=True)) == ["succeeded"] * 2)

@@ -142,11 +142,14 @@ class HeartbeatScheduler:
         self._repeated = False
         # A healthy pump hears from the store once in each interval. After a silence longer than
         # ``_max_silence``, it cannot know whether other pumps were able to renew their leases.
+        # A slow answer is no such silence, or frequent heartbeats would put off sweeps for ever.
+        max_wait = max_database_wait(config.lease_duration)
+        usual_silence = max(self._interval * 2, max_wait)
         lease_slack = config.lease_duration - config.heartbeat_interval
-        self._max_silence = max(self._interval * 1.25, min(self._interval * 2, lease_slack))
+        self._max_silence = max(self._interval * 1.25, min(usual_silence, lease_slack))
         # When an outage ends, another pump may have just sent a call that hangs until its timeout.
         # That pump then backs off for at most half an interval, and needs time to renew its leases.
-        self._time_to_renew = max_database_wait(config.lease_duration) + self._interval
+        self._time_to_renew = max_wait + self._interval
         self._max_backoff = min(MAX_BACKOFF, config.heartbeat_interval / 2)
         self._first_backoff = min(config.poll_interval, self._max_backoff)
         self._backoff = self._first_backoff

@@ -39,6 +39,15 @@ def test_sweep_waits_for_a_peer_whose_call_hangs_and_then_backs_off(interval, wa
     assert link.can_expire_leases(now=at(wait))
 
 
+@pytest.mark.parametrize(("gap", "may_sweep"), [(3, True), (10, True), (11, False)])
+def test_slow_answers_do_not_keep_a_pump_with_frequent_heartbeats_from_sweeping(gap, may_sweep):
+    link = contact(heartbeat_interval=SECOND, lease_duration=60 * SECOND)
+    for second in range(0, 60, gap):
+        link.record_result(now=at(second))
+        link.record_heartbeat_result(clock=at(second), now=at(second))
+    assert link.can_expire_leases(now=at(second)) is may_sweep
+
+
 def test_a_fault_breaks_contact():
     link = contact()
     link.record_result(now=T0)
