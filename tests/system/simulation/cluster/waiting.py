@@ -225,7 +225,8 @@ class WaitingFunction:
         require("sleep-never-short", early <= timedelta(0), f"job {job_id.int}: {early} early")
         self._wait_kind = WaitKind.EVENT
         try:
-            waiting.record_event_result(job_id, waits.wait(waits.begin_wait_for("go", TIMEOUT)))
+            pending = waits.begin_wait_for("go", TIMEOUT, choices=None)
+            waiting.record_event_result(job_id, waits.wait(pending))
         except WaitTimeout:
             waiting.record_event_result(job_id, None)
         self._wait_kind = WaitKind.GATHER
