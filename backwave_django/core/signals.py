@@ -116,7 +116,7 @@ class RetryAfter(DelaySignal):
 
     With ``hold``, pass ``outage=True`` if the vendor is down. For a minute after the hold, the
     key's jobs then run one at a time. Such holds count as one outage unless five minutes pass
-    between them, and a key that is still held after ten minutes raises the ``outage`` alert.
+    before the next failing attempt. A key still held after ten minutes raises the ``outage`` alert.
 
     >>> @backwave.job("call")
     ... def call():

@@ -121,6 +121,19 @@ def test_one_alert_names_a_patterns_keys_after_ten_minutes_although_no_job_is_du
     assert "2 more keys of outages.shop:*" in alert.text
 
 
+def test_calls_that_hang_for_ten_minutes_are_one_outage(harness):
+    @backwave.job("outages.hang", limit=SHOP)
+    def hang(shop, ctx=backwave.context()):
+        ctx.wait(600)
+        raise backwave.Snooze(60, hold=SHOP, outage=True)
+
+    hang.enqueue(7)
+    harness.run_until_idle()
+    assert alerts(harness) == []
+    harness.advance(seconds=60)
+    assert [alert.about for alert in alerts(harness)] == [("limit", "outages.shop:*")]
+
+
 def test_outage_that_ends_within_ten_minutes_raises_no_alert(vendor, harness):
     vendor.error = backwave.Snooze(590, hold=SHOP, outage=True)
     vendor.call.enqueue(7)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 SLOW_START: Final = timedelta(minutes=1)
 #: A key that is still held this long into an outage raises an alert.
 OUTAGE_ALERT_AFTER: Final = timedelta(minutes=10)
-#: A hold that begins this long after the last one has ended belongs to a new outage.
+#: If no failing attempt begins or ends this soon after a hold, the next hold is a new outage.
 _GAP_BETWEEN_OUTAGES: Final = timedelta(minutes=5)
 
 
@@ -38,9 +38,19 @@ class Outage(NamedTuple):
         """Return whether the key is held for this outage, or is reopening."""
         return now < self.slow_until
 
+    def is_continued_by(self, *, started_at: datetime, finished_at: datetime) -> bool:
+        """Return whether an attempt that has found the vendor down belongs to this outage.
 
-def extend_outage(last: Outage | None, *, at: datetime, until: datetime) -> Outage:
-    """Return a key's outage after a hold from ``at`` to ``until``, given its ``last`` outage."""
-    if last is None or at - last.held_until >= _GAP_BETWEEN_OUTAGES:
-        return Outage(at, until)
+        An attempt that began after the hold counts from its start, because its call may have hung.
+        """
+        tried_at = started_at if started_at >= self.held_until else finished_at
+        return tried_at - self.held_until < _GAP_BETWEEN_OUTAGES
+
+
+def extend_outage(
+    last: Outage | None, *, started_at: datetime, finished_at: datetime, until: datetime
+) -> Outage:
+    """Return a key's outage after an attempt has held it ``until`` then, given its ``last`` one."""
+    if last is None or not last.is_continued_by(started_at=started_at, finished_at=finished_at):
+        return Outage(finished_at, until)
     return Outage(last.began_at, max(last.held_until, until))

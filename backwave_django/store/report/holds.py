@@ -53,5 +53,10 @@ def save_holds(session: Session, applied: Sequence[Outcome]) -> None:
         executor.execute(_UPSERT_HOLD, {"key": hold.key, "until": until, "job": outcome.job_id})
         if hold.is_outage:
             (row,) = executor.fetch(LOCK_HOLD, {"key": hold.key})
-            outage = extend_outage(row.outage, at=outcome.finished_at, until=until)
+            outage = extend_outage(
+                row.outage,
+                started_at=outcome.started_at,
+                finished_at=outcome.finished_at,
+                until=until,
+            )
             executor.execute(_UPDATE_OUTAGE, {"key": hold.key, **outage._asdict()})

@@ -107,7 +107,9 @@ def _save_holds(tables: Tables, outcome: Outcome) -> None:
         tables.holds[key] = max(until, tables.holds.get(key, until))
         if is_outage:
             last = tables.outages.get(key)
-            tables.outages[key] = extend_outage(last, at=outcome.finished_at, until=until)
+            tables.outages[key] = extend_outage(
+                last, started_at=outcome.started_at, finished_at=outcome.finished_at, until=until
+            )
 
 
 def _replace_call(job: JobRow, call: NextCall) -> None:
