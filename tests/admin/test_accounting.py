@@ -163,7 +163,7 @@ def test_cancelled_job_shows_its_last_attempt(harness, failures, is_running, sho
         if ctx.attempt <= failures:
             raise ConnectionError
         handle.cancel(actor="ada")
-        raise ConnectionError
+        raise backwave.Cancelled
 
     handle = stop.enqueue()
     harness.run_until_idle()

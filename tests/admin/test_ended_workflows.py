@@ -260,9 +260,14 @@ def test_retry_form_lists_the_cancelled_steps(admin_client, harness):
 
 
 def test_retry_form_includes_failed_parts_as_it_is(admin_client, harness):
+    @backwave.job("ended.insist")
+    def insist():
+        backwave.current().gather("parts", [work.s("charge")], raises=True)
+
     with backwave.workflow("batch") as flow:
-        flow.add(gather.s())
-    harness.advance(hours=2)
+        flow.add(insist.s())
+    harness.run_until_idle()
+    assert flow.handle.refresh().status == "failed"
     broken.clear()
     Form(admin_client, url("retry", flow)).send(reason="x")
     harness.run_until_idle()
