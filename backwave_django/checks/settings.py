@@ -258,8 +258,8 @@ def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
 @register_check
 def check_threads_inherit_no_tenant() -> CheckMessages:
     """Report a Python whose new threads would get the tenant of the job that starts them."""
-    # The flag exists from Python 3.14 on, and free-threaded builds set it by default.
-    if apps.is_installed("django_tenants") and getattr(sys.flags, "thread_inherit_context", False):
+    # Free-threaded builds set the flag by default.
+    if apps.is_installed("django_tenants") and sys.flags.thread_inherit_context:
         yield checks.Error(
             "New threads inherit their starter's context, so a thread pool that jobs share would "
             "work in the schema of another job's tenant.",

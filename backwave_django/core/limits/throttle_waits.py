@@ -12,7 +12,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import LimitSpec, LimitTable
+from backwave_django.core.limits.keys import LimitSpec, LimitTable, job_limit_keys, resolve_limit
 from backwave_django.core.limits.permits import (
     MIN_DELIVERY_TIME,
     CallWindow,
@@ -20,7 +20,7 @@ from backwave_django.core.limits.permits import (
     Permit,
     lengthen_extra_time,
 )
-from backwave_django.core.limits.rates import MAX_THROTTLE_PERIOD, Rate
+from backwave_django.core.limits.rates import MAX_THROTTLE_PERIOD, Rate, is_strict
 from backwave_django.core.limits.throttling import CallRequest, Clearance, RateRequest, TokenRequest
 
 #: A waiting job asks again after this long, in case an operator has changed the rate.
@@ -48,6 +48,20 @@ def check_throttle(name: str, declared: LimitSpec, amount: int | None) -> Rate:
         hint = f"the strict rate of {name!r} counts calls: pass no amount, or declare strict=False"
         raise InvalidOption("amount", amount, hint)
     return rate
+
+
+def list_strict_keys(limit_key: str | None, declared: LimitTable) -> list[str]:
+    """Return those of a job's keys whose strict rates it can wait for, the shortest period last.
+
+    Jobs whose waits for tokens end together would call together, whenever they were counted under
+    these rates. So a job that has slept for tokens waits for each of these once more.
+    """
+    periods = {}
+    for key in job_limit_keys(limit_key):
+        rate = resolve_limit(key, chosen=LimitTable(), declared=declared).limit.rate
+        if is_strict(rate) and rate.period <= MAX_THROTTLE_PERIOD:
+            periods[key] = rate.period
+    return sorted(periods, key=lambda key: -periods[key])
 
 
 class ThrottleWait(ABC):

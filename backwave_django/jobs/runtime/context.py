@@ -273,7 +273,8 @@ class JobContext:
         A strict rate counts one call, which you must make at once. The attempt's first call
         replaces its start in the count. Under an average rate, this takes ``amount`` tokens, or
         else one, and waits until the debt up to them is repaid. So jobs go in the order in which
-        they asked. A job's threads or tasks wait one at a time.
+        they asked. After such a wait, it also waits for the job's strict rates. A job's threads or
+        tasks wait one at a time.
 
         It waits as ``wait`` does, so the job keeps its slot, and its timeout keeps running. It
         notices an operator's new rate within a minute. The count is committed as in ``spend``. If

@@ -16,6 +16,7 @@ from backwave_django.core.limits.throttle_waits import (
     ThrottleWait,
     TokenWait,
     check_throttle,
+    list_strict_keys,
 )
 from backwave_django.core.limits.throttling import Clearance, RateRequest, TokenRequest
 from backwave_django.core.signals import Cancelled
@@ -58,28 +59,47 @@ class AttemptThrottle:
         refuse_transaction_on_sqlite("throttle")
         if key is None:
             return
+        has_slept = self._wait_for_key(key, amount, is_strict=is_strict)
+        if has_slept and not is_strict:
+            for strict_key in list_strict_keys(self._assignment.job.limit_key, self._declared):
+                self._wait_for_key(strict_key, None, is_strict=True)
+
+    def _wait_for_key(self, key: str, amount: int | None, *, is_strict: bool) -> bool:
+        """Wait for one rate, and return whether the job has had to sleep."""
+        has_slept = False
         with self._thread_locks.setdefault(key, threading.Lock()):
             wait = self._begin_wait(key, amount, is_strict=is_strict)
             while (step := self._next_step(wait)) is not None:
                 if isinstance(step, timedelta):
                     with _wake_on_time(step):
                         self._raise_if_stopped(self._signals.wait(step.total_seconds()))
+                    has_slept = True
                 else:
                     wait.record(self._ask(step), now=self._clock.now())
+        return has_slept
 
     async def await_(self, limit: object, amount: int | None) -> None:
         """``wait`` for async jobs. Other tasks run meanwhile."""
         key, is_strict = self._check(limit, amount)
         if key is None:
             return
+        has_slept = await self._await_key(key, amount, is_strict=is_strict)
+        if has_slept and not is_strict:
+            for strict_key in list_strict_keys(self._assignment.job.limit_key, self._declared):
+                await self._await_key(strict_key, None, is_strict=True)
+
+    async def _await_key(self, key: str, amount: int | None, *, is_strict: bool) -> bool:
+        has_slept = False
         async with self._task_locks.setdefault((key, asyncio.get_running_loop()), asyncio.Lock()):
             wait = self._begin_wait(key, amount, is_strict=is_strict)
             while (step := self._next_step(wait)) is not None:
                 if isinstance(step, timedelta):
                     with _wake_on_time(step):
                         self._raise_if_stopped(await self._signals.asleep(step.total_seconds()))
+                    has_slept = True
                 else:
                     wait.record(await sync_to_async(self._ask)(step), now=self._clock.now())
+        return has_slept
 
     def _check(self, limit: object, amount: int | None) -> tuple[str | None, bool]:
         """Return the job's key under ``limit``, if any, and whether its declared rate is strict."""

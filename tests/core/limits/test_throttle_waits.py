@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import LimitSpec, LimitTable
+from backwave_django.core.limits.keys import LimitSpec, LimitTable, join_keys
 from backwave_django.core.limits.permits import (
     LEAD_TIME,
     CallWindow,
@@ -22,6 +22,7 @@ from backwave_django.core.limits.throttle_waits import (
     CallWait,
     TokenWait,
     check_throttle,
+    list_strict_keys,
 )
 from backwave_django.core.limits.throttling import TokenRequest, answer_requests, prepare_retry
 from tests.support.builders import SECOND, T0, uid
@@ -173,3 +174,9 @@ def test_refused_request_gets_its_error_and_takes_nothing(rates):
 def test_tokens_are_asked_for_again_once_they_fit_into_a_strict_rate(rates):
     rates.choose("llm", "100/second strict")
     assert [rates.finish(tokens(amount)) for amount in (60, 40, 1)] == [0, 0, 1.03]
+
+
+def test_strict_keys_are_those_that_a_job_can_wait_for_with_the_shortest_period_last():
+    rates = {"a": "5/second strict", "b": "9/minute strict", "c": "9/day strict", "d": "9/second"}
+    declared = LimitTable({key: LimitSpec(8, Rate.parse(rate)) for key, rate in rates.items()})
+    assert list_strict_keys(join_keys([*rates, "unlimited"]), declared) == ["b", "a"]

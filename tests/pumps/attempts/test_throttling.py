@@ -311,3 +311,29 @@ class TestInARealPump:
 
 def debt():
     return read_limit_views(["llm"], clock=database_clock())["llm"].debt
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("order", ["requests tokens", "tokens requests", "tokens"])
+def test_wait_for_tokens_does_not_bunch_the_calls_of_a_strict_rate(harness, order, is_async):
+    requests = backwave.Limit("requests", 8, rate="1/second", strict=True)
+    times = []
+
+    def list_waits(tokens):
+        waits = {"requests": (requests, None), "tokens": (TOKENS, tokens)}
+        return [waits[name] for name in order.split()]
+
+    def ask(tokens, ctx=backwave.context()):
+        for limit, amount in list_waits(tokens):
+            ctx.throttle(limit, amount)
+        times.append(harness.now.timestamp())
+
+    async def ask_on_loop(tokens, ctx=backwave.context()):
+        for limit, amount in list_waits(tokens):
+            await ctx.athrottle(limit, amount)
+        times.append(harness.now.timestamp())
+
+    job = declare(ask_on_loop if is_async else ask, [requests, TOKENS])
+    job.enqueue_many([(tokens,) for tokens in (100, 190, 1, 1)])
+    harness.advance(minutes=1)
+    assert (len(times), most_within(times, 1)) == (4, 1)

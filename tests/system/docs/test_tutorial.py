@@ -90,11 +90,14 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: st
     assert installed.read_text(encoding="utf-8").startswith("# Cheat sheet")
 
 
+FAKE_CARRIER = "from unittest.mock import Mock\ncarrier = Mock()\n"
+
+
 def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     use, owners, vendors, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
     jobs = use.partition("with transaction")[0]
-    more_jobs = owners.partition("backwave.operations")[0] + vendors
+    more_jobs = owners.partition("backwave.operations")[0] + vendors + FAKE_CARRIER
     assert use in (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
     apps = '*INSTALLED_APPS, "orders"'
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
@@ -107,10 +110,13 @@ def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path)
         "import logging\n" + jobs.replace("...", body) + more_jobs, encoding="utf-8"
     )
     *setup, worker = re.findall(r"(?m)^python manage.py (.*)", readme)
+    setup.append('backwave_enqueue orders.ship --args "[7]"')
     steps = (*setup, f"{worker} --drain", "check --deploy --tag backwave")
     said = run(" && ".join(f"python manage.py {e}" for e in steps), place=tmp_path, environ=environ)
     assert "warning" not in said.lower()
     assert "sent 7" not in said
     with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as database:
-        ((log,),) = database.execute("SELECT log FROM backwave_outcome")
+        kinds = [kind for (kind,) in database.execute("SELECT kind FROM backwave_outcome")]
+        ((log,),) = database.execute("SELECT log FROM backwave_outcome WHERE log <> ''")
+    assert kinds == ["succeeded", "succeeded"]
     assert log.endswith("INFO orders.jobs: sent 7")
