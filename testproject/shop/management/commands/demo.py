@@ -125,8 +125,9 @@ class Command(BaseCommand):
                 self._say(f"{TOUR.format(address=address)}\n{where}\nCtrl-C ends the demo.")
                 with suppress(KeyboardInterrupt):
                     while True:
-                        self._say(f"{_wait_for_end_of_pump(pumps)} Starting a new one.")
+                        ending = _wait_for_end_of_pump(pumps)
                         pumps = stack.enter_context(start_pumps())
+                        self._say(f"{ending} Starting a new one.")
             self._say("Stopped.")
 
     def _say(self, line: str) -> None:
