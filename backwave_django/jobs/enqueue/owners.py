@@ -79,6 +79,10 @@ class Scope(NamedTuple):
     attempt: _Attempt | None = None
     outer: Scope | None = None
 
+    def __deepcopy__(self, _memo: object) -> Scope:
+        """Return the scope itself, because scopes are told apart by their identity."""
+        return self
+
 
 _NO_SCOPE: Final = Scope()
 owner_scope: Final[ContextVar[Scope | None]] = ContextVar("backwave_owner", default=None)
@@ -133,8 +137,22 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
         scope = scope._replace(owner=format_owner(owner))
     if check_mark(even_if_closed) and scope.owner is not None:
         scope = scope._replace(marked=scope.marked | {scope.owner})
-    with owner_scope.set(scope):
+    previous = owner_scope.get()
+    owner_scope.set(scope)
+    try:
         yield
+    finally:
+        # A token would not do. Under ASGI, each hook of a middleware runs in its own context. And a
+        # generator may end after the block around it, whose owner must not come back.
+        if _is_within(owner_scope.get(), scope):
+            owner_scope.set(previous)
+
+
+def _is_within(inner: Scope | None, scope: Scope) -> bool:
+    """Return whether ``inner`` is ``scope``, or belongs to a block that began inside it."""
+    while inner is not None and inner is not scope:
+        inner = inner.outer
+    return inner is scope
 
 
 def get_scope_of_block() -> Scope | None:
@@ -148,12 +166,8 @@ def resume_block(block: Scope | None) -> AbstractContextManager[object]:
 
     It changes nothing if the caller has entered another block or job since, because that one wins.
     """
-    current = _get_scope()
-    scope = block
-    while scope is not None:
-        scope = scope.outer
-        if scope is current:
-            return owner_scope.set(block)
+    if block is not None and _is_within(block.outer, _get_scope()):
+        return owner_scope.set(block)
     return nullcontext()
 
 
@@ -225,7 +239,7 @@ def _format_root_row(row: Model) -> str:
 
     Otherwise, closing a ``Company`` would not stop the jobs of the same row as a ``Customer``.
     """
-    _refuse_composite_key(type(row))
+    _refuse_composite_key(row.__class__)  # The type() of request.user is a lazy wrapper.
     while (link := row._meta.pk.remote_field) is not None and link.parent_link:  # noqa: SLF001 - documented
         row = link.model(pk=row.pk)
     return format_row(row, option="owner")

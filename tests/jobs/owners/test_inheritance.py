@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from contextvars import copy_context
+from copy import copy, deepcopy
 from importlib import import_module
 from types import SimpleNamespace
 
@@ -97,6 +98,13 @@ def test_call_follows_a_block_that_begins_after_it_was_made(note):
             assert owner_of(call.enqueue()) == "acme"
     with owned_by("globex"):
         assert owner_of(call.enqueue()) == "globex"
+
+
+@pytest.mark.parametrize("duplicate", [copy, deepcopy])
+def test_copy_of_a_call_keeps_the_owner_of_its_block(note, duplicate):
+    with owned_by("acme"):
+        call = note.s()
+    assert owner_of(duplicate(call).enqueue()) == "acme"
 
 
 def test_call_keeps_the_mark_of_its_block(harness, note, ran):

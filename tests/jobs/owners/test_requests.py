@@ -1,0 +1,58 @@
+"""``owned_by`` in views and middleware."""
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.contrib.auth.models import User
+from django.http import HttpResponse
+from django.utils.deprecation import MiddlewareMixin
+from django.utils.functional import SimpleLazyObject
+
+from backwave_django import current_owner, operations, owned_by
+from tests.jobs.owners.conftest import owner_of, state_of
+
+
+def test_lazy_row_such_as_the_user_of_a_request_is_an_owner(harness, note):
+    user = SimpleLazyObject(lambda: User(pk=42))
+    with owned_by(user):
+        handles = [note.enqueue()]
+    handles.append(note.options(owner=user).enqueue())
+    assert [owner_of(handle) for handle in handles] == ["auth.user:42", "auth.user:42"]
+    operations.close_owner(user, actor="ada")
+    harness.run_until_idle()
+    assert state_of(*handles) == ["cancelled", "cancelled"]
+
+
+def test_block_can_span_the_hooks_of_a_middleware_under_asgi(rf):
+    class OwnerMiddleware(MiddlewareMixin):
+        def process_request(self, request):
+            request.block = owned_by("acme")
+            request.block.__enter__()
+
+        def process_response(self, request, response):
+            request.block.__exit__(None, None, None)
+            return response
+
+    async def view(request):
+        return HttpResponse(current_owner())
+
+    async def serve():
+        response = await OwnerMiddleware(view)(rf.get("/"))
+        return response.text, current_owner()
+
+    assert async_to_sync(serve)() == ("acme", None)
+
+
+@pytest.mark.parametrize("finish", [list, lambda chunks: chunks.close()])
+def test_stream_that_ends_after_its_request_leaves_no_owner_to_the_next_one(finish):
+    def stream():
+        with owned_by("acme", even_if_closed=True):
+            yield "header"
+            yield "body"
+
+    with owned_by("next request"):
+        with owned_by("acme"):
+            chunks = stream()
+            next(chunks)
+        assert current_owner() == "next request"
+        finish(chunks)
+        assert current_owner() == "next request"
