@@ -436,7 +436,7 @@ class AttemptRunner:
         )
         if not isinstance(execution, JobExecution):
             return execution
-        this_thread.scope = owner_scope.get() or Scope(attempt=assignment.log)
+        this_thread.scope = owner_scope.get()
         ended: e.AttemptEnded
         if assignment.permit is not None and has_one_writer():
             ended = self._run_with_permit_in_hand(execution, assignment.permit)
@@ -508,8 +508,7 @@ class AttemptRunner:
         current_log.set(log)
         current_signals.set(assignment.signals)
         current_deferred_writes.set(self._deferred_writes)
-        if job.owner is not None:
-            owner_scope.set(scope_of_job(job, attempt=log))
+        owner_scope.set(scope_of_job(job, attempt=log) or Scope(attempt=log))
         if OBSERVER_TAG_PREFIX in job.tags:
             causing_observers.set(get_causing_observer_names(job.wire_name, job.tags))
         try:

@@ -8,6 +8,7 @@ from importlib import import_module
 from types import SimpleNamespace
 
 import pytest
+from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group, User
 from django.db import models
 from django.test.utils import isolate_apps
@@ -98,6 +99,26 @@ def test_call_follows_a_block_that_begins_after_it_was_made(note):
             assert owner_of(call.enqueue()) == "acme"
     with owned_by("globex"):
         assert owner_of(call.enqueue()) == "globex"
+
+
+@pytest.mark.parametrize("owner", ["globex", None])
+def test_cached_call_follows_the_job_that_enqueues_it(harness, note, owner):
+    with owned_by("acme"):
+        cached = note.s()
+
+    @backwave.job("owners.on_thread")
+    def on_thread():
+        cached.enqueue()
+
+    @backwave.job("owners.on_loop")
+    async def on_loop():
+        await sync_to_async(cached.enqueue)()
+
+    with owned_by(owner):
+        on_thread.enqueue()
+        on_loop.enqueue()
+    harness.run_until_idle()
+    assert (Job.objects.count(), owners()) == (4, {owner})
 
 
 @pytest.mark.parametrize("duplicate", [copy, deepcopy])
