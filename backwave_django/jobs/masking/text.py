@@ -55,6 +55,9 @@ _SEMICOLON_AHEAD_PATTERN: Final = re.compile(r"[^;=\n]{0,200}=*;[\w ]+=")
 _SPACED_VALUE_PATTERN: Final = re.compile(
     rf"(?:[ ]++(?![\w.-]++=))?(?:\\.|(?!{_CLOSING_QUOTE}|[&,][\w.\[\]-]++=|,\s)\S)*"
 )
+#: A ``File "..."`` line of a traceback and its source lines, which are indented further. Inside an
+#: exception group, the margin is wider and has a bar.
+_FRAME_PATTERN: Final = re.compile(r'(?m)^(?P<margin>[ |]+)File ".*\n(?:(?P=margin)  .*\n)*')
 
 
 class Finding(NamedTuple):
@@ -76,10 +79,12 @@ def mask_text(text: str) -> str:
 
 def mask_traceback(text: str) -> str:
     """Mask the messages in a traceback, and leave its source lines as they are."""
-    # The group matches the ``File "..."`` lines with their source lines, which so get the odd
-    # indexes.
-    parts = re.split(r'(?m)((?:^[ |]+File ".*\n(?:^(?: +\|)? {4}.*\n)*)+)', text)
-    return "".join(part if index % 2 else mask_text(part) for index, part in enumerate(parts))
+    pieces = []
+    position = 0
+    for frame in _FRAME_PATTERN.finditer(text):
+        pieces += [mask_text(text[position : frame.start()]), frame[0]]
+        position = frame.end()
+    return "".join([*pieces, mask_text(text[position:])])
 
 
 def replace_findings(text: str, findings: Iterable[Finding]) -> str:
@@ -116,8 +121,10 @@ def _find_named_values(text: str, depth: int) -> Iterator[Finding]:
         position = match.end()
         quoted_name = match["key"] or match["pair"]
         name = _unescape(quoted_name[1:-1]) if quoted_name else unquote_plus(match["parameter"])
-        number = _NUMBER_PATTERN.match(text, position)
-        if is_secret(name, number and float(number[0])):
+        # The value matters only if it is a number: ``tokens=5`` is a quantity, and no secret.
+        digits = _NUMBER_PATTERN.match(text, position)
+        number = float(digits[0]) if digits else None
+        if is_secret(name, number):
             finding = _read_value(text, name, match)
             if finding.end > finding.start:
                 yield finding

@@ -2,12 +2,14 @@
 
 import json
 import re
+import traceback
 from urllib.parse import quote
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from backwave_django.jobs.masking.text import mask_traceback
 from backwave_django.jobs.masking.values import build_masked_json_regex
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.monitor.redaction import render_masked_values
@@ -151,3 +153,18 @@ def test_every_search_reads_each_string_that_has_a_mask(text):
 )
 def test_the_longest_string_of_any_shape_can_be_masked(unit):
     assert show("?token=hunter2 " + unit * (100_000 // len(unit)) + "@").startswith("?token=*")
+
+
+def test_the_messages_inside_an_exception_group_are_masked():
+    value = "hunter2"
+
+    def catch(error):
+        with pytest.raises(type(error)):
+            raise error  # token=stays
+        return error
+
+    inner = ExceptionGroup(f"token={value}", [catch(KeyError(1)), OSError(f"secret={value}")])
+    errors = [catch(ValueError(f"refused:\n    password={value}")), catch(inner)]
+    text = "".join(traceback.format_exception(catch(ExceptionGroup("calls", errors))))
+
+    assert mask_traceback(text) == text.replace(value, "********")
