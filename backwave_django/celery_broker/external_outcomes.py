@@ -96,7 +96,8 @@ def _report_and_enqueue_follow_ups(
 ) -> None:
     """Call ``report`` to tell Celery how a task ended.
 
-    If Celery retries the task, this enqueues one new job.
+    The messages that Celery sends meanwhile, such as errbacks or a retry, are held back. They are
+    then enqueued together with the task's marker, so that a second report cannot repeat them.
     """
 
     def on_reject(_logger: object, _errors: object, requeue: bool) -> None:  # noqa: FBT001 - Celery's
@@ -113,22 +114,22 @@ def _report_and_enqueue_follow_ups(
     ctx = current()
     assert ctx is not None, "an observer has a context"
     patch_result_backend(request.task.backend)
-    step = TaskAttempt(ctx, request)
+    attempt = TaskAttempt(ctx, request)
     request.on_reject = on_reject
-    token = current_task_attempt.set(step)
+    token = current_task_attempt.set(attempt)
     try:
         report(request, event)
     except Exception:
-        if not step.has_reported_failure:
+        if not attempt.has_reported_failure:
             raise
         # Only the project's hooks run this late. Another attempt would call the errbacks again.
         logger.exception("a failure hook of task %s failed", request.id)
     finally:
         current_task_attempt.reset(token)
-        if step.held_messages:
+        if attempt.held_messages:
             with tables.transaction():
                 if tables.try_create_marker(task_ended_marker_key(event.job_id)):
-                    insert_jobs([job for job, _message in step.held_messages])
+                    insert_jobs([job for job, _message in attempt.held_messages])
 
 
 def _show_stack_in_sentry(history: JobHistory) -> None:
@@ -186,8 +187,6 @@ def _report_failure(request: Any, event: OutcomeEvent) -> None:
     backend = request.task.backend
     has_results = not isinstance(backend, DisabledBackend)
     state = backend.get_state(request.id) if has_results else states.PENDING
-    if event.error_class == "celery.exceptions.Reject" and state == states.FAILURE:
-        return  # Celery 5.7 has failed the task itself, on an older worker that set no tag.
     if state == states.SUCCESS and not has_follow_up_tasks(request):
         return  # Only the job's outcome was lost.
     text = f"{event.error_class}: {event.message}" if event.error_class else f"job {event.cause}"

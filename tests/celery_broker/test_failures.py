@@ -8,7 +8,6 @@ from django.contrib.auth.models import Group
 from django.db import transaction
 from kombu.exceptions import OperationalError
 
-from backwave_django.celery_broker import endings
 from backwave_django.models import Job
 from tests.celery_broker.test_effects import declare, fail, hang, note
 from tests.support.celery.mill.work import NOTES, Jam
@@ -165,20 +164,6 @@ def test_a_rejected_task_calls_its_errbacks_once(make_app, harness, backend, ign
         ["errback", "sent"],
         ["dead_lettered"],
     )
-
-
-def test_a_rejection_that_an_older_worker_has_reported_is_not_reported_again(
-    make_app, harness, monkeypatch
-):
-    def refuse():
-        raise exceptions.Reject("no", requeue=False)
-
-    # Version 1.8.0 sets no such tag for a rejection.
-    monkeypatch.setattr(endings, "HANDLED_RUN_TAG", "unknown")
-    app = make_app()
-    declare(app, refuse).apply_async(link_error=declare(app, errback).s())
-    harness.advance(hours=1)
-    assert NOTES == ["errback"]
 
 
 @pytest.mark.parametrize(
