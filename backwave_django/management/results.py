@@ -79,6 +79,7 @@ def run_action_and_print_results(
     Otherwise, each job gets a line.
     """
     counts: Counter[ActionResult] = Counter()
+    # This counts the warnings about changed jobs, and the reasons for leaving the others out.
     details: Counter[str] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}
     is_listed = "chosen" not in options
@@ -103,7 +104,7 @@ def run_action_and_print_results(
                             action, answer.result, f"job {answer.job_id}", answer
                         )
                     )
-                details.update(_iter_unlisted_warnings(answer, is_listed=is_listed))
+                details.update(_iter_unlisted_details(answer, is_listed=is_listed))
                 if not counts.total() % bounds.MAX_BATCH:
                     work.show_progress(f"{format_job_count(counts.total())} so far")
         finally:
@@ -113,20 +114,20 @@ def run_action_and_print_results(
                 for item, count in counts.items()
             ]
             lines += _iter_dependent_lines(action, dependents.values())
-            lines += _iter_warning_lines(details, repeats=len(repeats))
+            lines += _iter_detail_lines(details, repeats=len(repeats))
             lines += _iter_part_lines(action, parts) if reports_parts else ()
             _print_lines(command, results=lines, advice=advice)
     return counts + parts.counts
 
 
-def _iter_warning_lines(details: Counter[str], *, repeats: int) -> Iterator[str]:
+def _iter_detail_lines(details: Counter[str], *, repeats: int) -> Iterator[str]:
     if repeats:
         yield KEY_SUCCEEDED_MESSAGE.format(format_job_count(repeats))
     for detail, message in REQUEUE_MESSAGE_BY_DETAIL.items():
         if details[detail]:
             yield message.format(format_job_count(details[detail]))
-    others = (detail for detail in details.elements() if not list_warnings(detail))
-    for reason, number in count_reasons(others).items():
+    refusals = (detail for detail in details.elements() if not list_warnings(detail))
+    for reason, number in count_reasons(refusals).items():
         yield f"Left out: {format_job_count(number)}. Reason: {reason}."
 
 
@@ -137,7 +138,7 @@ def _print_lines(command: BaseCommand, *, results: Iterable[str], advice: Iterab
         command.stderr.write(line)
 
 
-def _iter_unlisted_warnings(answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
+def _iter_unlisted_details(answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
     """Yield the warnings and refusals of a job's parts, and its own unless it has a line."""
     for each in answer.parts if is_listed else (answer, *answer.parts):
         if warnings := list_warnings(each.detail):

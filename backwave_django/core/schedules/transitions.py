@@ -4,6 +4,7 @@ A store locks the row, calls one of these functions, and writes the result.
 
 A schedule's ``cursor`` is the time up to which its runs have been handled. Its ``owner`` is the
 project whose code has declared or saved it. It is *retired* once that code no longer declares it.
+Its ``job_owner`` is something else: the customer or other owner that each of its jobs gets.
 """
 
 import json
@@ -42,7 +43,8 @@ def apply_decision(
     """Apply a pump's ``decision`` to a schedule, and return the new row and the result.
 
     The row is ``None`` if it is unchanged. ``unfinished`` are the schedule's unfinished jobs.
-    ``taken`` is true if the scheduled time already has a job.
+    ``taken`` is true if the scheduled time already has a job. The runs are skipped if
+    ``closed_owners`` has the schedule's ``job_owner``.
     """
     if (
         row is None
@@ -67,9 +69,8 @@ def apply_decision(
         return updated, ScheduledRunStatus.NO_RUN
     if row.spec.no_overlap and unfinished and not _may_wait_for(unfinished):
         updated = replace(updated, skipped=updated.skipped + 1)
-        return _with_last_skip(
-            updated, decision.scheduled_time, SkipReason.OVERLAP
-        ), ScheduledRunStatus.OVERLAPPED
+        updated = _with_last_skip(updated, decision.scheduled_time, SkipReason.OVERLAP)
+        return updated, ScheduledRunStatus.OVERLAPPED
     return replace(updated, missed_at=None), ScheduledRunStatus.ENQUEUED
 
 
@@ -134,9 +135,9 @@ def apply_runtime_save(
         spec = replace(spec, job_owner=row.spec.job_owner, even_if_closed=row.spec.even_if_closed)
     updated, sync_result = apply_declaration(row, spec, owner=owner, now=now)
     detail = sync_result.detail if row is None else ""
-    return updated and replace(updated, shape=_compute_shape(spec)), replace(
-        result, result=ActionResult.DONE, detail=detail
-    )
+    if updated is not None:
+        updated = replace(updated, shape=_compute_shape(spec))
+    return updated, replace(result, result=ActionResult.DONE, detail=detail)
 
 
 def ownership_check_result(
@@ -352,8 +353,8 @@ def _apply_new_spec(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> S
     """Return the schedule's row with the new ``spec``.
 
     If the rule has changed, the schedule restarts from ``now``, and skips a run that is due. New
-    dates that leave the next run where it is do not count as such a change. A run at a start that
-    has only just passed takes the place of the one that is due.
+    dates that leave the next run where it is do not count as such a change. If ``start_at`` passed
+    moments ago, the schedule still runs for that time, and the due run does not count as skipped.
     """
     updated = replace(row, spec=spec)
     has_new_start = row.spec.rule.start_at != spec.rule.start_at

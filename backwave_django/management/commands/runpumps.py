@@ -142,7 +142,8 @@ class Command(BaseCommand):
             options.get("child_of") is not None and not options["reload"]
         )
         if options.get("forkserver_of") is not None:
-            # A job's process runs them later and silently, only for the modules that they import.
+            # A job's process runs the system checks later and silently, and only because they
+            # import modules that its job may need.
             options |= {"runs_checks": not options["skip_checks"], "skip_checks": True}
         with telemetry.suppress_tracing():
             return super().execute(*args, **options)
@@ -198,9 +199,10 @@ class Command(BaseCommand):
         This also fills in the default of ``options["processes"]``.
         """
         pool = None
-        if registry.source is not None:
-            registry.source.require_pool_choice()
-            pool = registry.source.get_prefork_settings()
+        celery_source = registry.source
+        if celery_source is not None:
+            celery_source.require_pool_choice()
+            pool = celery_source.get_prefork_settings()
         if pool is not None:
             plan = adapt_plan_to_prefork(plan, pool, has_max_time=options["max_time"] is not None)
             is_development = options["reload"] or plan.is_debugging
@@ -209,7 +211,8 @@ class Command(BaseCommand):
             if runs_indefinitely and os.name == "posix" and self._is_run_from_command_line():
                 options["processes"] = options["processes"] or pool.processes
                 return replace(plan, max_memory=plan.max_memory or pool.max_memory)
-            plan = replace(plan, prefork=None)  # No process is replaced.
+            # A short or debugged run stays in this process, so the pool cannot replace it.
+            plan = replace(plan, prefork=None)
         options["processes"] = options["processes"] or 1
         return plan
 

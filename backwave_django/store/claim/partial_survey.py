@@ -1,6 +1,10 @@
-"""The surveys between complete ones on PostgreSQL, which read only what is above the ``floors``.
+"""The cheaper surveys that a pump makes between complete ones on PostgreSQL.
 
-A *lane* is either the plain jobs of a level, or its unshelved keyed jobs. Each lane has a floor.
+A *survey* asks which queues and priorities have due jobs. A *lane* is either the plain jobs of one
+queue and priority, or its unshelved keyed jobs. Each lane has a *floor*: a position below which the
+pump has seen no job. A partial survey reads only what is above the floors.
+
+``floors.py`` says why that is needed, and this package's ``__init__.py`` defines the other terms.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -150,7 +154,10 @@ class PartialSurveys(Struct):
     def restart(
         self, session: Session, request: ClaimRequest, rows: Sequence[SurveyRow], *, now: datetime
     ) -> None:
-        """Set the floors from the ``rows`` of a complete survey, or drop them if that is cheap."""
+        """Set the floors from the ``rows`` of a complete survey.
+
+        They are kept only if complete surveys are slow, or if the pump has many queues.
+        """
         tuning = session.tuning
         pace = session.get_state(SurveyPace)
         cost = measure_cost(rows)
