@@ -13,6 +13,7 @@ import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
+from weakref import WeakSet
 
 import pytest
 from django.conf import settings
@@ -120,6 +121,12 @@ def _fresh_content_types() -> None:
 def _fresh_error_texts() -> None:
     """Forget the masked errors of earlier tests, whose attempts' IDs are used again."""
     error_texts._cache.clear()
+
+
+@pytest.fixture(autouse=True)
+def _fresh_celery_apps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide the Celery apps of other tests, which the system checks would report."""
+    monkeypatch.setattr("celery._state._apps", WeakSet())
 
 
 @pytest.fixture(scope="session")

@@ -25,11 +25,10 @@ def app(monkeypatch):
             monkeypatch.setattr(owner, name, value.copy() if type(value) in {dict, list} else value)
     monkeypatch.setattr(job_type, "_job_types_by_task_name", {})
     monkeypatch.setattr(_state._tls, "current_app", None)
+    _state._register_app(work.app)
     work.app.set_default()
     work.NOTES.clear()
     source.install_celery_integration()
-    # Before 5.7, Celery's sender can keep an outdated list of the receivers of its signals.
-    vars(work.app.amqp).pop("send_task_message", None)
     declared_queues = set(work.app.amqp.queues)
     yield work.app
     for name in set(work.app.amqp.queues) - declared_queues:  # Celery adds each queue that is used.
@@ -70,7 +69,6 @@ def make_app(app):
     yield make_app
     for each in made:
         each.close()
-    _state._register_app(app)
 
 
 @pytest.fixture

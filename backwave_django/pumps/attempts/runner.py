@@ -508,7 +508,10 @@ class AttemptRunner:
         current_log.set(log)
         current_signals.set(assignment.signals)
         current_deferred_writes.set(self._deferred_writes)
-        owner_scope.set(scope_of_job(job, attempt=log) or Scope(attempt=log))
+        if job.owner is None:
+            owner_scope.set(Scope(attempt=log))
+        else:
+            owner_scope.set(scope_of_job(job, attempt=log))
         if OBSERVER_TAG_PREFIX in job.tags:
             causing_observers.set(get_causing_observer_names(job.wire_name, job.tags))
         try:

@@ -42,7 +42,7 @@ def test_job_types_of_a_factory_must_agree_on_a_limit():
 
 
 def test_schedule_refuses_a_unique_key():
-    with pytest.raises(backwave.InvalidOption, match="no_overlap=True"):
+    with pytest.raises(backwave.InvalidOption, match="schedule a small job that enqueues this one"):
         backwave.schedule(every=60)(
             make("sync.eu", unique="sync", if_duplicate="allow_after_failure")
         )
