@@ -1,6 +1,5 @@
 """``{% load backwave %}``: a progress bar for any page, and the overview for admin pages."""
 
-import re
 from typing import Any
 
 from django import template
@@ -11,7 +10,6 @@ from django.template.defaultfilters import stringfilter
 from django.templatetags.static import static
 from django.utils.functional import Promise
 from django.utils.html import conditional_escape, format_html, format_html_join
-from django.utils.safestring import mark_safe
 
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
@@ -68,9 +66,9 @@ def backwave_nonce(context: Context) -> str:
 
 @register.simple_tag(takes_context=True)
 def backwave_media(context: Context, media: Media) -> str:
-    """Render a form's scripts and style sheets with the nonce, which Django before 6.1 cannot."""
-    html = re.sub("<script|<link", lambda tag: tag[0] + backwave_nonce(context), str(media))
-    return mark_safe(html)  # noqa: S308 - Both parts are escaped.
+    """Render a form's scripts and style sheets with the nonce, which may be django-csp's."""
+    nonce = _get_csp_nonce(context)
+    return media.render(attrs=None if nonce is None else {"nonce": nonce})
 
 
 def _get_csp_nonce(context: Context) -> object:

@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from django.utils.csp import CSP
 from pytest_django.live_server_helper import LiveServer
 
 from tests.support.browser import launch_browser
@@ -16,8 +17,6 @@ pytestmark = [
 
 @pytest.fixture(autouse=True)
 def policy(settings):
-    from django.utils.csp import CSP  # noqa: PLC0415 - new in Django 6.0
-
     settings.SECURE_CSP = {"script-src": [CSP.NONCE], "style-src": [CSP.NONCE]}
     middleware = "django.middleware.csp.ContentSecurityPolicyMiddleware"
     settings.MIDDLEWARE = [middleware, *settings.MIDDLEWARE]

@@ -27,12 +27,8 @@ def download(directory: Path) -> Path:
     pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "celery"]
     subprocess.run([*pip, "-d", str(directory), name.replace("-", "==")], check=True)
     with tarfile.open(directory / f"{name}.tar.gz") as archive:
-        # By hand, because extractall() has no filter before Python 3.11.4.
-        for member in archive:
-            path = (directory / member.name).resolve()
-            if member.isfile() and path.is_relative_to((directory / name / "t").resolve()):
-                path.parent.mkdir(parents=True, exist_ok=True)
-                path.write_bytes(archive.extractfile(member).read())
+        tests = [member for member in archive if member.name.startswith(f"{name}/t/")]
+        archive.extractall(directory, members=tests, filter="data")
     return directory / name
 
 
