@@ -16,7 +16,7 @@ from itertools import islice, takewhile
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import Q, QuerySet, Value
+from django.db.models import Q, QuerySet
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -46,8 +46,7 @@ from backwave_django.store.sql.steps import select_for_each_item
 MAX_RUNS: Final = 30
 #: A schedule is failing when this many runs in a row failed, or all its runs if it has fewer.
 CONSECUTIVE_RUNS_THRESHOLD: Final = 3
-# For a plain ``True``, Django 5.2 writes no comparison, without which SQLite uses no index.
-IS_ACTIVE_SCHEDULE: Final = Q(enabled=Value(value=True), retired_at=None)
+IS_ACTIVE_SCHEDULE: Final = Q(enabled=True, retired_at=None)
 
 
 class ScheduledRun(NamedTuple):
