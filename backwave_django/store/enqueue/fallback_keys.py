@@ -15,9 +15,9 @@ from backwave_django.core.strings import shorten_with_hash
 
 def build_fallback_key(job: NewJob) -> str:
     """Return the fallback key of a job that has a unique key."""
-    key = f"{job.unique_key}@{job.wire_name}"
-    if job.owner is not None:
-        key += f"@{job.owner}"
+    scope = job.wire_name if job.owner is None else f"{job.wire_name} of {job.owner}"
+    # A project's own key must never look like this, or its job would pass for the holder.
+    key = f"{job.unique_key} (backwave: only for {scope})"
     return shorten_with_hash(key, maximum=MAX_UNIQUE_KEY_CHARS)
 
 

@@ -185,6 +185,13 @@ def test_job_whose_key_was_refused_keeps_its_policy(after_commit, policy, runs_a
     assert ship.enqueue(1).created is runs_again
 
 
+@pytest.mark.parametrize("separator", ["@", ":", "/", " "])
+def test_key_that_ends_in_the_job_name_is_just_another_key(separator):
+    ship = declare("ship", unique=by_order, if_duplicate="reject")
+    ship.enqueue(f"1{separator}{ship.wire_name}")
+    assert ship.enqueue(1).created
+
+
 @pytest.mark.parametrize("has_rival_ended", [False, True])
 def test_refused_key_does_not_repeat_finished_work(after_commit, has_rival_ended):
     ship = declare("ship", unique=by_order, if_duplicate="allow_after_failure")
