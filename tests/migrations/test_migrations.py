@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from django.apps.registry import Apps
-from django.db import OperationalError, connection
+from django.db import OperationalError, connection, transaction
 from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
@@ -145,3 +145,5 @@ def test_data_migration_that_was_written_for_1_5_can_read_jobs() -> None:
     migrated("0057_lease_timeouts")
     assert (waiting.state, running.history().record.state) == ("scheduled", "leased")
     assert running.explain()
+    with transaction.atomic():
+        assert running.explain()

@@ -8,10 +8,12 @@ a line, and "gather" if the parent is one of the child's parts.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from datetime import datetime, timedelta
 from functools import cache, cached_property
 from uuid import UUID
 
+from django.db import OperationalError, ProgrammingError, transaction
 from django.db.models import Exists, OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -189,13 +191,23 @@ def _explain_saved_position(job: Job, clock: datetime) -> Iterator[Reason]:
 
 def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
     """Return the reasons for the state of the job ``job_id``, or ``()`` if it does not exist."""
-    jobs = Job.objects.using(get_config().database).defer("payload", "output")
-    if find_unapplied(connection()):  # A project's data migration is asking.
-        jobs = jobs.defer(*OWNER_COLUMNS)
-    job = jobs.filter(pk=job_id).first()
+    job = _read_job_to_explain(job_id)
     if job is None or other_tenants_job_ids(pk=job_id):
         return ()
     return explain_job_state(job, clock=clock)
+
+
+def _read_job_to_explain(job_id: UUID) -> Job | None:
+    using = get_config().database
+    jobs = Job.objects.using(using).defer("payload", "output").filter(pk=job_id)
+    try:
+        with transaction.atomic(using) if connection().in_atomic_block else nullcontext():
+            return jobs.first()
+    except OperationalError, ProgrammingError:
+        # This check is slow, and a website's role may not be allowed to read the migrations.
+        if not find_unapplied(connection()):
+            raise
+    return jobs.defer(*OWNER_COLUMNS).first()  # A project's data migration is asking.
 
 
 def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:

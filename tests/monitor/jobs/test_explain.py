@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 import pytest
+from django.db import connection
 from django.test.utils import override_settings
 
 import backwave_django as backwave
@@ -39,6 +40,18 @@ def test_due_job_with_a_pump_that_knows_it_is_claimable():
     job = JobFactory.create()
     (reason,) = monitor.explain_job_state(job, clock=T0)
     assert (reason.code, reason.blocks) == ("claimable", False)
+
+
+@pytest.mark.database("postgresql")
+def test_role_that_may_read_only_our_tables_gets_the_reasons():
+    handle = backwave.JobHandle(JobFactory.create().pk)
+    role = f"{connection.settings_dict['NAME']}_reader"
+    tables = [name for name in connection.introspection.table_names() if "backwave" in name]
+    with connection.cursor() as cursor:  # The test's rollback undoes all three.
+        cursor.execute(f"CREATE ROLE {role}")
+        cursor.execute(f"GRANT SELECT ON {', '.join(tables)} TO {role}")
+        cursor.execute(f"SET LOCAL ROLE {role}")
+    assert handle.explain()
 
 
 def test_due_job_with_a_share_says_that_it_takes_turns():
