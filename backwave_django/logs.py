@@ -71,23 +71,21 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         keeps it out of the subject of Django's error email. In an attempt, a current exception that
         quotes a secret is replaced with a ``MaskedError``.
         """
-        record = None
         try:
             if not self.logger.isEnabledFor(level):
                 return
             if sentry_scope := sys.modules.get("sentry_sdk.scope"):
                 _register_with_sentry(getattr(sentry_scope, "add_global_event_processor", None))
-            record = self._build_record(level, msg, args, **kwargs)
-            self.logger.handle(record)
-        except Exception:
+            self._emit(level, msg, args, **kwargs)
+        except Exception as error:
             with suppress(Exception):  # the standard error stream may be closed
                 if not self._has_failed:
                     self._has_failed = True
                     traceback.print_exc()
-                if record is not None:
+                if record := _find_interrupted_record(error):
                     sys.stderr.write(f"{STDERR_FORMATTER.format(record)}\n")
 
-    def _build_record(
+    def _emit(
         self,
         level: int,
         msg: object,
@@ -96,26 +94,31 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         exc_info: BaseException | bool | None = None,
         stack: str = "",
         extra: Mapping[str, object] | None = None,
-    ) -> logging.LogRecord:
+    ) -> None:
         if args:
             last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
             args = (*map(_escape_value, args[:-1]), last_arg)
-        error = sys.exception() if exc_info is True else exc_info
         if exc_info is True and (job_log := current_job_log.get()):
-            error = mask_error(sys.exception(), job_log.secrets.mask_traceback) or error
+            exc_info = mask_error(sys.exception(), job_log.secrets.mask_traceback) or True
+        if not stack:
+            # A project's own logger class may redact the line, or add fields to it.
+            self.logger.log(level, msg, *args, exc_info=exc_info, extra=extra, stacklevel=3)
+            return
+        # ``Logger.log`` can attach only the current stack.
         file, line, function, _ = self.logger.findCaller(stacklevel=3)
-        return self.logger.makeRecord(
-            self._name,
-            level,
-            file,
-            line,
-            msg,
-            args,
-            (type(error), error, error.__traceback__) if isinstance(error, BaseException) else None,
-            function,
-            extra,
-            str(_escape_value(stack, keep_line_breaks=True)) or None,
+        escaped_stack = str(_escape_value(stack, keep_line_breaks=True))
+        record = self.logger.makeRecord(
+            self._name, level, file, line, msg, args, None, function, extra, escaped_stack
         )
+        self.logger.handle(record)
+
+
+def _find_interrupted_record(error: Exception) -> logging.LogRecord | None:
+    """Return the record whose handling has raised ``error``, with what its filters have changed."""
+    for frame, _line in traceback.walk_tb(error.__traceback__):
+        if isinstance(record := frame.f_locals.get("record"), logging.LogRecord):
+            return record
+    return None
 
 
 def mask_error(error: BaseException | None, mask: Callable[[str], str]) -> MaskedError | None:
