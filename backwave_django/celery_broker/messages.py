@@ -12,8 +12,9 @@ by its key alone, and a *stamp* is a header by which several tasks can be revoke
 from __future__ import annotations
 
 import json
+import re
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any, Final
 
@@ -41,6 +42,7 @@ from backwave_django.jobs.payload.extended_types import Secret
 HOSTNAME: Final = f"celery@{socket.gethostname()}"
 #: The mark that some task ID has been revoked lately.
 ANY_REVOCATION_KEY: Final = "revocations"
+_LITERAL_PATTERN: Final = re.compile(r"""(['"])(?P<string>.*?)\1|\b(?P<integer>\d{1,20})\b""")
 
 
 class _DefaultArgsRepr(str):
@@ -160,9 +162,9 @@ class Message(Struct, frozen=True, kw_only=True):
         """Return the arguments in this message's ``request`` that a custom ``argsrepr`` hides."""
         hidden: list[object] = []
         if self._has_custom_repr("argsrepr"):
-            hidden += request.args
+            hidden += _list_unquoted(request.args, text=str(self.headers["argsrepr"]))
         if self._has_custom_repr("kwargsrepr"):
-            hidden += request.kwargs.values()
+            hidden += _list_unquoted(request.kwargs.values(), text=str(self.headers["kwargsrepr"]))
         return hidden
 
     def with_custom_reprs_from(self, earlier: dict[str, Any]) -> Message:
@@ -258,3 +260,11 @@ class Message(Struct, frozen=True, kw_only=True):
     def revocation_keys_for_stamps(self) -> list[str]:
         """Return the keys under which a revocation by one of this message's stamps is stored."""
         return stamp_revocation_keys(self.headers.get("stamps") or {})
+
+
+def _list_unquoted(values: Iterable[object], *, text: str) -> list[object]:
+    """Return ``values`` without the strings and integers that ``text`` has as whole literals."""
+    shown: set[object] = set()
+    for match in _LITERAL_PATTERN.finditer(text):
+        shown.add(match["string"] if match["integer"] is None else int(match["integer"]))
+    return [value for value in values if not (isinstance(value, str | int) and value in shown)]

@@ -8,6 +8,7 @@ from celery import signals
 from django.urls import reverse
 
 from backwave_django.celery_broker.messages import Message
+from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support.celery.mill import work
@@ -134,3 +135,18 @@ def test_a_hidden_argument_is_masked_where_an_error_quotes_it(
     reports = [each for each in caplog.records if each.name != __name__]
     text = "".join(map(logging.Formatter().format, reports))
     assert [word for word in ("barley", "spelt") if word in text] == [visible]
+
+
+def test_an_argument_that_the_senders_text_shows_is_not_masked(make_app, db, caplog):
+    @make_app().task(name="forge.log_in", shared=False)
+    def log_in(**fields):
+        raise ValueError(" ".join(map(str, fields.values())))
+
+    visible = {"user": "margaret", "account": 470011}
+    hidden = {"phrase": "garet", "code": 7001, "answers": ["barley"]}
+    with Harness(raises=False) as harness:
+        log_in.apply_async(
+            kwargs=visible | hidden, kwargsrepr=repr(visible | dict.fromkeys(hidden, "..."))
+        )
+        harness.run_until_idle()
+    assert f"ValueError: margaret 470011 {MASK} {MASK} ['{MASK}']" in caplog.text
