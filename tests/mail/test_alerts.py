@@ -446,34 +446,46 @@ def test_refused_mail_to_the_default_recipients_shows_as_undelivered(checks, onl
     assert "undelivered" in [alert["code"] for alert in backwave.status()["alerts"]]
 
 
+@pytest.fixture
+def delivered(only_admins, transactional_db, smtp, monkeypatch):
+    """The mail that a process sends outside Django's test environment."""
+    monkeypatch.delattr("django.core.mail.outbox")
+    return smtp.accepted
+
+
 def run_from_cron(*options):
     Notice.objects.update(next_check_at=None)  # A minute has passed.
     call_command("runpumps", *options, "--skip-checks", stdout=StringIO())
 
 
 @pytest.mark.parametrize("options", [["--drain"], ["--max-jobs", "1"]])
-def test_worker_from_cron_mails_a_dead_letter_once(
-    only_admins, transactional_db, mailoutbox, options
-):
+def test_worker_from_cron_mails_a_dead_letter_once(delivered, options):
     broken[0].enqueue()
     run_from_cron(*options)
-    assert ["alerts.broken0" in message.subject for message in mailoutbox] == [True]
+    assert ["alerts.broken0" in message["Subject"] for message in delivered] == [True]
     for _ in range(2):
         idle.enqueue()
         run_from_cron(*options)
-    assert len(mailoutbox) == 1
+    assert len(delivered) == 1
 
 
-def test_worker_that_ends_as_planned_does_not_report_its_own_absence(
-    only_admins, transactional_db, mailoutbox, settings
+def test_worker_in_a_projects_test_adds_no_alert_to_the_outbox(
+    only_admins, transactional_db, mailoutbox
 ):
+    broken[0].enqueue()
+    call_command("runpumps", drain=True, skip_checks=True, stdout=StringIO())
+    assert Job.objects.get().state == "dead_lettered"
+    assert mailoutbox == []
+
+
+def test_worker_that_ends_as_planned_does_not_report_its_own_absence(delivered, settings):
     settings.BACKWAVE = {"WORKERS_MAY_BE_ABSENT": False}
     for _ in range(5):
         idle.enqueue()
     for _ in range(3):
         run_from_cron("--max-jobs", "1")
     assert Job.objects.filter(state="scheduled").exists()
-    assert mailoutbox == []
+    assert delivered == []
 
 
 @pytest.mark.parametrize(
