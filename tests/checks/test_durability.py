@@ -1,5 +1,7 @@
 """Settings of real databases that put a guarantee at risk."""
 
+import subprocess
+import sys
 from contextlib import closing
 from io import StringIO
 
@@ -8,12 +10,10 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection, connections
 from django.db.backends.signals import connection_created
-from django.utils import timezone
 
 from backwave_django.checks.databases import check_guarantees_hold
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Pump
-from backwave_django.monitor.health.doctor import run_diagnostics
 from backwave_django.pumps.node.server_checks import warn_of_server_settings
 from tests.support.checks import ERROR_IDS
 from tests.support.pumps.running import RunningNode
@@ -184,12 +184,26 @@ def test_a_pump_commits_although_the_server_chains_transactions(execute):
 
 
 @pytest.mark.database("postgresql")
-def test_an_asynchronous_standby_is_named_at_the_start_and_once_by_the_doctor(database_url):
-    with psycopg.connect(database_url, replication="true", autocommit=True):
-        found = check_guarantees_hold(databases=["default"])
-        codes = [alert.code for alert in run_diagnostics(node_clock=timezone.now())]
-    assert "backwave.W094" in [message.id for message in found]
-    assert [code for code in codes if code == "standby" or "W094" in code] == ["standby"]
+@pytest.mark.cost("slow")
+def test_an_asynchronous_standby_is_named_at_the_start_and_once_by_the_doctor(
+    postgres_server, child_environ
+):
+    # On the run's own server, the tests in other processes would see this standby too.
+    url = postgres_server.create_database("with_standby")
+
+    def manage(*arguments):
+        command = [sys.executable, "-m", "django", *arguments]
+        environ = child_environ | {"DATABASE_URL": url}
+        done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
+    manage("migrate")
+    with psycopg.connect(url, replication="true", autocommit=True):
+        at_start = manage("runpumps", "--once")
+        diagnosis = manage("backwave_doctor")
+    assert "backwave.W094" in at_start
+    assert diagnosis.count("The standby is asynchronous") == 1
+    assert "W094" not in diagnosis
 
 
 @pytest.mark.database("postgresql")

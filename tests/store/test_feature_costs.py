@@ -5,6 +5,7 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
+from backwave_django.jobs.observers import observers
 from backwave_django.models import Dependency, Job
 from backwave_django.store import default_store
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
@@ -17,6 +18,12 @@ from tests.support.store.reads import Recorder, visited
 @backwave.job("costs.nothing")
 def nothing():
     pass
+
+
+@pytest.fixture(autouse=True)
+def _no_observers(monkeypatch):
+    """Leave out the observers that other test modules declare, which cost statements."""
+    monkeypatch.setattr(observers, "_states", frozenset())
 
 
 @pytest.fixture

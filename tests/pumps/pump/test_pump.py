@@ -108,7 +108,8 @@ def test_jobs_claimed_with_a_blocking_job_run_meanwhile(before):
             blocked = [block.options(priority=50).enqueue() for _ in range(2)]
             note.enqueue_many([(number,) for number in range(3)])
         until(lambda: len(RAN) == before + 3)
-        assert {state(each) for each in blocked} == {"leased"}
+        # A claim that was under way at the commit may have seen only the lower priority.
+        until(lambda: {state(each) for each in blocked} == {"leased"})
         GO.set()
 
 
