@@ -5,6 +5,7 @@ import json
 from collections import deque
 from dataclasses import make_dataclass
 from inspect import isgenerator
+from io import StringIO
 from itertools import chain, count, product
 from types import SimpleNamespace
 from xml.dom import minidom
@@ -158,6 +159,27 @@ def test_key_that_is_added_for_xml_accepts_new_values_but_no_move(item, key):
 
     assert resume_with([(pk, n + 1) for pk, n in ROWS]) == 25
     assert resume_with(ROWS[::-1]) is None
+
+
+@pytest.mark.parametrize(("groups", "expected"), [("abcd", 13), ("bcd", None)])
+def test_loop_may_clear_elements_before_their_parent_comes(groups, expected):
+    def parse(names):
+        feed = "".join(f"<group><item><id>{name}</id></item><item/></group>" for name in names)
+        return ET.iterparse(StringIO(f"<feed>{feed}</feed>"))  # noqa: S314 - our own data
+
+    chunks = iter_chunks_by_offset(parse("abcd"), 2, done=0, saved_digest=None)
+    for _ in range(2):
+        rows, position = next(chunks)
+        for _event, element in rows:
+            element.clear()
+    resumed = iter_chunks_by_offset(
+        parse(groups), 99, done=4, saved_digest=position["chunks_digest"]
+    )
+    if expected is None:
+        with pytest.raises(UsageError, match="different rows"):
+            next(resumed)
+    else:
+        assert len(next(resumed)[0]) == expected
 
 
 def test_loop_over_xml_resumes_across_2_0_in_both_directions():

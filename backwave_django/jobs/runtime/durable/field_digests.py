@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, MappingView, Sequence, 
 from contextlib import suppress
 from itertools import zip_longest
 from typing import Any, Final
+from weakref import WeakSet
 from zlib import crc32
 
 from django.db.models import Model
@@ -59,11 +60,14 @@ class RowDigests:
     def __init__(self) -> None:
         self._fields = FieldDigests()
         self._xml = FieldDigests()
+        self._xml_rows: WeakSet[Any] = WeakSet()
 
     def add(self, row: object) -> None:
         """Add the next row of the loop to the digests."""
         self._fields.add(row)
-        if self._fields.has_unstable_values and (content := list(_iter_xml_content(row))):
+        if not self._fields.has_unstable_values:
+            return
+        if content := list(_iter_xml_content(row, self._xml_rows)):
             self._xml.add(content)
 
     def to_note(self) -> dict[str, list[int]]:
@@ -130,23 +134,38 @@ def _row_to_field_strings(row: object) -> list[str]:
     return fields
 
 
-def _iter_xml_content(value: Any, depth: int = 0) -> Iterator[str]:
+def _iter_xml_content(value: Any, earlier_rows: WeakSet[Any], depth: int = 0) -> Iterator[str]:
     """Yield the names, attributes and texts of the XML elements that a row is or contains."""
     if hasattr(type(value), "toxml"):  # minidom
         yield value.toxml()
     elif hasattr(type(value), "itertext"):  # ElementTree and lxml
-        for element in value.iter():
-            # A comment has a function as its tag.
-            yield element.tag if isinstance(element.tag, str) else ""
-            for name, attribute in sorted(element.items()):
-                yield from (name, attribute)
-            yield (element.text or "").strip()
-            # What follows the row itself is not part of it, and may not have been parsed yet.
-            if element is not value:
-                yield (element.tail or "").strip()
+        yield from _iter_element_content(value, earlier_rows)
+        with suppress(TypeError):  # The elements of lxml allow no weak references.
+            earlier_rows.add(value)
     elif depth <= _MAX_NESTING_DEPTH and (members := _get_member_values(value)):
         for member in members:
-            yield from _iter_xml_content(member, depth + 1)
+            yield from _iter_xml_content(member, earlier_rows, depth + 1)
+
+
+def _iter_element_content(row: Any, earlier_rows: WeakSet[Any]) -> Iterator[str]:
+    """Yield the content of an element, except for the descendants that have been rows themselves.
+
+    Those are in the digests already, and the loop may have cleared them, as with ``iterparse``.
+    """
+    skipped: set[Any] = set()
+    for element in row.iter():
+        if element is not row and element in earlier_rows and element not in skipped:
+            skipped.update(element.iter())
+        if skipped and element in skipped:
+            continue
+        # A comment has a function as its tag.
+        yield element.tag if isinstance(element.tag, str) else ""
+        for name, attribute in sorted(element.items()):
+            yield from (name, attribute)
+        yield (element.text or "").strip()
+        # What follows the row itself is not part of it, and may not have been parsed yet.
+        if element is not row:
+            yield (element.tail or "").strip()
 
 
 def _get_member_values(value: Any) -> Sequence[Any] | None:
