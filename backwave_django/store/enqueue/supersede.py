@@ -4,6 +4,7 @@ A line has the order of the commits, so of concurrent enqueues, the last to comm
 """
 
 from collections.abc import Collection, Sequence
+from datetime import datetime
 from typing import Final
 from uuid import UUID
 
@@ -49,22 +50,26 @@ def enqueue_and_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[Enq
         older = sorted(last.id for last in lasts)  # These are all, and we have locked them.
         cancel_locked_jobs(session, older, cause=Cause.SUPERSEDED, now=now)
         settle_dependents(session, older, now=now)
+        if any(last.run for last in lasts):  # A job that has never run has no parts.
+            _cancel_parts(session, older, now=now)
     elif older := _find_jobs_ahead(session, newest.values()):
         cancel_and_settle(session, older, cause=Cause.SUPERSEDED, now=now)
+        _cancel_parts(session, older, now=now)
     if not older:
         return results
-    # The parts that the cancelled jobs have gathered are cancelled with them.
-    parts = [
-        part.id for part in find_parts(session, older) if part.state not in TERMINAL_JOB_STATES
-    ]
-    if parts:
-        cancel_and_settle(session, parts, cause=Cause.SUPERSEDED, now=now)
     types_by_key = {job.unique_key: job.wire_name for job in jobs}
     for last in lasts:
         if last.wire_name != types_by_key[last.unique_live]:
             warn_of_mistake(_OTHER_TYPE_WARNING, types_by_key[last.unique_live], last.wire_name)
     states = read_job_states(session, (job.id for job in jobs))
     return tuple(result._replace(state=states[result.id]) for result in results)
+
+
+def _cancel_parts(session: Session, job_ids: Sequence[UUID], *, now: datetime) -> None:
+    """Cancel the unfinished parts that these jobs have gathered."""
+    parts = find_parts(session, job_ids)
+    if unfinished := [part.id for part in parts if part.state not in TERMINAL_JOB_STATES]:
+        cancel_and_settle(session, unfinished, cause=Cause.SUPERSEDED, now=now)
 
 
 def _waits_alone(last: LastJobWithKeyRow) -> bool:

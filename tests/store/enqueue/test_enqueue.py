@@ -29,7 +29,7 @@ def chain():
         pytest.param(keyed(), [1, 1], id="unique"),
         pytest.param(debounced.enqueue, [2, 2], id="debounce"),
         pytest.param(keyed(if_duplicate="wait"), [5, 7], id="line"),
-        pytest.param(keyed(if_duplicate="supersede"), [6, 17], id="supersede"),
+        pytest.param(keyed(if_duplicate="supersede"), [6, 16], id="supersede"),
         pytest.param(chain, [7, 7], id="chain"),
     ],
 )
