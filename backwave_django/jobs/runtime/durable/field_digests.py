@@ -140,7 +140,9 @@ def _iter_xml_content(value: Any, earlier_rows: WeakSet[Any], depth: int = 0) ->
         yield value.toxml()
     elif hasattr(type(value), "itertext"):  # ElementTree and lxml
         yield from _iter_element_content(value, earlier_rows)
-        with suppress(TypeError):  # The elements of lxml allow no weak references.
+        # The elements of lxml allow no weak references. So a loop that clears them before their
+        # parent becomes a row is refused when it resumes.
+        with suppress(TypeError):
             earlier_rows.add(value)
     elif depth <= _MAX_NESTING_DEPTH and (members := _get_member_values(value)):
         for member in members:
