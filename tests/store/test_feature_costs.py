@@ -5,13 +5,22 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
+from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.jobs.observers import observers
 from backwave_django.models import Dependency, Job
 from backwave_django.store import default_store
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.hints import hub
 from backwave_django.testing import Harness
-from tests.support.builders import T0, claim_request, edges_to, new_job, succeeded, uid
+from tests.support.builders import (
+    T0,
+    claim_request,
+    edges_to,
+    make_declared_limits,
+    new_job,
+    succeeded,
+    uid,
+)
 from tests.support.store.reads import Recorder, visited
 
 
@@ -73,6 +82,17 @@ def test_link_of_a_chain_takes_one_survey(store):
     with Recorder(store) as recorder:
         _, claimed = store.report_and_claim([succeeded(first)], claim_request(), now=T0)
     assert [job.job_id for job in claimed.jobs] == [uid(2)]
+    assert [statement for statement, _ in recorder.kept].count(SELECT_QUEUE_LEVELS) == 1
+
+
+@pytest.mark.database("postgresql")
+def test_next_job_under_a_full_limit_takes_one_survey(store):
+    store.enqueue([new_job(number, limit_key="gateway") for number in range(1, 5)])
+    request = claim_request(declared=make_declared_limits({"gateway": LimitSpec(1, None)}))
+    (first,) = store.claim(request, now=T0).jobs
+    with Recorder(store) as recorder:
+        _, claimed = store.report_and_claim([succeeded(first)], request, now=T0)
+    assert ([job.job_id for job in claimed.jobs], claimed.exhausted) == ([uid(2)], True)
     assert [statement for statement, _ in recorder.kept].count(SELECT_QUEUE_LEVELS) == 1
 
 

@@ -77,9 +77,22 @@ class ClaimSearch:
         has_more_to_read = any(each.has_more_to_read for each in self._queue_searches.values())
         if not self._jobs_still_needed or has_notified_jobs or has_more_to_read:
             return self.build_partial_result(self._jobs, clock=survey.clock)
-        # If blocked jobs are left to shelve, another survey would only confirm that some are due.
-        needs_survey = self._is_survey_outdated and not (self._jobs and self._needs_housekeeping)
-        return self._build_no_more_jobs_result(self._tables.survey() if needs_survey else survey)
+        if self._needs_another_survey(survey):
+            survey = self._tables.survey()
+        return self._build_no_more_jobs_result(survey)
+
+    def _needs_another_survey(self, survey: Survey) -> bool:
+        """Return whether the claim must look again to tell when its pump should claim next."""
+        if not self._jobs:
+            return self._is_survey_outdated
+        # If blocked jobs are left, a survey would only confirm that some are due. The leased jobs
+        # would have to wait for it, and with them the jobs that need their slots.
+        are_blocked_jobs_left = self._needs_housekeeping or all(
+            memory and memory.backlog.blocked and not level.has_plain
+            for level, memory in self._iter_known_levels(survey)
+            if level.is_due
+        )
+        return self._is_survey_outdated and not are_blocked_jobs_left
 
     def build_partial_result(self, jobs: Sequence[LeasedJob], *, clock: datetime) -> ClaimResult:
         """Return a result that has this claim's ``jobs``, and asks for another claim."""
