@@ -56,8 +56,11 @@ _SPACED_VALUE_PATTERN: Final = re.compile(
     rf"(?:[ ]++(?![\w.-]++=))?(?:\\.|(?!{_CLOSING_QUOTE}|[&,][\w.\[\]-]++=|,\s)\S)*"
 )
 #: A ``File "..."`` line of a traceback and its source lines, which are indented further. Inside an
-#: exception group, the margin is wider and has a bar.
-_FRAME_PATTERN: Final = re.compile(r'(?m)^(?P<margin>[ |]+)File ".*\n(?:(?P=margin)  .*\n)*')
+#: exception group, the margin is wider and has a bar. A ``SyntaxError`` names no function, so its
+#: text, which may be data, counts as a message.
+_FRAME_PATTERN: Final = re.compile(
+    r'(?m)^(?P<margin>[ |]+)File "[^"\n]*", line \w+, in .*\n(?:(?P=margin)  .*\n)*'
+)
 
 
 class Finding(NamedTuple):

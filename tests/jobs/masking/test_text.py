@@ -168,3 +168,18 @@ def test_the_messages_inside_an_exception_group_are_masked():
     text = "".join(traceback.format_exception(catch(ExceptionGroup("calls", errors))))
 
     assert mask_traceback(text) == text.replace(value, "********")
+
+
+@pytest.mark.parametrize("is_in_group", [False, True])
+@pytest.mark.parametrize(
+    "error",
+    [
+        OSError('Import failed:\nFile "a.csv" was refused\n  at https://shop.test/?token=hunter2'),
+        OSError('Import failed:\n  File "https://maria:hunter2@shop.test/a.csv" is missing'),
+        # As from ``ast.literal_eval``, whose text is data.
+        SyntaxError("'{' was never closed", ("<unknown>", 1, 1, "{'password': 'hunter2',")),
+    ],
+)
+def test_a_message_that_names_a_file_does_not_pass_for_a_frame(error, is_in_group):
+    raised = ExceptionGroup("calls", [error]) if is_in_group else error
+    assert "hunter2" not in mask_traceback("".join(traceback.format_exception(raised)))
