@@ -25,6 +25,9 @@ from backwave_django.core.limits.throttling import CallRequest, Clearance, RateR
 
 #: A waiting job asks again after this long, in case an operator has changed the rate.
 RECHECK_EVERY: Final = timedelta(seconds=30)
+#: A job that takes longer to get its tokens has waited for them even if it has not slept: behind
+#: another of its threads or tasks, or for the database.
+MAX_TIME_WITHOUT_WAIT: Final = timedelta(milliseconds=100)
 
 
 def check_throttle(name: str, declared: LimitSpec, amount: int | None) -> Rate:
@@ -54,7 +57,7 @@ def list_strict_keys(limit_key: str | None, declared: LimitTable) -> list[str]:
     """Return those of a job's keys whose strict rates it can wait for, the shortest period last.
 
     Jobs whose waits for tokens end together would call together, whenever they were counted under
-    these rates. So a job that has slept for tokens waits for each of these once more.
+    these rates. So a job that has waited for tokens waits for each of these once more.
     """
     periods = {}
     for key in job_limit_keys(limit_key):

@@ -12,6 +12,7 @@ from django.utils.asyncio import async_unsafe
 from backwave_django.core.limits.keys import LimitTable, resolve_limit
 from backwave_django.core.limits.permits import LEAD_TIME
 from backwave_django.core.limits.throttle_waits import (
+    MAX_TIME_WITHOUT_WAIT,
     CallWait,
     ThrottleWait,
     TokenWait,
@@ -59,13 +60,14 @@ class AttemptThrottle:
         refuse_transaction_on_sqlite("throttle")
         if key is None:
             return
-        has_slept = self._wait_for_key(key, amount, is_strict=is_strict)
-        if has_slept and not is_strict:
+        has_waited = self._wait_for_key(key, amount, is_strict=is_strict)
+        if has_waited and not is_strict:
             for strict_key in list_strict_keys(self._assignment.job.limit_key, self._declared):
                 self._wait_for_key(strict_key, None, is_strict=True)
 
     def _wait_for_key(self, key: str, amount: int | None, *, is_strict: bool) -> bool:
-        """Wait for one rate, and return whether the job has had to sleep."""
+        """Wait for one rate, and return whether the job has had to wait."""
+        began_at = self._clock.now()
         has_slept = False
         with self._thread_locks.setdefault(key, threading.Lock()):
             wait = self._begin_wait(key, amount, is_strict=is_strict)
@@ -76,19 +78,20 @@ class AttemptThrottle:
                     has_slept = True
                 else:
                     wait.record(self._ask(step), now=self._clock.now())
-        return has_slept
+        return has_slept or self._clock.now() - began_at > MAX_TIME_WITHOUT_WAIT
 
     async def await_(self, limit: object, amount: int | None) -> None:
         """``wait`` for async jobs. Other tasks run meanwhile."""
         key, is_strict = self._check(limit, amount)
         if key is None:
             return
-        has_slept = await self._await_key(key, amount, is_strict=is_strict)
-        if has_slept and not is_strict:
+        has_waited = await self._await_key(key, amount, is_strict=is_strict)
+        if has_waited and not is_strict:
             for strict_key in list_strict_keys(self._assignment.job.limit_key, self._declared):
                 await self._await_key(strict_key, None, is_strict=True)
 
     async def _await_key(self, key: str, amount: int | None, *, is_strict: bool) -> bool:
+        began_at = self._clock.now()
         has_slept = False
         async with self._task_locks.setdefault((key, asyncio.get_running_loop()), asyncio.Lock()):
             wait = self._begin_wait(key, amount, is_strict=is_strict)
@@ -99,7 +102,7 @@ class AttemptThrottle:
                     has_slept = True
                 else:
                     wait.record(await sync_to_async(self._ask)(step), now=self._clock.now())
-        return has_slept
+        return has_slept or self._clock.now() - began_at > MAX_TIME_WITHOUT_WAIT
 
     def _check(self, limit: object, amount: int | None) -> tuple[str | None, bool]:
         """Return the job's key under ``limit``, if any, and whether its declared rate is strict."""

@@ -15,6 +15,7 @@ from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.monitor import database_clock
 from backwave_django.monitor.limits import read_limit_views
 from backwave_django.pumps.attempts import expense_writer
+from backwave_django.pumps.attempts.throttling import AttemptThrottle
 from backwave_django.testing import Harness
 from tests.support.builders import uid
 from tests.support.pumps.running import RunningNode
@@ -337,3 +338,37 @@ def test_wait_for_tokens_does_not_bunch_the_calls_of_a_strict_rate(harness, orde
     job.enqueue_many([(tokens,) for tokens in (100, 190, 1, 1)])
     harness.advance(minutes=1)
     assert (len(times), most_within(times, 1)) == (4, 1)
+
+
+def test_tasks_behind_one_that_waits_for_tokens_keep_to_a_strict_rate(harness):
+    times = []
+
+    async def ask_all(ctx=backwave.context()):
+        async def ask(tokens):
+            await ctx.athrottle(TOKENS, tokens)
+            times.append(harness.now.timestamp())
+
+        await asyncio.gather(ask(1_000), *(ask(0) for _ in range(9)))
+
+    declare(ask_all, [CARRIER, TOKENS]).enqueue().wait(60, raises=True)
+    assert (len(times), most_within(times, 1)) == (10, 5)
+
+
+def test_slow_answers_about_tokens_do_not_bunch_the_calls_of_a_strict_rate(harness):
+    times = []
+    ask_store = AttemptThrottle._ask
+
+    def call_often(ctx=backwave.context()):
+        def answer_tokens_late(throttle, request):
+            if isinstance(request, TokenRequest) and not times:
+                ctx.wait(10)
+            return ask_store(throttle, request)
+
+        with mock.patch.object(AttemptThrottle, "_ask", answer_tokens_late):
+            for _ in range(10):
+                ctx.throttle(CARRIER)
+                ctx.throttle(TOKENS)
+                times.append(harness.now.timestamp())
+
+    declare(call_often, [CARRIER, TOKENS]).enqueue().wait(60, raises=True)
+    assert (len(times), most_within(times, 1)) == (10, 5)
