@@ -160,8 +160,11 @@ def test_foreign_key_keeps_only_its_own_job(harness, note):
     handles = note.options(owner="acme").enqueue_many([()] * 9)
     harness.run_until_idle()
     key = Job._meta.pk
+    column_type = key.db_type(connection)
+    if connection.vendor == "mysql" and not connection.mysql_is_mariadb:
+        column_type += " COLLATE utf8mb4_0900_bin"  # The IDs are strings there.
     create = (
-        f"CREATE TABLE receipt (job_id {key.db_type(connection)},"
+        f"CREATE TABLE receipt (job_id {column_type},"
         " FOREIGN KEY (job_id) REFERENCES backwave_job (id))"
     )
     with temporary_schema_change(create, "DROP TABLE receipt"), connection.cursor() as cursor:
