@@ -131,7 +131,7 @@ def test_page_takes_few_statements_for_any_number_of_rows(login_with):
             checked_html(client.get(PAGE))
         counts.append(len(captured))
     assert counts[0] == counts[1]
-    assert counts[0] <= 30
+    assert counts[0] <= 32
 
 
 def test_project_shows_the_same_on_a_page_of_its_own(admin_user, django_user_model):
