@@ -275,7 +275,8 @@ def prereleases(session: nox.Session, of: str) -> None:
 @nox.parametrize("version", ["2.20.0", "2.*"])
 def sentry(session: nox.Session, version: str) -> None:
     """Test the Sentry integration with version 2 of the SDK. The lock file has version 3."""
-    install(session, f"sentry-sdk=={version}")
+    install(session)
+    session.install(f"sentry-sdk=={version}")  # Our extras ask for the newest version.
     run_tests(session, "--database=postgresql", "--tier=all", "tests/sentry")
 
 
