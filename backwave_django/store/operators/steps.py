@@ -45,7 +45,8 @@ VALUES (%(job)s, %(name)s, %(value)s, %(version)s, %(run)s, 1, %(now)s)
 """
 )
 _UPDATE_CHECKPOINT_VALUE: Final = Statement(
-    "UPDATE {checkpoint} SET value = %(value)s WHERE job_id = %(job)s AND name = %(name)s"
+    "UPDATE {checkpoint}{index:backwave_checkpoint_name} SET value = %(value)s"
+    " WHERE job_id = %(job)s AND name = %(name)s"
 )
 # Rows that no run has saved came from outside, such as events. Nobody would send them again.
 _DELETE_ALL_CHECKPOINTS: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")

@@ -40,8 +40,12 @@ def lacks_hint(sql):
         return False
     has_list = re.search(r" IN %\(\w+\)s", sql)
     is_by_id = re.search(r"WHERE id = %\(\w+\)s", sql)
-    is_written_by_enqueues = write[1] in {"backwave_job", "backwave_dependency"}
-    return bool(has_list or (is_written_by_enqueues and not is_by_id))
+    is_written_in_users_transactions = write[1] in {
+        "backwave_job",
+        "backwave_dependency",
+        "backwave_checkpoint",
+    }
+    return bool(has_list or (is_written_in_users_transactions and not is_by_id))
 
 
 def test_each_write_to_several_rows_names_its_index():

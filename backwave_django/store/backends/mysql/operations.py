@@ -66,7 +66,8 @@ _LOCK_JOB_OF_LEASE: Final = chain_statements(
 )
 _UPDATE_CHECKPOINT: Final = Statement(
     """
-UPDATE {checkpoint} SET value = %(value)s, version = %(version)s, saves = saves + 1,
+UPDATE {checkpoint}{index:backwave_checkpoint_name}
+SET value = %(value)s, version = %(version)s, saves = saves + 1,
   run = (SELECT l.run FROM {lease} l WHERE l.id = %(lease)s), saved_at = %(now)s
 WHERE job_id = %(job)s AND name = %(name)s AND saves = %(saves)s
 """

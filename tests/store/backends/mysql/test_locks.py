@@ -294,6 +294,23 @@ def test_checkpoint_keeps_the_lease_from_ending_but_not_from_its_heartbeat(store
         assert not save(job, max_wait=HOUR)
 
 
+def test_checkpoint_waits_for_no_other_jobs_checkpoint_under_snapshot_isolation(store):
+    if not sql("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'"):
+        pytest.skip("only MariaDB has this variable")
+    store.enqueue([new_job(1), new_job(2)])
+    first, second = store.claim(claim_request(), now=T0).jobs
+
+    def save_second():
+        sql("SET SESSION innodb_snapshot_isolation = ON, innodb_lock_wait_timeout = 1")
+        with transaction.atomic():
+            return save(second, max_wait=None)
+
+    with transaction.atomic():
+        assert save(first, max_wait=None)
+        with run_on_other_connection(save_second) as saved:
+            assert saved.result()
+
+
 def test_job_is_recovered_from_a_pump_that_is_frozen_in_a_transaction(open_store):
     frozen, other = open_store(lease_duration=timedelta(seconds=15)), open_store()
     other.enqueue([new_job(1)])
