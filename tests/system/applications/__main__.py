@@ -104,7 +104,7 @@ def main() -> int:
     parser.add_argument("name", nargs="?", choices=NAMES, help="without it, all of them")
     parser.add_argument("--pool", choices=POOLS, help="without it, both of them")
     parser.add_argument("--keep", type=Path, help="reuse the packages and tables in this folder")
-    parser.add_argument("--python", default=">=3.13", help="the applications' interpreter")
+    parser.add_argument("--python", default=">=3.15", help="the applications' interpreter")
     options = parser.parse_args()
     if not Redis.program:
         parser.error("the applications need the program redis-server for their caches")
