@@ -19,6 +19,7 @@ import logging
 import os
 import signal
 import socket
+import sys
 from contextlib import suppress
 from contextvars import Context
 from pathlib import Path
@@ -78,7 +79,10 @@ def load_project(*, runs_checks: bool) -> None:
 
 def preload_store() -> None:
     """Import the store now. By a job's first write, its files could be of another version."""
-    import backwave_django.store.store  # noqa: F401, PLC0415
+    import backwave_django.store.store  # noqa: PLC0415
+
+    if "psycopg" in sys.modules:  # A project on another database may not have it.
+        import backwave_django.pumps.sessions.postgresql_sources  # noqa: F401, PLC0415
 
 
 def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:

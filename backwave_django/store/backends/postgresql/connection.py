@@ -15,7 +15,7 @@ from msgspec import json
 from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
-from backwave_django.core.lifecycle.leases import max_database_wait
+from backwave_django.core.database_waits import max_database_wait
 from backwave_django.logs import SafeLogger
 from backwave_django.store.backends.postgresql.endpoints import examine_for_pump, is_behind_pooler
 from backwave_django.store.sql.connecting import (
