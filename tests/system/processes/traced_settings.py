@@ -28,9 +28,11 @@ _tracer_provider.add_span_processor(
     )
 )
 _logger_provider.add_log_record_processor(
-    BatchLogRecordProcessor(ConsoleLogRecordExporter(), _EXPORT_INTERVAL_MS)
+    BatchLogRecordProcessor(ConsoleLogRecordExporter(), schedule_delay_millis=_EXPORT_INTERVAL_MS)
 )
-_reader = PeriodicExportingMetricReader(ConsoleMetricExporter(), _EXPORT_INTERVAL_MS)
+_reader = PeriodicExportingMetricReader(
+    ConsoleMetricExporter(), export_interval_millis=_EXPORT_INTERVAL_MS
+)
 trace.set_tracer_provider(_tracer_provider)
 logs.set_logger_provider(_logger_provider)
 metrics.set_meter_provider(MeterProvider([_reader]))

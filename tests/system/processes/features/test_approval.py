@@ -41,7 +41,7 @@ def test_flow_survives_a_sigkill_at_each_step(runner):
             runner.gate.unlink()
 
     kill_at_each(BEFORE_THE_EVENT)
-    assert handle.send("approval", value=True).result == "done"
+    assert handle.send("approval", value="approved").result == "done"
     kill_at_each(AFTER_THE_EVENT)
     runpumps("")
     runner.until(lambda: handle.refresh().state == "succeeded")
