@@ -99,7 +99,7 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
             last_arg = _escape_value(args[-1], keep_line_breaks=str(msg).endswith("\n%s"))
             args = (*map(_escape_value, args[:-1]), last_arg)
         if exc_info is True and (job_log := current_job_log.get()):
-            exc_info = mask_error(sys.exception(), job_log.secrets.mask_traceback) or True
+            exc_info = job_log.secrets.mask_error(sys.exception()) or True
         if not stack:
             # A project's own logger class may redact the line, or add fields to it.
             self.logger.log(level, msg, *args, exc_info=exc_info, extra=extra, stacklevel=3)
@@ -119,13 +119,6 @@ def _find_interrupted_record(error: Exception) -> logging.LogRecord | None:
         if isinstance(record := frame.f_locals.get("record"), logging.LogRecord):
             return record
     return None
-
-
-def mask_error(error: BaseException | None, mask: Callable[[str], str]) -> MaskedError | None:
-    """Return a stand-in for ``error``, or ``None`` if ``mask`` finds no secret in its traceback."""
-    text = "".join(traceback.format_exception(error)) if error is not None else ""
-    masked = mask(text)
-    return None if masked == text else MaskedError(masked)
 
 
 def find_admin_email_handlers(logger_name: str) -> list[AdminEmailHandler]:

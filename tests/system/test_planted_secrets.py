@@ -57,7 +57,8 @@ def task_with_arguments(pin):
 
 def call_api():
     address = f"https://ada:{secret('UrlPassword')}@example.com/?api_key={secret('Query')}"
-    raise OSError(f"401 for url: {address}")
+    remote_frame = f'  File "api.py", line 1, in send\n    token={secret("RemoteFrame")}'
+    raise OSError(f"401 for url: {address}\n{remote_frame}")
 
 
 def with_own_values(ctx=backwave.context()):

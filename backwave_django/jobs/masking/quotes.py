@@ -2,7 +2,8 @@
 
 A name is only a guess, and the payload stores such a value in plain text anyway. So stored text
 loses only the declared secrets, and whatever shows or sends it masks the rest. The secrets that
-steps return are masked before they are stored too, because lists of jobs read no steps.
+steps return are masked before they are stored too, because lists of jobs read no steps. So are the
+messages in a traceback that name a secret, because only the exception tells them from its frames.
 
 A doubtful name does not justify an unreadable error. The value of ``key="reports/may.csv"`` is
 therefore masked only under its name, while that of ``key="sk_live_4eC39Hq"`` is masked everywhere.
@@ -20,6 +21,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
 from itertools import filterfalse
+from traceback import TracebackException
 from typing import Final
 from uuid import UUID
 from weakref import WeakValueDictionary
@@ -36,6 +38,7 @@ from backwave_django.jobs.masking.names import (
 )
 from backwave_django.jobs.masking.spellings import MIN_PART_CHARS, KnownSecrets, list_forms
 from backwave_django.jobs.masking.text import find_secrets, mask_text, mask_traceback
+from backwave_django.jobs.masking.tracebacks import format_with_masked_messages
 from backwave_django.jobs.masking.values import (
     get_declared_secret_names,
     iter_masked_items,
@@ -45,6 +48,7 @@ from backwave_django.jobs.masking.values import (
 from backwave_django.jobs.payload.codec import MASKING_DECODER, decode, decode_call
 from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt
 from backwave_django.jobs.payload.extended_types import SECRET_TAG, Secret
+from backwave_django.logs import MaskedError
 
 #: What no generator of tokens produces. The three alternatives are a file name, words and short
 #: numbers with separators between them, and an email address.
@@ -154,8 +158,24 @@ class JobSecrets:
         is_encrypted = self.hides_variables and get_config().secret_keys
         return self._masked_when_stored.mask(text) if is_encrypted else text
 
+    def mask_message_for_storage(self, text: str) -> str:
+        """Mask a message of a traceback that will be stored, if it names a secret.
+
+        It then loses the job's secrets too, because a part of one could not be recognized later.
+        """
+        return self.mask(text) if find_secrets(text) else text
+
+    def mask_error(self, error: BaseException | None) -> MaskedError | None:
+        """Return a stand-in for ``error``, or ``None`` if its traceback has no secret."""
+        if error is None:
+            return None
+        report = TracebackException.from_exception(error, compact=True)
+        original = "".join(report.format())
+        masked = self.mask_quotes(format_with_masked_messages(report, self.mask))
+        return None if masked == original else MaskedError(masked)
+
     def mask_traceback(self, text: str) -> str:
-        """Mask a traceback like any text, but do not take its source lines for secrets."""
+        """Mask a formatted traceback or stack, but do not take its source lines for secrets."""
         return mask_traceback(self.mask_quotes(text))
 
     def mask(self, text: str) -> str:

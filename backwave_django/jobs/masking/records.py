@@ -5,7 +5,6 @@ import sys
 from typing import Final
 
 from backwave_django.jobs.masking.quotes import JobSecrets
-from backwave_django.logs import mask_error
 
 #: These call a job's code, such as a task, a receiver or a commit callback, and log what it raises.
 _FRAMEWORKS: Final = frozenset({"django", "celery"})
@@ -20,15 +19,26 @@ def mask_error_record(record: logging.LogRecord, secrets: JobSecrets) -> bool:
     """Mask ``record``, and return whether it has lost its exception, because that has a secret."""
     if (message := secrets.mask(record.getMessage())) != record.getMessage():
         record.msg, record.args = message, ()
-    # Celery adds the error and its traceback as fields, which structured logs print.
-    if isinstance(fields := vars(record).get("data"), dict):
-        vars(record)["data"] = {
-            name: secrets.mask_traceback(value) if isinstance(value, str) else value
-            for name, value in fields.items()
-        }
     error = record.exc_info[1] if record.exc_info else None
-    if (masked := mask_error(error, secrets.mask_traceback)) is None:
+    if isinstance(fields := vars(record).get("data"), dict):
+        # The record of an error that the task expects has a traceback only in its fields.
+        described_error = sys.exception() if error is None else error
+        vars(record)["data"] = _mask_celery_fields(fields, described_error, secrets)
+    if (masked := secrets.mask_error(error)) is None:
         return False
     record.exc_info = (type(masked), masked, None)
     record.exc_text = None
     return True
+
+
+def _mask_celery_fields(
+    fields: dict[str, object], error: BaseException | None, secrets: JobSecrets
+) -> dict[str, object]:
+    """Mask the fields in which Celery describes ``error``, which structured logs print."""
+    masked_fields = {
+        name: secrets.mask_traceback(value) if isinstance(value, str) else value
+        for name, value in fields.items()
+    }
+    if "traceback" in fields and (masked := secrets.mask_error(error)):
+        masked_fields["traceback"] = str(masked)
+    return masked_fields

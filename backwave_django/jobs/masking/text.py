@@ -81,7 +81,11 @@ def mask_text(text: str) -> str:
 
 
 def mask_traceback(text: str) -> str:
-    """Mask the messages in a traceback, and leave its source lines as they are."""
+    """Mask a formatted traceback or stack, and leave its source lines as they are.
+
+    This is for text that has no exception, such as what an earlier release has stored. A message
+    can pass for a frame here, so an exception goes through ``format_with_masked_messages``.
+    """
     pieces = []
     position = 0
     for frame in _FRAME_PATTERN.finditer(text):

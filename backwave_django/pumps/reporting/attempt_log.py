@@ -199,7 +199,7 @@ class AttemptLogger(AttemptObserver):
         if is_logged or not limiter.try_acquire():
             return
         job = end.job
-        traceback = get_attempt_secrets(job).mask_traceback(failure.traceback)
+        traceback = get_attempt_secrets(job).mask_quotes(failure.traceback)
         # Handlers would fail on text that cannot be encoded as UTF-8, and would print a secret
         # that the traceback masks.
         printable = is_printable(error) and MASK not in traceback

@@ -5,7 +5,7 @@ Every exception gives a readable result. No function here raises.
 
 import os
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
@@ -22,6 +22,11 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.strings import is_storable, make_storable
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
+from backwave_django.jobs.masking.text import mask_text
+from backwave_django.jobs.masking.tracebacks import (
+    format_with_masked_messages,
+    iter_related_reports,
+)
 
 #: Backwave's own frames show how a job function was called, never why it failed.
 #: The path is spelled as in frames, so no symlink is resolved.
@@ -42,14 +47,18 @@ def failure_from_exception(error: BaseException, job: LeasedJob | None = None) -
     """Return ``error`` as a ``Failure``.
 
     Its strings are truncated and escaped, so that any database can store them. Where they quote
-    the declared secrets of ``job``, those are masked.
+    the declared secrets of ``job``, those are masked. So are the secrets that the messages in the
+    traceback name, as in ``token=...``.
     """
     try:
         name = class_name(type(error))
         message = _safe_error_message(error)
-        traceback_text = _format_traceback(error)
-        if job is not None:
-            mask = get_attempt_secrets(job).mask_for_storage
+        if job is None:
+            traceback_text = _format_traceback(error, mask_text)
+        else:
+            secrets = get_attempt_secrets(job)
+            traceback_text = _format_traceback(error, secrets.mask_message_for_storage)
+            mask = secrets.mask_for_storage
             message = mask(message, max_chars=MAX_MESSAGE_CHARS)
             traceback_text = mask(traceback_text, max_chars=MAX_TRACEBACK_CHARS)
         return Failure(
@@ -156,27 +165,24 @@ def _safe_error_message(error: BaseException) -> str:
     return f"<{type(error).__name__} that cannot be shown>"
 
 
-def _format_traceback(error: BaseException) -> str:
+def _format_traceback(error: BaseException, mask_message: Callable[[str], str]) -> str:
     try:
         report = traceback.TracebackException.from_exception(
             error, limit=-_MAX_FRAMES, compact=True
         )
         _drop_own_frames(report)
-        return "".join(report.format())
+        return format_with_masked_messages(report, mask_message)
     except BaseException:  # deep groups, no memory, hostile attributes
         return f"{class_name(type(error))}: the traceback cannot be shown\n"
 
 
 def _drop_own_frames(report: traceback.TracebackException) -> None:
     """Remove Backwave's frames from ``report``, its causes and its members, if they have others."""
-    pending = [report]
-    while pending:
-        each = pending.pop()
+    for each in iter_related_reports(report):
         frames = (
             frame for frame in each.stack if not frame.filename.startswith(BACKWAVE_PATH_PREFIX)
         )
         each.stack[:] = list(frames) or each.stack
-        pending += filter(None, (each.__cause__, each.__context__, *(each.exceptions or ())))
 
 
 def _list_innermost_app_frames(error: BaseException) -> list[str]:

@@ -32,7 +32,7 @@ def log_error_without_secrets(
 ) -> None:
     """Log ``error``, but only as a masked traceback if it quotes a secret."""
     secrets = get_attempt_secrets(job)
-    traceback = secrets.mask_traceback(failure_from_exception(error, job).traceback)
+    traceback = secrets.mask_quotes(failure_from_exception(error, job).traceback)
     if MASK in traceback:
         logger.error(message, *values, exc_info=MaskedError(traceback), extra=extra)
         return
