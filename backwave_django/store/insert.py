@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import cache
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import ENQUEUE_CHUNK
@@ -21,8 +21,7 @@ from backwave_django.store.job_columns import (
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-if TYPE_CHECKING:
-    NewRow = Mapping[str, Any]
+type NewRow = Mapping[str, Any]
 
 _read_fields: Final = attrgetter(*FIELD_COLUMNS)
 _RETURNING_SQL: Final = "\nRETURNING id, created_at"
@@ -154,6 +153,16 @@ def non_null_columns(rows: Iterable[NewRow]) -> tuple[str, ...]:
     return tuple(filter(names.__contains__, JOB_COLUMNS))
 
 
+def collect_columns(rows: Sequence[NewRow]) -> dict[str, list[Any]]:
+    """Return the values of ``rows`` by column, without the columns that are NULL throughout."""
+    return {name: [row[name] for row in rows] for name in non_null_columns(rows)}
+
+
+def find_varying_columns(columns: Mapping[str, list[Any]]) -> tuple[str, ...]:
+    """Return the names of the columns whose values are not all equal."""
+    return tuple(name for name, values in columns.items() if values.count(values[0]) < len(values))
+
+
 @cache
 def _build_single_insert_returning_time(columns: tuple[str, ...]) -> Statement[_CreatedAtRow]:
     return Statement(_build_single_insert(columns).text + "\nRETURNING created_at", _CreatedAtRow)
@@ -199,10 +208,9 @@ def _insert_job_chunk(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
     """Insert jobs in one statement, and return their creation times by ID."""
-    columns = {name: [row[name] for row in rows] for name in non_null_columns(rows)}
+    columns = collect_columns(rows)
     # A column that has the same value in every row is sent once, instead of as an array.
-    constant = {name for name, values in columns.items() if values.count(values[0]) == len(rows)}
-    varying = tuple(name for name in columns if name not in constant)
+    varying = find_varying_columns(columns)
     parameters: dict[str, Any] = {
         name: values if name in varying else values[0] for name, values in columns.items()
     }

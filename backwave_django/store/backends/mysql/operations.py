@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, nullcontext
 from datetime import datetime, timedelta
-from functools import cache
 from hashlib import blake2b
 from typing import Any, Final, cast
 from uuid import UUID
@@ -29,7 +28,7 @@ from backwave_django.store.backends.mysql.connection import (
     hold_named_lock,
     round_up_timeout,
 )
-from backwave_django.store.insert import non_null_columns
+from backwave_django.store.backends.mysql.insert import insert_rows
 from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
@@ -56,7 +55,6 @@ _SELECT_CURRENTLY_HELD_KEYS: Final = chunked_statement(
     "SELECT unique_live FROM {job}{index:backwave_job_live_key}"
     " WHERE unique_live {any:keys} AND run >= 0 LOCK IN SHARE MODE"
 )
-_INITIAL_COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
 _SET_TIMEOUTS: Final = Statement(SET_TIMEOUTS_SQL)
 _JOB_OF_LEASE_SQL: Final = "SELECT job_id AS id FROM {lease} WHERE id = %(lease)s"
 # Finds the lease's job, locks it, and checks that the lease still exists. Locking the job is
@@ -179,21 +177,11 @@ def insert_jobs(
             )
         }
         rows = [row for row in rows if row["unique_live"] not in held]
-    # The driver joins rows into statements of a safe size, if all their values are parameters.
-    full_rows = [{**_INITIAL_COUNTERS, **row, "share": row["share"] or ""} for row in rows]
-    statement = _build_job_insert((*non_null_columns(full_rows), "run", "spent"))
-    if len(full_rows) == 1:
-        session.executor.execute(statement, full_rows[0])
-    elif full_rows:
-        with nullcontext() if keyed else session.executor.transaction():
-            session.executor.execute_many(statement, full_rows)
+    if rows:
+        # Jobs with keys are in a transaction already.
+        with nullcontext() if keyed or len(rows) == 1 else session.executor.transaction():
+            insert_rows(session.executor, rows)
     return {row["id"]: row["created_at"] for row in rows}
-
-
-@cache
-def _build_job_insert(columns: tuple[str, ...]) -> Statement[Any]:
-    values = ", ".join(f"%({name})s" for name in columns)
-    return Statement(f"INSERT INTO {{job}} ({', '.join(columns)}) VALUES ({values})")  # noqa: S608 - names of columns
 
 
 def _set_session_timeouts(executor: Executor, max_wait: timedelta | None) -> None:
