@@ -55,6 +55,16 @@ def test_atomic_success_takes_two_statements_and_no_savepoint(store):
     assert Job.objects.get().state == "succeeded"
 
 
+@pytest.mark.database("postgresql")
+def test_single_success_takes_the_short_report(store):
+    store.enqueue([new_job(1)])
+    (job,) = store.claim(claim_request(), now=T0).jobs
+    with Recorder(store) as recorder:
+        store.report([succeeded(job)], now=T0)
+    assert ["unnest" in statement.text for statement, _ in recorder.kept] == [False]
+    assert Job.objects.get().state == "succeeded"
+
+
 @pytest.mark.database(each=True)
 @pytest.mark.parametrize(("children", "hints"), [(1, []), (2, []), (5, [5])])
 def test_pump_wakes_others_only_for_children_that_it_cannot_take(store, announced, children, hints):

@@ -18,7 +18,11 @@ from backwave_django.store.maintenance.heartbeat import (
     SELECT_OWNED_LEASES,
     UPDATE_PUMP_STATUS,
 )
-from backwave_django.store.report.postgresql import _APPLY_LOCKED_SUCCESS, APPLY_OUTCOMES
+from backwave_django.store.report.postgresql import (
+    APPLY_LOCKED_SUCCESS,
+    APPLY_OUTCOMES,
+    APPLY_SUCCESS,
+)
 
 GOLDEN = Path(__file__).parent / "golden"
 HOT = {
@@ -31,7 +35,8 @@ HOT = {
         SELECT_DRAIN_REQUEST_AND_PEERS,
     ),
     "report": (APPLY_OUTCOMES,),
-    "report_of_an_atomic_job": (_APPLY_LOCKED_SUCCESS,),
+    "report_of_one_success": (APPLY_SUCCESS,),
+    "report_of_an_atomic_job": (APPLY_LOCKED_SUCCESS,),
     "survey": (SELECT_QUEUE_LEVELS,),
 }
 RENEW_COMMAND = "BACKWAVE_GOLDEN=renew python -m pytest tests/store/test_golden.py"

@@ -13,6 +13,9 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.outcomes import (
+    ATTEMPT_USING_KINDS,
+    FAILURE_KINDS,
+    PROCESS_SURVIVED_KINDS,
     Outcome,
     OutcomeKind,
     ReportedOutcome,
@@ -20,7 +23,7 @@ from backwave_django.core.lifecycle.outcomes import (
 )
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.sql.executor import Query
-from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
+from backwave_django.store.sql.rows import ANY_LEASE, LOCKED_LEASE, AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
@@ -39,13 +42,12 @@ class ReportRow(NamedTuple):
 
 
 # In these two texts, ``v`` is a row of ``verdict``: an outcome, and what it means for its job.
-# These placeholders are lists of outcome kinds, from ``core.lifecycle.outcomes``:
+# These of its columns say whether the outcome's kind is in a set of ``core.lifecycle.outcomes``:
 #
-# - {spending}: the outcome uses up an attempt, as a failure or a timeout does.
-# - {survived}: the function came to an end of its own, by returning or raising. That resets the
-#   counters of losses, crashes and interruptions, which count only those in a row.
-# - {bodiless}: the function never began.
-# - {failing}: the job shows as failing afterwards.
+# - ``uses_attempt``: the outcome uses up an attempt, as a failure or a timeout does.
+# - ``has_survived``: the function came to an end of its own, by returning or raising. That resets
+#   the counters of losses, crashes and interruptions, which count only those in a row.
+# - ``is_failure``: the job shows as failing afterwards.
 #
 # A counter reaches its column's largest value only if somebody edits the row. Without ``LEAST``,
 # the overflow of that one job would fail the whole batch.
@@ -55,19 +57,19 @@ class ReportRow(NamedTuple):
 # itself.
 _UPDATE_JOB_SQL: Final = """
 UPDATE {job} j SET state = v.final, cause = v.reason, shelf = NULL,
-  spent = v.spent + (v.kind IN {spending})::int,
-  retrying_since = CASE WHEN v.kind IN {spending} THEN v.retrying_since ELSE j.retrying_since END,
-  retry_until = CASE WHEN v.kind IN {spending} THEN v.retry_until ELSE j.retry_until END,
-  lost = CASE WHEN v.kind IN {survived} THEN 0
+  spent = v.spent + v.uses_attempt::int,
+  retrying_since = CASE WHEN v.uses_attempt THEN v.retrying_since ELSE j.retrying_since END,
+  retry_until = CASE WHEN v.uses_attempt THEN v.retry_until ELSE j.retry_until END,
+  lost = CASE WHEN v.has_survived THEN 0
     ELSE LEAST(j.lost, 32766) + (v.kind = 'lapsed')::int END,
-  crashed = CASE WHEN v.kind IN {survived} THEN 0
+  crashed = CASE WHEN v.has_survived THEN 0
     ELSE LEAST(j.crashed, 32766) + (v.kind = 'crashed')::int END,
-  interrupted = CASE WHEN v.kind IN {survived} THEN NULL
+  interrupted = CASE WHEN v.has_survived THEN NULL
     WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
     ELSE j.interrupted END,
   -- Pumps of earlier releases reset only interrupted. If that is not above 0, any blame that is
   -- left belongs to an earlier series of interruptions.
-  blamed = CASE WHEN v.kind IN {survived} THEN NULL
+  blamed = CASE WHEN v.has_survived THEN NULL
     WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
       + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
     ELSE j.blamed END,
@@ -77,9 +79,9 @@ UPDATE {job} j SET state = v.final, cause = v.reason, shelf = NULL,
   output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
   tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
   progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
-  fingerprint = CASE WHEN v.kind IN {failing} THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
+  fingerprint = CASE WHEN v.is_failure THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
     WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,
-  failed_at = CASE WHEN v.kind IN {failing} THEN %(now)s
+  failed_at = CASE WHEN v.is_failure THEN %(now)s
     WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
     WHEN v.kind = 'released' THEN j.failed_at END
 """
@@ -89,6 +91,8 @@ INSERT INTO {outcome} (job_id, run, attempt, kind, state, cause, pump_id, starte
 SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.started_at,
   v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at
 """
+_DO_LEASE_AND_JOB_EXIST_SQL: Final = """(SELECT true FROM {lease} l WHERE l.id = {lease_id}
+    AND (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NOT NULL)"""
 APPLY_OUTCOMES: Final = Statement(
     fill_sql(
         """
@@ -128,7 +132,8 @@ decided AS (
       END AS reason
   FROM released r JOIN input i ON i.lease_id = r.id JOIN free f ON f.id = r.job_id),
 verdict AS MATERIALIZED (
-  SELECT d.*, d.final <> 'scheduled' AS ended,
+  SELECT d.*, d.final <> 'scheduled' AS ended, d.kind IN {spending} AS uses_attempt,
+    d.kind IN {survived} AS has_survived, d.kind IN {failing} AS is_failure,
     CASE WHEN d.final = 'scheduled' THEN COALESCE(d.due_at, %(now)s) END AS next_due_at,
     -- Only a function that has begun proves that some pump can run the job. None has begun under a
     -- lease that its pump never knew of, so the sweep for those passes keeps_clock.
@@ -149,14 +154,14 @@ waited_for AS MATERIALIZED (
   WHERE v.ended),
 queued AS (
   INSERT INTO {settle} (parent_id) SELECT w.job_id FROM waited_for w RETURNING id, parent_id)
-SELECT v.final, v.final IS NULL AND (SELECT true FROM {lease} l WHERE l.id = i.lease_id
-    AND (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NOT NULL) AS busy,
+SELECT v.final, v.final IS NULL AND {do_lease_and_job_exist} AS busy,
   q.id AS queued, clock_timestamp() AS clock
 FROM input i LEFT JOIN verdict v ON v.lease_id = i.lease_id
 LEFT JOIN queued q ON q.parent_id = v.job_id ORDER BY i.ord
 """,
         update_job=_UPDATE_JOB_SQL.strip(),
         insert_history=_INSERT_HISTORY_SQL.strip(),
+        do_lease_and_job_exist=fill_sql(_DO_LEASE_AND_JOB_EXIST_SQL, lease_id="i.lease_id"),
     ),
     ReportRow,
 )
@@ -166,6 +171,9 @@ _VERDICT_OF_SUCCESS: Final = {
     "final": "'succeeded'::text",
     "reason": "%(cause)s::text",
     "ended": "true",
+    "uses_attempt": str(OutcomeKind.SUCCEEDED in ATTEMPT_USING_KINDS),
+    "has_survived": str(OutcomeKind.SUCCEEDED in PROCESS_SURVIVED_KINDS),
+    "is_failure": str(OutcomeKind.SUCCEEDED in FAILURE_KINDS),
     "output": "%(output)s::text",
     "tags": "%(tags)s::text",
     "log": "%(log)s::text",
@@ -188,13 +196,12 @@ def _for_success(sql: str) -> str:
     return re.sub(r"\bv\.(\w+)", lambda column: _VERDICT_OF_SUCCESS[column[1]], sql.strip())
 
 
-# An atomic job reports on Django's connection, where the server plans each statement anew. Planning
-# ``APPLY_OUTCOMES`` takes several times as long as running it. This has the same rules, but
-# constants in place of the verdict, and no joins.
-_APPLY_LOCKED_SUCCESS: Final = Statement(
-    fill_sql(
-        """
-WITH released AS (DELETE FROM {lease} WHERE id = %(lease)s RETURNING job_id, pump_id, run),
+# A single success has the same rules as a batch, but constants in place of the verdict, and no
+# joins. For one outcome, setting up the plan of ``APPLY_OUTCOMES`` takes longer than running it. On
+# Django's connection, where atomic jobs report, the server also has to make that plan each time.
+_APPLY_SUCCESS_SQL: Final = fill_sql(
+    """
+WITH released AS (DELETE FROM {lease} WHERE id = {locked_lease} RETURNING job_id, pump_id, run),
 applied AS (
   {update_job}
   WHERE j.id = (SELECT r.job_id FROM released r) RETURNING j.id, j.spent),
@@ -205,14 +212,29 @@ queued AS (
   INSERT INTO {settle} (parent_id) SELECT j.id FROM applied j
   WHERE (SELECT true FROM {dependency} d WHERE d.parent_id = j.id AND {open:d} LIMIT 1)
   RETURNING id)
-SELECT (SELECT 'succeeded' FROM applied) AS final, false AS busy,
+SELECT (SELECT 'succeeded' FROM applied) AS final, {is_busy} AS busy,
   (SELECT q.id FROM queued q) AS queued, clock_timestamp() AS clock
 """,
-        update_job=_for_success(_UPDATE_JOB_SQL),
-        insert_history=_for_success(_INSERT_HISTORY_SQL),
+    update_job=_for_success(_UPDATE_JOB_SQL),
+    insert_history=_for_success(_INSERT_HISTORY_SQL),
+)
+# As in a batch, the lease is locked before its job, and neither is waited for.
+_TRY_LOCK_LEASE_AND_JOB_SQL: Final = """(
+  SELECT l.id FROM (SELECT id, job_id FROM {lease} WHERE id = %(lease)s FOR UPDATE SKIP LOCKED) l
+  CROSS JOIN LATERAL (SELECT FROM {job} j WHERE j.id = l.job_id FOR UPDATE SKIP LOCKED) j)"""
+APPLY_SUCCESS: Final = Statement(
+    fill_sql(
+        _APPLY_SUCCESS_SQL,
+        locked_lease=_TRY_LOCK_LEASE_AND_JOB_SQL,
+        is_busy="NOT EXISTS (SELECT FROM applied) AND " + _DO_LEASE_AND_JOB_EXIST_SQL,
+        lease_id="%(lease)s",
     ),
     ReportRow,
 )
+APPLY_LOCKED_SUCCESS: Final = Statement(
+    fill_sql(_APPLY_SUCCESS_SQL, locked_lease="%(lease)s", is_busy="false"), ReportRow
+)
+_SUCCESS_STATEMENTS: Final = {ANY_LEASE: APPLY_SUCCESS, LOCKED_LEASE: APPLY_LOCKED_SUCCESS}
 # Stands in for the four fields of a ``Failure``.
 _NO_FAILURE: Final = (None,) * 4
 # The server ends a session that stays idle from here on, because a frozen process would keep the
@@ -242,16 +264,24 @@ def apply_outcomes(
 
     Return the results and the database's time.
     """
-    if fence.is_locked and [outcome.kind for outcome in outcomes] == [OutcomeKind.SUCCEEDED]:
-        # This needs no savepoint, because an error rolls the whole job back.
-        rows = session.executor.fetch(*_build_success_query(outcomes[0], now=now))
-    else:
-        rows = session.fetch_in_savepoint(*build_report_query(outcomes, fence=fence, now=now))
+    # An atomic job needs no savepoint, because an error rolls the whole job back.
+    fetch = session.executor.fetch if fence.is_locked else session.fetch_in_savepoint
+    rows = fetch(*build_report_query(outcomes, fence=fence, now=now))
     return parse_report_rows(outcomes, rows), session.record_database_time(rows[-1].clock)
 
 
-def _build_success_query(outcome: Outcome, *, now: datetime) -> Query:
-    return _APPLY_LOCKED_SUCCESS, {
+def build_report_query(
+    outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
+) -> Query:
+    """Return the statement that records ``outcomes``, and its parameters."""
+    is_one_success = len(outcomes) == 1 and outcomes[0].kind is OutcomeKind.SUCCEEDED
+    if is_one_success and fence in _SUCCESS_STATEMENTS:
+        return _SUCCESS_STATEMENTS[fence], _build_success_parameters(outcomes[0], now=now)
+    return APPLY_OUTCOMES, _build_batch_parameters(outcomes, fence=fence, now=now)
+
+
+def _build_success_parameters(outcome: Outcome, *, now: datetime) -> dict[str, object]:
+    return {
         "lease": outcome.lease_id,
         "cause": outcome.cause,
         "output": outcome.output,
@@ -264,17 +294,14 @@ def _build_success_query(outcome: Outcome, *, now: datetime) -> Query:
     }
 
 
-def build_report_query(
+def _build_batch_parameters(
     outcomes: Sequence[Outcome], *, fence: LeaseConditions, now: datetime
-) -> Query:
-    """Return the statement that records ``outcomes``, and its parameters.
-
-    The parameters have an array for each field of an outcome.
-    """
+) -> dict[str, object]:
+    """Return the parameters of ``APPLY_OUTCOMES``, with an array for each field of an outcome."""
     # Turn the list of failures into one list for each of their fields.
     failures = zip(*[outcome.failure or _NO_FAILURE for outcome in outcomes], strict=True)
     classes, messages, tracebacks, fingerprints = map(_list_unless_all_null, failures)
-    return APPLY_OUTCOMES, {
+    return {
         "lease_ids": [outcome.lease_id for outcome in outcomes],
         "kinds": [outcome.kind for outcome in outcomes],
         "states": [outcome.state for outcome in outcomes],

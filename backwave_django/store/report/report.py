@@ -49,7 +49,7 @@ from backwave_django.store.report.unroutable import (
 from backwave_django.store.report.waits import update_snoozed_jobs_from_waits
 from backwave_django.store.sql.faults import database_errors, is_invalid_value_error
 from backwave_django.store.sql.manual_edits import repair_edited_jobs_and_retry
-from backwave_django.store.sql.rows import ANY_LEASE, AppliedOutcome, LeaseConditions
+from backwave_django.store.sql.rows import ANY_LEASE, LOCKED_LEASE, AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -242,8 +242,7 @@ def report_in_transaction(
 
 
 def _record_one(session: Session, outcome: Outcome, *, now: datetime) -> ReportedOutcome:
-    fence = LeaseConditions(is_locked=True)
-    (row,), _clock = record_and_update_dependents(session, [outcome], fence=fence, now=now)
+    (row,), _clock = record_and_update_dependents(session, [outcome], fence=LOCKED_LEASE, now=now)
     return row
 
 

@@ -23,6 +23,7 @@ class LeaseConditions(Struct, frozen=True, kw_only=True):
 
 
 ANY_LEASE: Final = LeaseConditions()
+LOCKED_LEASE: Final = LeaseConditions(is_locked=True)
 
 
 class AppliedOutcome(NamedTuple):

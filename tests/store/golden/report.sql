@@ -31,24 +31,25 @@ decided AS (
       END AS reason
   FROM released r JOIN input i ON i.lease_id = r.id JOIN free f ON f.id = r.job_id),
 verdict AS MATERIALIZED (
-  SELECT d.*, d.final <> 'scheduled' AS ended,
+  SELECT d.*, d.final <> 'scheduled' AS ended, d.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') AS uses_attempt,
+    d.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') AS has_survived, d.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') AS is_failure,
     CASE WHEN d.final = 'scheduled' THEN COALESCE(d.due_at, %(now)s) END AS next_due_at,
     CASE WHEN d.kind = 'unroutable' THEN COALESCE(d.since, %(now)s)
       WHEN %(keeps_clock)s OR d.kind IN ('expired', 'undecodable', 'unroutable') THEN d.since END AS unroutable_since
   FROM decided d),
 applied AS (
   UPDATE "backwave_job" j SET state = v.final, cause = v.reason, shelf = NULL,
-  spent = v.spent + (v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out'))::int,
-  retrying_since = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN v.retrying_since ELSE j.retrying_since END,
-  retry_until = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN v.retry_until ELSE j.retry_until END,
-  lost = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
+  spent = v.spent + v.uses_attempt::int,
+  retrying_since = CASE WHEN v.uses_attempt THEN v.retrying_since ELSE j.retrying_since END,
+  retry_until = CASE WHEN v.uses_attempt THEN v.retry_until ELSE j.retry_until END,
+  lost = CASE WHEN v.has_survived THEN 0
     ELSE LEAST(j.lost, 32766) + (v.kind = 'lapsed')::int END,
-  crashed = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
+  crashed = CASE WHEN v.has_survived THEN 0
     ELSE LEAST(j.crashed, 32766) + (v.kind = 'crashed')::int END,
-  interrupted = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
+  interrupted = CASE WHEN v.has_survived THEN NULL
     WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
     ELSE j.interrupted END,
-  blamed = CASE WHEN v.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
+  blamed = CASE WHEN v.has_survived THEN NULL
     WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
       + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
     ELSE j.blamed END,
@@ -58,9 +59,9 @@ applied AS (
   output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
   tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
   progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
-  fingerprint = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
+  fingerprint = CASE WHEN v.is_failure THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
     WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,
-  failed_at = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN %(now)s
+  failed_at = CASE WHEN v.is_failure THEN %(now)s
     WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
     WHEN v.kind = 'released' THEN j.failed_at END
   FROM verdict v WHERE j.id = v.job_id AND j.id = ANY (ARRAY(SELECT w.job_id FROM verdict w))),

@@ -1,17 +1,17 @@
 WITH released AS (DELETE FROM "backwave_lease" WHERE id = %(lease)s RETURNING job_id, pump_id, run),
 applied AS (
   UPDATE "backwave_job" j SET state = 'succeeded'::text, cause = %(cause)s::text, shelf = NULL,
-  spent = LEAST(j.spent, 2147483646) + ('succeeded'::text IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out'))::int,
-  retrying_since = CASE WHEN 'succeeded'::text IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN NULL::timestamptz ELSE j.retrying_since END,
-  retry_until = CASE WHEN 'succeeded'::text IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') THEN NULL::timestamptz ELSE j.retry_until END,
-  lost = CASE WHEN 'succeeded'::text IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
+  spent = LEAST(j.spent, 2147483646) + False::int,
+  retrying_since = CASE WHEN False THEN NULL::timestamptz ELSE j.retrying_since END,
+  retry_until = CASE WHEN False THEN NULL::timestamptz ELSE j.retry_until END,
+  lost = CASE WHEN True THEN 0
     ELSE LEAST(j.lost, 32766) + ('succeeded'::text = 'lapsed')::int END,
-  crashed = CASE WHEN 'succeeded'::text IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN 0
+  crashed = CASE WHEN True THEN 0
     ELSE LEAST(j.crashed, 32766) + ('succeeded'::text = 'crashed')::int END,
-  interrupted = CASE WHEN 'succeeded'::text IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
+  interrupted = CASE WHEN True THEN NULL
     WHEN false THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
     ELSE j.interrupted END,
-  blamed = CASE WHEN 'succeeded'::text IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') THEN NULL
+  blamed = CASE WHEN True THEN NULL
     WHEN false THEN (false IS TRUE)::int
       + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
     ELSE j.blamed END,
@@ -21,9 +21,9 @@ applied AS (
   output = CASE WHEN 'succeeded'::text = 'succeeded' THEN %(output)s::text ELSE COALESCE(%(output)s::text, j.output) END,
   tags = CASE WHEN %(tags)s::text IS NULL THEN j.tags ELSE j.tags || %(tags)s::text::jsonb END,
   progress = COALESCE(%(progress)s::text, j.progress), unroutable_since = NULL::timestamptz,
-  fingerprint = CASE WHEN 'succeeded'::text IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN COALESCE(NULLIF(NULL, ''), 'succeeded'::text)
+  fingerprint = CASE WHEN False THEN COALESCE(NULLIF(NULL, ''), 'succeeded'::text)
     WHEN 'succeeded'::text = 'released' THEN COALESCE(NULL, j.fingerprint) END,
-  failed_at = CASE WHEN 'succeeded'::text IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN %(now)s
+  failed_at = CASE WHEN False THEN %(now)s
     WHEN 'succeeded'::text = 'released' AND NULL IS NOT NULL THEN %(now)s
     WHEN 'succeeded'::text = 'released' THEN j.failed_at END
   WHERE j.id = (SELECT r.job_id FROM released r) RETURNING j.id, j.spent),

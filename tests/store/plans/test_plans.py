@@ -166,24 +166,25 @@ def test_last_job_of_a_unique_key_is_one_entry_of_an_index(store: PumpStore) -> 
 
 
 @postgres
-def test_report_touches_its_rows_alone(backlog: PumpStore) -> None:
-    jobs = backlog.claim(claim_request(limit=32), now=T0 + 60 * SECOND).jobs
+@pytest.mark.parametrize("count", [1, 32])
+def test_report_touches_its_rows_alone(backlog: PumpStore, count: int) -> None:
+    jobs = backlog.claim(claim_request(limit=count), now=T0 + 60 * SECOND).jobs
     outcomes = [succeeded(job) for job in jobs]
     found = plan(backlog, *build_report_query(outcomes, fence=ANY_LEASE, now=T0))
     assert walks(found) == []
     assert indexes(found) == {"backwave_job_pkey"}
 
 
-def turn_plans(store: PumpStore, queues: tuple[str, ...]) -> list[dict[str, Any]]:
-    """Return the nodes of both plans of a turn that reports 32 jobs and claims as many."""
+def turn_plans(store: PumpStore, queues: tuple[str, ...], count: int = 32) -> list[dict[str, Any]]:
+    """Return the nodes of both plans of a turn that reports ``count`` jobs and claims as many."""
     default_store().enqueue([new_job(2, queue="mail", due_at=T0 + 30 * SECOND)])
-    request = claim_request(*queues, limit=32)
+    request = claim_request(*queues, limit=count)
     now = T0 + 60 * SECOND
     jobs = store.claim(request, now=now).jobs
     levels = known_levels(store, queues)
     queries = (
         build_report_query(list(map(succeeded, jobs)), fence=ANY_LEASE, now=now),
-        build_claim_query(store, request, levels, limit=32, keyed_after=T0, now=now),
+        build_claim_query(store, request, levels, limit=count, keyed_after=T0, now=now),
     )
     store.executor.fetch_all(*queries)
     return [node for statement, _ in queries for node in kept_plan(store, statement)]
@@ -207,14 +208,15 @@ def test_turn_needs_no_statistics(fresh_backlog: PumpStore, queues: tuple[str, .
 
 @postgres
 @of_levels
+@pytest.mark.parametrize("count", [1, 32])
 def test_turn_that_was_planned_over_empty_tables_reads_by_keys(
-    store: PumpStore, queues: tuple[str, ...]
+    store: PumpStore, queues: tuple[str, ...], count: int
 ) -> None:
     with connection.cursor() as cursor:
         # Not even the ten pages that the planner assumes of a table it knows nothing of.
         cursor.execute("VACUUM ANALYZE backwave_job, backwave_lease, backwave_dependency")
     default_store().enqueue([new_job(number) for number in range(10, 60)])
-    assert unbounded(turn_plans(store, queues)) == []
+    assert unbounded(turn_plans(store, queues, count)) == []
 
 
 @postgres
