@@ -799,7 +799,8 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     If a complete search is slow, the store ``may_overlook_for`` this long the jobs that appear with
     a due time in the past, or outside the ``announced`` queues and priorities. If the searches
     would still take over a twentieth of the time, it waits longer. ``next_due`` is then no later
-    than the next complete search.
+    than the next complete search. The store may also overlook those jobs for this long while its
+    claims find the dependents that its own reports have made due.
     """
 
     pump_id: UUID

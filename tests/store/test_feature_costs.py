@@ -1,10 +1,13 @@
 """What atomic jobs, chains, gathers and the harness cost, in statements and rows."""
 
+from datetime import timedelta
+
 import pytest
 from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
+from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.jobs.observers import observers
 from backwave_django.models import Dependency, Job
@@ -13,6 +16,7 @@ from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.hints import hub
 from backwave_django.testing import Harness
 from tests.support.builders import (
+    SECOND,
     T0,
     claim_request,
     edges_to,
@@ -86,13 +90,51 @@ def test_child_in_another_queue_is_announced(store, announced):
 
 
 @pytest.mark.database("postgresql")
-def test_link_of_a_chain_takes_one_survey(store):
+@pytest.mark.parametrize(
+    ("changes", "elapsed", "surveys"),
+    [
+        ({}, 0.5, 0),
+        ({}, 0.995, 1),
+        ({"may_overlook_for": timedelta(0)}, 0.5, 1),
+        ({"announced": (("default", 5),)}, 0.5, 1),
+    ],
+    ids=["usual", "poll is due", "must see all", "other job is expected"],
+)
+def test_link_of_a_chain_starts_without_a_survey(store, changes, elapsed, surveys):
     store.enqueue([new_job(1), new_job(2, parents=edges_to(1))])
     (first,) = store.claim(claim_request(), now=T0).jobs
+    request = claim_request(**{"may_overlook_for": SECOND, **changes})
     with Recorder(store) as recorder:
-        _, claimed = store.report_and_claim([succeeded(first)], claim_request(), now=T0)
+        _, claimed = store.report_and_claim([succeeded(first)], request, now=T0 + elapsed * SECOND)
     assert [job.job_id for job in claimed.jobs] == [uid(2)]
-    assert [statement for statement, _ in recorder.kept].count(SELECT_QUEUE_LEVELS) == 1
+    assert [statement for statement, _ in recorder.kept].count(SELECT_QUEUE_LEVELS) == surveys
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_job_that_a_link_has_overlooked_starts_at_the_postponed_survey(store):
+    store.enqueue([new_job(1), new_job(2, parents=edges_to(1))])
+    request = claim_request(may_overlook_for=SECOND)
+    (first,) = store.claim(request, now=T0).jobs
+    store.enqueue([new_job(3, priority=5)])
+    _, claimed = store.report_and_claim([succeeded(first)], request, now=T0)
+    assert ([job.job_id for job in claimed.jobs], claimed.may_have_overlooked) == ([uid(2)], True)
+    assert claimed.next_due == T0 + HINT_THROTTLE_WINDOW
+    assert [job.job_id for job in store.claim(request, now=claimed.next_due).jobs] == [uid(3)]
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_fast_chain_keeps_no_job_waiting_for_longer_than_a_poll(store):
+    store.enqueue([new_job(1), *(new_job(n + 1, parents=edges_to(n)) for n in range(1, 20))])
+    request = claim_request(may_overlook_for=0.05 * SECOND)
+    jobs = store.claim(request, now=T0).jobs
+    store.enqueue([new_job(100, priority=5)])
+    for link in range(1, 11):
+        (running,) = jobs
+        now = T0 + link * 0.005 * SECOND
+        jobs = store.report_and_claim([succeeded(running)], request, now=now)[1].jobs
+        if len(jobs) > 1:
+            break
+    assert uid(100) in [job.job_id for job in jobs]
 
 
 @pytest.mark.database("postgresql")

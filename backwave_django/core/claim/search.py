@@ -83,8 +83,10 @@ class ClaimSearch:
 
     def _needs_another_survey(self, survey: Survey) -> bool:
         """Return whether the claim must look again to tell when its pump should claim next."""
+        if not self._is_survey_outdated:
+            return False
         if not self._jobs:
-            return self._is_survey_outdated
+            return True
         # If blocked jobs are left, a survey would only confirm that some are due. The leased jobs
         # would have to wait for it, and with them the jobs that need their slots.
         are_blocked_jobs_left = self._needs_housekeeping or all(
@@ -92,7 +94,7 @@ class ClaimSearch:
             for level, memory in self._iter_known_levels(survey)
             if level.is_due
         )
-        return self._is_survey_outdated and not are_blocked_jobs_left
+        return not are_blocked_jobs_left
 
     def build_partial_result(self, jobs: Sequence[LeasedJob], *, clock: datetime) -> ClaimResult:
         """Return a result that has this claim's ``jobs``, and asks for another claim."""

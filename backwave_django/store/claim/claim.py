@@ -13,6 +13,7 @@ from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.fast_path import FastPathCache, try_postpone_survey
 from backwave_django.store.claim.partial_survey import PartialSurveys
 from backwave_django.store.claim.tables import SqlClaimTables
 from backwave_django.store.hints import announce_due_jobs
@@ -26,11 +27,23 @@ logger = SafeLogger("backwave.store")
 
 @repair_edited_jobs_and_retry
 def claim(
-    session: Session, request: ClaimRequest, *, now: datetime, has_freed_slots: bool = False
+    session: Session,
+    request: ClaimRequest,
+    *,
+    now: datetime,
+    has_freed_slots: bool = False,
+    may_postpone_survey: bool = False,
 ) -> ClaimResult:
     """Lease due jobs of ``request.queues``; see ``Store.claim``."""
     jobs = session.database.claim_by_fast_path(session, request, now=now)
-    return finish_claim(session, request, jobs or [], now=now, has_freed_slots=has_freed_slots)
+    return finish_claim(
+        session,
+        request,
+        jobs or [],
+        now=now,
+        has_freed_slots=has_freed_slots,
+        may_postpone_survey=may_postpone_survey,
+    )
 
 
 @repair_edited_jobs_and_retry
@@ -41,12 +54,14 @@ def finish_claim(
     *,
     now: datetime,
     has_freed_slots: bool,
+    may_postpone_survey: bool = False,
 ) -> ClaimResult:
     """Return the result of a claim that has leased ``jobs``, after searching for more if needed.
 
     A full batch is returned immediately, and so are any jobs that were found after a hint, which is
     a wake-up notification. If the pump ``has_freed_slots`` that are reserved for other pumps' jobs,
-    it wakes those pumps.
+    it wakes those pumps. A pump ``may_postpone_survey`` if it knows of no new jobs but the
+    dependents that its report has made due, and ``jobs`` were leased after that report.
     """
     # ``hinted`` has only the hints that the pump is acting on. ``announced`` also has those that it
     # has left to other pumps, and the levels of its own retries. A partial survey could otherwise
@@ -58,6 +73,17 @@ def finish_claim(
         return ClaimResult(
             jobs=tuple(jobs), exhausted=False, next_due=now, clock=session.last_clock or now
         )
+    if jobs and may_postpone_survey:
+        survey_at = try_postpone_survey(session.get_state(FastPathCache), request, now=now)
+        if survey_at is not None:
+            return ClaimResult(
+                jobs=tuple(jobs),
+                exhausted=True,
+                may_have_overlooked=True,
+                next_due=survey_at,
+                next_opening=survey_at,
+                clock=session.last_clock or now,
+            )
     tables = SqlClaimTables(session, request, now=now)
     memory = session.get_state(ClaimCache)
     search = ClaimSearch(tables, memory, request, tuning=session.tuning, now=now)

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 
 from msgspec import Struct, field
 
+from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
 from backwave_django.core.claim.tables import PARKED_SHELF, Survey
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
@@ -29,6 +30,7 @@ class FastPathCache(Struct):
     idle: bool = False
     #: The last due jobs were all keyed, so the next hinted one probably needs a survey too.
     expects_keyed: bool = False
+    surveyed_at: datetime = FIRST_POSITION.due_at
     trusted_until: datetime = FIRST_POSITION.due_at
     #: A keyed job that is due after this time ends the fast path.
     keyed_after: datetime = FIRST_POSITION.due_at
@@ -87,6 +89,7 @@ class FastPathCache(Struct):
         self.idle = not any(level.is_due for level in survey.levels)
         if not self.idle:
             self.expects_keyed = not any(level.has_plain for level in survey.levels)
+        self.surveyed_at = now
         self.trusted_until = now + max(ttl, pause)
         # A job is usually due a moment before its transaction commits. So a keyed job that this
         # survey could not see yet may have a due time before ``now``.
@@ -98,6 +101,21 @@ class FastPathCache(Struct):
         If none was claimed, return a lower bound for all jobs.
         """
         return self.last_claimed.get((subqueue.queue, subqueue.priority), FIRST_POSITION)
+
+
+def try_postpone_survey(
+    cache: FastPathCache, request: ClaimRequest, *, now: datetime
+) -> datetime | None:
+    """Return when to survey after a fast claim that has emptied its levels, or ``None`` for now.
+
+    The claimed jobs then need not wait for the survey. If they end before that time, as the links
+    of a chain may, the next claim asks again.
+    """
+    survey_at = now + HINT_THROTTLE_WINDOW
+    if survey_at > cache.surveyed_at + request.may_overlook_for:
+        return None
+    cache.idle = True
+    return survey_at
 
 
 def begin_fast_claim(

@@ -37,6 +37,7 @@ def report_and_claim(
         reported, jobs = combined or (report(session, outcomes, now=now), None)
         # The report may have made jobs due, such as the next link of a chain.
         own_levels = [level for level in now_due if level[0] in request.queues]
+        expects_only_dependents = bool(own_levels) and not request.announced
         if own_levels:
             request = replace(request, announced=(*request.announced, *own_levels))
             # The cache has the stored priority, which is negated.
@@ -44,7 +45,13 @@ def report_and_claim(
             session.get_state(FastPathCache).record_claim_start(stored_levels)
         try:
             if jobs is None:
-                claimed = claim(session, request, now=now, has_freed_slots=True)
+                claimed = claim(
+                    session,
+                    request,
+                    now=now,
+                    has_freed_slots=True,
+                    may_postpone_survey=expects_only_dependents,
+                )
             else:
                 claimed = finish_claim(session, request, jobs, now=now, has_freed_slots=True)
         except database_errors() as error:
