@@ -3,7 +3,8 @@
 import json
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from typing import Final
+from itertools import batched
+from typing import Final, cast
 from uuid import UUID
 
 from django.db.models import QuerySet
@@ -29,7 +30,25 @@ from backwave_django.store.reads.querysets import ancestor_ids
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: SQLite allows 32,766 parameters in a statement.
-_HISTORY_BATCH_SIZE: Final = 10_000
+_MAX_IDS_PER_QUERY: Final = 10_000
+#: The attributes of a job that ``to_job_record`` reads.
+_RECORD_COLUMNS: Final = (
+    "pk",
+    "wire_name",
+    "queue",
+    "state",
+    "cause",
+    "priority",
+    "run",
+    "spent",
+    "due_at",
+    "deadline",
+    "created_at",
+    "terminal_at",
+    "tags",
+    "output",
+    "progress",
+)
 
 
 def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
@@ -67,8 +86,8 @@ def read_histories(
     using = using or get_config().database
     rows = jobs_with_leases(using).defer(*OWNER_COLUMNS)
     histories = []
-    for start in range(0, len(job_ids), _HISTORY_BATCH_SIZE):
-        batch = job_ids[start : start + _HISTORY_BATCH_SIZE]
+    for start in range(0, len(job_ids), _MAX_IDS_PER_QUERY):
+        batch = job_ids[start : start + _MAX_IDS_PER_QUERY]
         visible = set(batch) - other_tenants_job_ids(pk__in=batch)
         by_id = {job.pk: job for job in rows.filter(pk__in=visible)}
         jobs = [by_id[job_id] for job_id in batch if job_id in by_id]
@@ -201,8 +220,14 @@ class DatabaseAncestors:
 
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
         """Return the records of the jobs that still exist, in the order of ``job_ids``."""
-        jobs = _jobs_without_payload().in_bulk(job_ids)
-        return tuple(to_job_record(jobs[job_id]) for job_id in job_ids if job_id in jobs)
+        # A gather has thousands of jobs, and a model instance costs more than all the rest.
+        rows = Job.objects.using(get_config().database).values_list(*_RECORD_COLUMNS, named=True)
+        records = {
+            row.pk: to_job_record(cast("Job", row))
+            for batch in batched(job_ids, _MAX_IDS_PER_QUERY, strict=False)
+            for row in rows.filter(pk__in=batch)
+        }
+        return tuple(records[job_id] for job_id in job_ids if job_id in records)
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
         """Return the job ``wanted`` if it is an ancestor of ``job_id``; otherwise ``None``."""
@@ -229,9 +254,6 @@ class DatabaseAncestors:
         return None if job_id is None else UUID(job_id)
 
 
-def _jobs_without_payload() -> QuerySet[Job]:
-    return Job.objects.using(get_config().database).defer("payload", *OWNER_COLUMNS)
-
-
 def _ancestor_queryset(job_id: UUID) -> QuerySet[Job]:
-    return _jobs_without_payload().filter(pk__in=ancestor_ids(job_id))
+    jobs = Job.objects.using(get_config().database).defer("payload", *OWNER_COLUMNS)
+    return jobs.filter(pk__in=ancestor_ids(job_id))

@@ -5,17 +5,16 @@ This module builds these jobs, and saves a snapshot of how they ended.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import fields
-from functools import cache
+from functools import cache, partial
 from gc import get_referents
 from inspect import getgeneratorlocals, isgenerator
 from itertools import count, islice
 from sys import maxsize
-from typing import Any, Final
+from typing import Any, Final, Self
 from uuid import UUID
 
 from msgspec import DecodeError, Raw, Struct, field
-from msgspec.json import Decoder
+from msgspec.json import Decoder, Encoder
 
 from backwave_django.core.bounds import MAX_GATHERED_JOBS
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
@@ -94,9 +93,9 @@ class GatherSnapshot(Struct, frozen=True):
 
     def __iter__(self) -> Iterator[Checkpoint]:
         """Yield the snapshot's JSON in numbered pieces, each as a checkpoint to save."""
-        text = encode(
-            [_record_to_dict(record) for record in self.records], where=self.name, limit=maxsize
-        )
+        write_value = partial(_encode_value, where=self.name)
+        parts = [_StoredPart.from_record(record, write_value) for record in self.records]
+        text = _SNAPSHOT_ENCODER.encode(parts).decode()
         for number, start in enumerate(range(0, len(text), _MAX_SNAPSHOT_PIECE_CHARS), start=1):
             yield Checkpoint(
                 ReplayMarker.PARTS.key(self.name, number),
@@ -129,10 +128,10 @@ class _StoredId(Struct, gc=False):
 
 
 class _StoredPart(Struct, gc=False):
-    """A part in a snapshot.
+    """A part in a snapshot. It has finished, so it lacks the ``waiting_for`` of a record.
 
-    Each replay reads all earlier snapshots, so this leaves only the rare or repeated values to the
-    general decoder, which is slower.
+    A snapshot has thousands of parts, and each replay reads all earlier snapshots. So this leaves
+    only the rare or repeated values to the general codec, which is slower.
     """
 
     id: _StoredId
@@ -150,6 +149,26 @@ class _StoredPart(Struct, gc=False):
     tags: Raw
     output: str | None
     progress: Raw
+
+    @classmethod
+    def from_record(cls, record: JobRecord, write_value: Callable[[object], Raw]) -> Self:
+        return cls(
+            id=_StoredId(record.id),
+            wire_name=record.wire_name,
+            queue=record.queue,
+            state=record.state,
+            cause=record.cause,
+            priority=record.priority,
+            run=record.run,
+            spent=record.spent,
+            due_at=write_value(record.due_at),
+            deadline=write_value(record.deadline),
+            created_at=write_value(record.created_at),
+            terminal_at=write_value(record.terminal_at),
+            tags=write_value(record.tags),
+            output=record.output,
+            progress=write_value(record.progress and _progress_to_list(record.progress)),
+        )
 
     def to_record(self, read_time: Callable[[bytes], Any]) -> JobRecord:
         tags = bytes(self.tags)
@@ -176,20 +195,15 @@ class _StoredPart(Struct, gc=False):
 
 
 _SNAPSHOT_DECODER: Final = Decoder(list[_StoredPart])
+_SNAPSHOT_ENCODER: Final = Encoder()
+
+
+def _encode_value(value: object, *, where: str) -> Raw:
+    return Raw(encode(value, where=where, limit=maxsize))
 
 
 def _decode_value(text: bytes) -> Any:
     return decode_checkpoint_value(text.decode())
-
-
-def _record_to_dict(record: JobRecord) -> dict[str, Any]:
-    # A finished job waits for nothing, so the format lacks that field.
-    names = [each.name for each in fields(record) if each.name != "waiting_for"]
-    return {name: getattr(record, name) for name in names} | {
-        "state": record.state.value,
-        "cause": record.cause and record.cause.value,
-        "progress": record.progress and _progress_to_list(record.progress),
-    }
 
 
 def _progress_to_list(progress: JobProgress) -> list[object]:

@@ -150,6 +150,8 @@ class DurableWaits:
         self._wire_name = wire_name
         #: The iterators that replayed gathers have not consumed.
         self._unconsumed_iterators: dict[int, object] = {}
+        #: The parts that this attempt has last made its job wait for.
+        self._awaited_ids: list[UUID] = []
         self.now: Final = self._store.now
 
     def begin_snooze(self, name: str, until: object) -> PendingWait:
@@ -275,7 +277,8 @@ class DurableWaits:
                 existing = checkpoints.saved.rows.get(name)
                 checkpoint = Checkpoint(name, text, saves=0 if existing is None else existing.saves)
                 checkpoints.save(checkpoint, differs=False)
-            if gathered := [part.id for pending in waits for part in pending.parts]:
+            gathered = [part.id for pending in waits for part in pending.parts]
+            if gathered and gathered != self._awaited_ids:
                 self._store.await_jobs(gathered)
         remaining_times = [
             wait.until - self.now() for wait in saved_waits if wait.until is not None
@@ -362,6 +365,7 @@ class DurableWaits:
                 raise self._checkpoints.record_ending_error(Cancelled("stop requested: operator"))
             if ids:
                 self._store.await_jobs(ids)
+        self._awaited_ids = ids
         return ids
 
     def _resolve_end_time(self, option: str, value: object) -> datetime:
