@@ -2,12 +2,14 @@
 
 import asyncio
 import threading
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from asgiref.sync import sync_to_async
 from django.utils.asyncio import async_unsafe
+from msgspec import Struct
 
 from backwave_django.core.limits.keys import LimitTable, resolve_limit
 from backwave_django.core.limits.permits import LEAD_TIME
@@ -34,6 +36,16 @@ if TYPE_CHECKING:
     from backwave_django.pumps.clock import Clock
 
 
+class _Turn(Struct):
+    """One thread's or task's wait for one rate."""
+
+    key: str
+    amount: int | None
+    is_strict: bool
+    began_at: datetime
+    has_slept: bool = False
+
+
 class AttemptThrottle:
     """The waits of one attempt for its rates. Any of the attempt's threads and tasks may use it.
 
@@ -56,59 +68,58 @@ class AttemptThrottle:
     @async_unsafe
     def wait(self, limit: object, amount: int | None) -> None:
         """Wait until the job's key under ``limit`` allows a call; see ``JobContext.throttle``."""
-        key, is_strict = self._check(limit, amount)
+        first_turn = self._begin_first_turn(limit, amount)
         refuse_transaction_on_sqlite("throttle")
-        if key is None:
-            return
-        has_waited = self._wait_for_key(key, amount, is_strict=is_strict)
-        if has_waited and not is_strict:
-            for strict_key in list_strict_keys(self._assignment.job.limit_key, self._declared):
-                self._wait_for_key(strict_key, None, is_strict=True)
-
-    def _wait_for_key(self, key: str, amount: int | None, *, is_strict: bool) -> bool:
-        """Wait for one rate, and return whether the job has had to wait."""
-        began_at = self._clock.now()
-        has_slept = False
-        with self._thread_locks.setdefault(key, threading.Lock()):
-            wait = self._begin_wait(key, amount, is_strict=is_strict)
-            while (step := self._next_step(wait)) is not None:
-                if isinstance(step, timedelta):
-                    with _wake_on_time(step):
-                        self._raise_if_stopped(self._signals.wait(step.total_seconds()))
-                    has_slept = True
-                else:
-                    wait.record(self._ask(step), now=self._clock.now())
-        return has_slept or self._clock.now() - began_at > MAX_TIME_WITHOUT_WAIT
+        for turn in self._iter_turns(first_turn):
+            with self._thread_locks.setdefault(turn.key, threading.Lock()):
+                for wait, step in self._iter_steps(turn):
+                    if isinstance(step, timedelta):
+                        with _wake_on_time(step):
+                            self._raise_if_stopped(self._signals.wait(step.total_seconds()))
+                    else:
+                        wait.record(self._ask(step), now=self._clock.now())
 
     async def await_(self, limit: object, amount: int | None) -> None:
         """``wait`` for async jobs. Other tasks run meanwhile."""
-        key, is_strict = self._check(limit, amount)
-        if key is None:
-            return
-        has_waited = await self._await_key(key, amount, is_strict=is_strict)
-        if has_waited and not is_strict:
-            for strict_key in list_strict_keys(self._assignment.job.limit_key, self._declared):
-                await self._await_key(strict_key, None, is_strict=True)
+        loop = asyncio.get_running_loop()
+        for turn in self._iter_turns(self._begin_first_turn(limit, amount)):
+            async with self._task_locks.setdefault((turn.key, loop), asyncio.Lock()):
+                for wait, step in self._iter_steps(turn):
+                    if isinstance(step, timedelta):
+                        with _wake_on_time(step):
+                            self._raise_if_stopped(await self._signals.asleep(step.total_seconds()))
+                    else:
+                        wait.record(await sync_to_async(self._ask)(step), now=self._clock.now())
 
-    async def _await_key(self, key: str, amount: int | None, *, is_strict: bool) -> bool:
-        began_at = self._clock.now()
-        has_slept = False
-        async with self._task_locks.setdefault((key, asyncio.get_running_loop()), asyncio.Lock()):
-            wait = self._begin_wait(key, amount, is_strict=is_strict)
-            while (step := self._next_step(wait)) is not None:
-                if isinstance(step, timedelta):
-                    with _wake_on_time(step):
-                        self._raise_if_stopped(await self._signals.asleep(step.total_seconds()))
-                    has_slept = True
-                else:
-                    wait.record(await sync_to_async(self._ask)(step), now=self._clock.now())
-        return has_slept or self._clock.now() - began_at > MAX_TIME_WITHOUT_WAIT
-
-    def _check(self, limit: object, amount: int | None) -> tuple[str | None, bool]:
-        """Return the job's key under ``limit``, if any, and whether its declared rate is strict."""
+    def _begin_first_turn(self, limit: object, amount: int | None) -> _Turn | None:
+        """Return the turn for the job's key under ``limit``, or ``None`` if it has no such key."""
         name, key = find_limit_key(self._assignment.job, limit)
         declared = resolve_limit(key or name, chosen=LimitTable(), declared=self._declared)
-        return key, check_throttle(name, declared.limit, amount).strict
+        rate = check_throttle(name, declared.limit, amount)
+        if key is None:
+            return None
+        return _Turn(key, amount, is_strict=rate.strict, began_at=self._clock.now())
+
+    def _iter_turns(self, first: _Turn | None) -> Iterator[_Turn]:
+        """Yield ``first``. If that has waited for tokens, also yield a turn for each strict key."""
+        if first is None:
+            return
+        yield first
+        has_waited = first.has_slept or self._clock.now() - first.began_at > MAX_TIME_WITHOUT_WAIT
+        if has_waited and not first.is_strict:
+            for key in list_strict_keys(self._assignment.job.limit_key, self._declared):
+                yield _Turn(key, None, is_strict=True, began_at=self._clock.now())
+
+    def _iter_steps(self, turn: _Turn) -> Iterator[tuple[ThrottleWait, RateRequest | timedelta]]:
+        """Yield each sleep or request of a turn, with the wait that must record the response.
+
+        The caller holds the lock for the turn's key.
+        """
+        wait = self._begin_wait(turn.key, turn.amount, is_strict=turn.is_strict)
+        while (step := self._next_step(wait)) is not None:
+            if isinstance(step, timedelta):
+                turn.has_slept = True
+            yield wait, step
 
     def _begin_wait(self, key: str, amount: int | None, *, is_strict: bool) -> ThrottleWait:
         job = self._assignment.job
