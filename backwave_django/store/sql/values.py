@@ -14,6 +14,7 @@ from types import NoneType
 from typing import Any, Final, get_args, get_type_hints
 from uuid import UUID
 
+from backwave_django.store.sql.arrays import format_array_literal
 from backwave_django.store.sql.statements import Statement
 
 Converter = Callable[[Any], Any]
@@ -69,6 +70,21 @@ class DjangoValueConverter(ValueConverter):
     def __init__(self) -> None:
         super().__init__()
         self.converters = {datetime: self.to_aware_datetime}
+
+    def bind_parameters(
+        self, parameters: Mapping[str, object], names: Sequence[str]
+    ) -> Mapping[str, Any]:
+        """Return the parameters for the driver, with lists of strings as array literals.
+
+        psycopg would send the same untyped literal, but builds it item by item. Other lists are
+        left to psycopg, which adds their types.
+        """
+        bound = dict(parameters)
+        for name in names:
+            value = parameters[name]
+            if type(value) is list and value and type(value[0]) is str:
+                bound[name] = format_array_literal(value)
+        return bound
 
 
 class StringValueConverter(ValueConverter):

@@ -7,17 +7,16 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
-from uuid import UUID
 
 import psycopg
 from django.db import connections
-from msgspec import json
 from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from backwave_django.core.database_waits import max_database_wait
 from backwave_django.logs import SafeLogger
 from backwave_django.store.backends.postgresql.endpoints import examine_for_pump, is_behind_pooler
+from backwave_django.store.sql.arrays import format_array_literal
 from backwave_django.store.sql.connecting import (
     connect_as_django,
     warn_once_of_library_api_change,
@@ -355,26 +354,6 @@ class _LockConnection(PostgresPumpConnection):
         if not self._is_named_direct and is_behind_pooler(connection):
             raise psycopg.OperationalError("a new connection has reached a pooler")
         return False
-
-
-def format_array_literal(items: list[Any]) -> str:
-    """Return a list as the text of a PostgreSQL array.
-
-    psycopg would call a dumper for each item, which took a quarter of the pump's own time.
-    """
-    with suppress(TypeError, UnicodeError):
-        # Without an escape in it, only the brackets differ from JSON.
-        if "\\" not in (text := json.encode(items).decode()):
-            return "{" + text[1:-1] + "}"
-    return "{" + ",".join(map(_format_array_item, items)) + "}"
-
-
-def _format_array_item(item: object) -> str:
-    if item is None:
-        return "NULL"
-    if type(item) is UUID:
-        return item.hex
-    return '"' + str(item).replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 def _cursor(connection: psycopg.Connection[Any]) -> psycopg.Cursor[Any]:
