@@ -1,10 +1,14 @@
-"""Queries for the test harness: the waiting jobs, and the next time at which anything is due."""
+"""Queries for the test harness: the waiting jobs, and the next time at which anything is due.
+
+Those that a harness runs at each virtual instant are plain SQL, because the ORM would take longer
+than the database.
+"""
 
 from collections.abc import Collection, Iterator
 from datetime import datetime
 from typing import Final, NamedTuple
 
-from django.db.models import Q, QuerySet
+from django.db.models import Q
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
@@ -15,16 +19,31 @@ from backwave_django.jobs.records import JobRecord
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor.blockers import BlockerFinder
 from backwave_django.monitor.jobs.records import to_job_record
-from backwave_django.monitor.schedules import IS_ACTIVE_SCHEDULE, iter_one_schedule_per_call_kind
 from backwave_django.store.opening import DjangoExecutor
 from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import SkipScan
 
 
 class _TimeRow(NamedTuple):
     at: datetime | None
 
 
-# A harness asks at each virtual instant, and the ORM would take longer than the database.
+class _JobKindRow(NamedTuple):
+    wire_name: str
+    queue: str
+    limit_key: str | None
+
+
+class _QueueRow(NamedTuple):
+    queue: str
+    is_of_schedule: bool
+
+
+class _ShapeRow(NamedTuple):
+    shape: str
+    queue: str
+
+
 _SELECT_NEXT_TIMES: Final = Statement(
     """
 SELECT min(due_at) AS at FROM {job}
@@ -33,8 +52,32 @@ UNION ALL SELECT min(deadline) FROM {job} WHERE state = 'scheduled' AND deadline
 UNION ALL SELECT min(expires_at) FROM {lease} WHERE expires_at > %(after)s
 UNION ALL SELECT min(paused_until) FROM {queue} WHERE paused AND paused_until > %(after)s
 UNION ALL SELECT min(paused_until) FROM {type_pause} WHERE paused_until > %(after)s
+UNION ALL SELECT (SELECT next_at FROM {schedule}
+  WHERE enabled = {true} AND retired_at IS NULL AND next_at > %(after)s
+    AND (%(are_all_chosen)s OR name {any:chosen} OR wire_name {any:chosen})
+  ORDER BY next_at LIMIT 1)
 """,
     _TimeRow,
+)
+_SELECT_KINDS_OF_DUE_JOBS: Final = Statement(
+    "SELECT DISTINCT wire_name, queue, limit_key FROM {job}"
+    " WHERE state = 'scheduled' AND due_at <= %(now)s",
+    _JobKindRow,
+)
+# Only the schedules from save_schedule() have a shape. There may be very many of them, so the next
+# query reads only one of each kind.
+_SELECT_QUEUES_IN_USE: Final = Statement(
+    """
+SELECT DISTINCT queue, {false} AS is_of_schedule FROM {job} WHERE state = 'scheduled'
+UNION ALL SELECT DISTINCT queue, {true} FROM {schedule} WHERE shape = ''
+""",
+    _QueueRow,
+)
+_FIRST_SCHEDULE_OF_EACH_SHAPE: Final = SkipScan(
+    "SELECT j.shape, j.queue FROM {schedule} j WHERE j.shape > ''",
+    _ShapeRow,
+    by=("shape",),
+    then=("name",),
 )
 
 
@@ -48,26 +91,25 @@ def find_next_due_time(
 
     If ``schedules`` is given, only schedules with these names or job names count.
     """
-    scheduled = Job.objects.using(using).filter(state=JobState.SCHEDULED)
-    active_schedules = Schedule.objects.using(using).filter(IS_ACTIVE_SCHEDULE)
-    if schedules is not None:
-        active_schedules = active_schedules.filter(
-            Q(name__in=schedules) | Q(wire_name__in=schedules)
-        )
-    parameters = {"after": after, "never": UNTIL_RESUMED}
-    instants = [row.at for row in DjangoExecutor(using).fetch(_SELECT_NEXT_TIMES, parameters)]
-    upcoming_schedules = active_schedules.filter(next_at__gt=after).order_by("next_at")
-    instants += upcoming_schedules.values_list("next_at", flat=True)[:1]
-    instants += _iter_unblock_times(scheduled.filter(due_at__lte=after), after=after)
+    executor = DjangoExecutor(using)
+    parameters = {
+        "after": after,
+        "never": UNTIL_RESUMED,
+        "are_all_chosen": schedules is None,
+        "chosen": list(schedules or ()),
+    }
+    instants = [row.at for row in executor.fetch(_SELECT_NEXT_TIMES, parameters)]
+    due_jobs = executor.fetch(_SELECT_KINDS_OF_DUE_JOBS, {"now": after})
+    instants += _iter_unblock_times(due_jobs, after=after)
     return min((instant for instant in instants if instant is not None), default=None)
 
 
-def _iter_unblock_times(due_jobs: QuerySet[Job], *, after: datetime) -> Iterator[datetime | None]:
+def _iter_unblock_times(
+    due_jobs: list[_JobKindRow], *, after: datetime
+) -> Iterator[datetime | None]:
     kinds = [
         (wire_name, queue, queue_and_limit_keys(queue, limit_key))
-        for wire_name, queue, limit_key in due_jobs.order_by()
-        .values_list("wire_name", "queue", "limit_key")
-        .distinct()
+        for wire_name, queue, limit_key in due_jobs
     ]
     finder = BlockerFinder(
         queues={queue for _name, queue, _keys in kinds},
@@ -85,14 +127,12 @@ def find_queues_to_serve(*, using: str) -> tuple[str, ...]:
     config = get_config()
     served = [queue for group in config.groups.values() for queue in group.queues]
     job_type_queues = sorted(registry.queues())
-    scheduled_jobs = Job.objects.using(using).filter(state=JobState.SCHEDULED)
-    job_queues = sorted(scheduled_jobs.values_list("queue", flat=True).distinct())
-    # Only the schedules from save_schedule() have a shape. There may be very many of them, so only
-    # one of each kind is read.
-    unsaved = Schedule.objects.using(using).filter(shape="").values_list("queue", flat=True)
-    schedule_queues = sorted(
-        {*unsaved.distinct(), *(row.queue for row in iter_one_schedule_per_call_kind(using=using))}
-    )
+    executor = DjangoExecutor(using)
+    in_use = executor.fetch(_SELECT_QUEUES_IN_USE, {})
+    job_queues = sorted(row.queue for row in in_use if not row.is_of_schedule)
+    unsaved = [row.queue for row in in_use if row.is_of_schedule]
+    saved = [row.queue for row in _FIRST_SCHEDULE_OF_EACH_SHAPE(executor, {})]
+    schedule_queues = sorted(unsaved + saved)
     return tuple(
         dict.fromkeys(filter(None, [*served, *job_type_queues, *job_queues, *schedule_queues]))
     )

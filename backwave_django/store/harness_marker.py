@@ -5,19 +5,25 @@ The marker is a row, so that it disappears with the test's other rows.
 
 from typing import Final
 
-from django.conf import settings
-
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.jobs.ids import new_id
-from backwave_django.models import FormerPump
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import insert_ignoring_duplicate
 
 #: A marker that an earlier run has left in a kept database has another ID.
 _MARKER_ID: Final = new_id()
+_INSERT_SQL: Final = """
+INSERT INTO {former_pump} (id, "group", hostname, pid, seen_at)
+VALUES (%(id)s, 'harness', 'harness', 0, %(seen_at)s)
+"""
+_INSERT_MARKER: Final = Statement(
+    _INSERT_SQL + "{or_nothing:id}", stepwise=insert_ignoring_duplicate(_INSERT_SQL)
+)
 
 
-def mark_harness_opened(*, using: str) -> bool:
+def mark_harness_opened(session: Session) -> bool:
     """Record that a harness is open, and return whether it is the first one of this test."""
     # No page lists former pumps, and with this date none is purged.
-    seen_at = UNTIL_RESUMED if settings.USE_TZ else UNTIL_RESUMED.replace(tzinfo=None)
-    fields = {"group": "harness", "hostname": "harness", "pid": 0, "seen_at": seen_at}
-    return FormerPump.objects.using(using).get_or_create(pk=_MARKER_ID, defaults=fields)[1]
+    row = {"id": _MARKER_ID, "seen_at": UNTIL_RESUMED}
+    return session.executor.execute(_INSERT_MARKER, row) > 0

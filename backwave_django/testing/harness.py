@@ -433,7 +433,7 @@ class Harness:
         self._mistakes.raise_if_any()
         self._has_aligned_rows = True
         # A further harness continues where the first has stopped, as a pump does after downtime.
-        is_first = mark_harness_opened(using=self._using)
+        is_first = mark_harness_opened(self._store)
         self._store.restart_schedules(only_later=not is_first)
         self._store.backdate_jobs()
         if is_first and self._has_own_date and self._store.has_delayed_jobs():

@@ -20,7 +20,7 @@ from backwave_django.store.schedules.rows import (
     update_schedules,
 )
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.store import DatabaseStore
+from backwave_django.testing.shortcuts import ShortcutStore
 
 # Only a schedule that code has saved at run time has a ``shape``. Those are read only when they are
 # due, and all others always.
@@ -40,10 +40,6 @@ _SELECT_DELAYED_JOB: Final = Statement(
     "SELECT 1 FROM {job} j WHERE j.state IN ('scheduled', 'awaiting')"
     " AND (j.due_at <> j.created_at OR j.deadline IS NOT NULL) LIMIT 1"
 )
-_SELECT_DUE_JOB_OR_TYPE_PAUSE: Final = Statement(
-    "SELECT 1 FROM {job} j WHERE j.state = 'scheduled' AND j.due_at <= %(now)s"
-    " UNION ALL SELECT 1 FROM {type_pause} p LIMIT 1"
-)
 _MAKE_VISITS_DUE: Final = Statement("UPDATE {closed_owner} SET visit_at = %(now)s")
 
 
@@ -57,7 +53,7 @@ _SELECT_NEXT_ERASURE: Final = Statement(
 )
 
 
-class HarnessStore(DatabaseStore):
+class HarnessStore(ShortcutStore):
     """The store of a test ``Harness``, which returns only the schedules that the test chose."""
 
     #: Names of schedules and job names of their job types. ``None`` stands for all.
@@ -73,13 +69,6 @@ class HarnessStore(DatabaseStore):
             return SchedulePage(schedules=(), full=False, clock=self.clock())
         rows = read_schedules(self, _SELECT_CHOSEN_SCHEDULES, chosen=[*self.chosen], now=now)
         return SchedulePage(schedules=tuple(rows), full=False, clock=self.clock())
-
-    def is_known_idle(self, *, now: datetime) -> bool:
-        """Return whether no job is due, or can be parked. The harness finds later jobs itself.
-
-        A test's connection plans each statement anew, and planning a survey takes very long.
-        """
-        return not self.executor.fetch(_SELECT_DUE_JOB_OR_TYPE_PAUSE, {"now": now})
 
     def make_visits_due(self) -> bool:
         """Let the next pump visit all closed owners, which a real one may put off for a day.

@@ -10,7 +10,7 @@ import backwave_django as backwave
 from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.jobs.observers import observers
-from backwave_django.models import Dependency, Job
+from backwave_django.models import Dependency, Job, Queue
 from backwave_django.store import default_store
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.hints import hub
@@ -163,6 +163,7 @@ def test_gather_reads_no_edges_of_earlier_gathers(store):
 
 @pytest.mark.django_db
 def test_harness_surveys_the_queues_once_for_each_run_of_a_schedule():
+    Queue.objects.create(name="other", paused=True)  # Otherwise it needs no survey at all.
     with Harness(schedules=["often"]) as harness:
         backwave.save_schedule("often", cron="*/5 * * * *", job=nothing.s())
         with Recorder(harness._store) as recorder:

@@ -196,7 +196,7 @@ def survey(
         partial = None
         rows = _read_complete_survey(session, request, now=now)
     # Paused queues count too, because the fast path may serve them once they are resumed.
-    limited = frozenset(queue for queue in queues if _has_declared_limit(queue, declared))
+    limited = frozenset(queue for queue in queues if has_declared_limit(queue, declared))
     if not rows:
         # Each queue that may start jobs has a row, even if it is empty. So all of them are paused.
         return Survey([], {}, limited, clock=session.clock()), timedelta(0)
@@ -261,7 +261,7 @@ def _merge_rows_into_levels(rows: Sequence[SurveyRow]) -> list[Level]:
     return list(levels.values())
 
 
-def _has_declared_limit(queue: str, declared: DeclaredLimits) -> bool:
+def has_declared_limit(queue: str, declared: DeclaredLimits) -> bool:
     """Return whether code or settings limit a queue, or give it a window."""
     return queue_key(queue) in declared.limits.by_key or queue in declared.windows
 

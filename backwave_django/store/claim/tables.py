@@ -75,8 +75,8 @@ class SqlClaimTables(ClaimTables):
         """
         session = self._session
         now = self._now
-        if session.is_known_idle(now=now):
-            return Survey([], {}, frozenset(), clock=session.clock())
+        if short_survey := session.try_short_survey(self._request, now=now):
+            return short_survey
         queues = tuple(dict.fromkeys(self._request.queues))
         result, cost = survey(
             session,

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
+from backwave_django.core.claim.tables import Survey
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
@@ -200,9 +201,8 @@ class Session:
             state = self._state_by_class[kind] = kind()
         return state
 
-    def is_known_idle(self, *, now: datetime) -> bool:  # noqa: ARG002 - for the harness's store
-        """Return whether no job is due, and the pump need not learn when the next one will be."""
-        return False
+    def try_short_survey(self, request: ClaimRequest, *, now: datetime) -> Survey | None:
+        """Return a survey if the test harness has a cheaper way to get it, or else ``None``."""
 
     def forget_state(self) -> None:
         """Forget all that earlier calls have learnt, as if this were a new connection."""
