@@ -202,9 +202,12 @@ class RunObserver:
         return answer
 
     def _forget_work_of_repeated_jobs(self, step: Step) -> None:
-        """A retry of a workflow may run successful jobs again, from their beginning."""
-        for job_id, before, _after in step.changed if step.kind == "retry workflow" else ():
-            if before.state == "succeeded":
+        """A retry with ``failed_and_below`` runs the jobs below a failed one from the beginning."""
+        if step.kind != "retry workflow" or not step.request.value:
+            return
+        retried = {job_id for job_id, _before, _after in step.changed}
+        for parent, job_id in step.edges:
+            if parent in retried and job_id in retried:
                 self.jobs_with_saved_charge.discard(job_id)
                 self.rows.pop(job_id, None)
 
