@@ -25,6 +25,7 @@ from hypothesis import settings as hypothesis_settings
 from pytest_django import DjangoDbBlocker
 
 from backwave_django.checks import declarations as declaration_checks
+from backwave_django.jobs.observers import observers
 from backwave_django.monitor import error_texts
 from testproject.devpostgres import PrivatePostgres
 from tests.support.declarations import Declarations
@@ -243,3 +244,9 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
         if _DECLARATIONS in item.stash:
             item.stash[_DECLARATIONS].restore()
             del item.stash[_DECLARATIONS]
+
+
+@pytest.fixture
+def without_observers(monkeypatch):
+    """Leave out the observers that other test modules declare, which cost statements."""
+    monkeypatch.setattr(observers, "_states", frozenset())

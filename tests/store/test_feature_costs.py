@@ -9,7 +9,6 @@ from django.test.utils import CaptureQueriesContext
 import backwave_django as backwave
 from backwave_django.core.bounds import HINT_THROTTLE_WINDOW
 from backwave_django.core.limits.keys import LimitSpec
-from backwave_django.jobs.observers import observers
 from backwave_django.models import Dependency, Job, Queue
 from backwave_django.store import default_store
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
@@ -27,16 +26,12 @@ from tests.support.builders import (
 )
 from tests.support.store.reads import Recorder, visited
 
+pytestmark = pytest.mark.usefixtures("without_observers")
+
 
 @backwave.job("costs.nothing")
 def nothing():
     pass
-
-
-@pytest.fixture(autouse=True)
-def _no_observers(monkeypatch):
-    """Leave out the observers that other test modules declare, which cost statements."""
-    monkeypatch.setattr(observers, "_states", frozenset())
 
 
 @pytest.fixture
