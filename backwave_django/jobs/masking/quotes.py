@@ -159,11 +159,12 @@ class JobSecrets:
         return self._masked_when_stored.mask(text) if is_encrypted else text
 
     def mask_message_for_storage(self, text: str) -> str:
-        """Mask a message of a traceback that will be stored, if it names a secret.
+        """Mask the declared secrets in a message of a traceback that will be stored.
 
-        It then loses the job's secrets too, because a part of one could not be recognized later.
+        A message that names a secret loses that, and also the job's other secrets, because a part
+        of one could not be recognized later.
         """
-        return self.mask(text) if find_secrets(text) else text
+        return self.mask(text) if find_secrets(text) else self._masked_when_stored.mask(text)
 
     def mask_error(self, error: BaseException | None) -> MaskedError | None:
         """Return a stand-in for ``error``, or ``None`` if its traceback has no secret."""

@@ -7,7 +7,7 @@ the names, the standard library decodes what is escaped, and all other text stay
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 from urllib.parse import unquote_plus
 
@@ -20,13 +20,17 @@ _MAX_ESCAPE_DEPTH: Final = 8
 #: A text without these has no names, no credentials and no escapes.
 _SEPARATOR_PATTERN: Final = re.compile(r"""[=@"']""")
 #: A value that is only a number: it ends at a separator, and is not the start of a longer value.
-_NUMBER_PATTERN: Final = re.compile(r"\d{1,12}(?:\.\d++)?(?=\.?(?:[\s;&)\]}]|\Z)|,(?!\w++(?!=)))")
+_NUMBER_PATTERN: Final = re.compile(
+    r"\d{1,12}(?:\.\d++)?(?=\.?(?:[\s;&)\]}]|\\++[nr]|\Z)|,(?!\w++(?!=)))"
+)
+#: Whitespace, also in the ``repr()`` of an indented document, where line breaks are escaped.
+_SPACE: Final = r"(?:\s|\\++[nrt])*+"
 #: A name up to the start of its value: a ``key`` as in ``{"name": ``, a ``pair`` as in ``("name",
 #: ``, or a ``parameter`` as in ``name=``.
 _NAME_PATTERN: Final = re.compile(
-    r"""(?x)
-      (?: \A | [{,] ) \s*+ b? (?P<key> "(?>(?:[^"\\\n]++|\\.)*)" | '[^'\n]*+' ) \s*+ : \s*+
-    | [\[(] \s*+ b? (?P<pair> "[\w-]++" | '[\w-]++' ) \s*+ , \s*+
+    rf"""(?x)
+      (?: \A | [{{,] ) {_SPACE} b? (?P<key> "(?>(?:[^"\\\n]++|\\.)*)" | '[^'\n]*+' ) \s*+ : {_SPACE}
+    | [\[(] {_SPACE} b? (?P<pair> "[\w-]++" | '[\w-]++' ) \s*+ , {_SPACE}
     | (?<![\w.%\[\]-]) (?P<parameter> [\w.%\[\]-]++ ) (?: [ ]++=[ ]*+ | = ) (?!=)
     """
 )
@@ -58,8 +62,9 @@ _SPACED_VALUE_PATTERN: Final = re.compile(
 #: A ``File "..."`` line of a traceback and its source lines, which are indented further. Inside an
 #: exception group, the margin is wider and has a bar. A ``SyntaxError`` names no function, so its
 #: text, which may be data, counts as a message.
-_FRAME_PATTERN: Final = re.compile(
-    r'(?m)^(?P<margin>[ |]+)File "[^"\n]*", line \w+, in .*\n(?:(?P=margin)  .*\n)*'
+FRAME_PATTERN: Final = re.compile(
+    r'(?m)^(?P<margin>[ |]+)File "(?P<path>[^"\n]*)", line \w+, in .*\n'
+    r"(?P<source>(?:(?P=margin)  .*\n)*)"
 )
 
 
@@ -86,12 +91,19 @@ def mask_traceback(text: str) -> str:
     This is for text that has no exception, such as what an earlier release has stored. A message
     can pass for a frame here, so an exception goes through ``format_with_masked_messages``.
     """
+    return mask_outside_frames(text, FRAME_PATTERN.finditer(text), mask_text)
+
+
+def mask_outside_frames(
+    text: str, frames: Iterable[re.Match[str]], mask: Callable[[str], str]
+) -> str:
+    """Apply ``mask`` to the parts of ``text`` before, between and after ``frames``."""
     pieces = []
     position = 0
-    for frame in _FRAME_PATTERN.finditer(text):
-        pieces += [mask_text(text[position : frame.start()]), frame[0]]
+    for frame in frames:
+        pieces += [mask(text[position : frame.start()]), frame[0]]
         position = frame.end()
-    return "".join([*pieces, mask_text(text[position:])])
+    return "".join([*pieces, mask(text[position:])])
 
 
 def replace_findings(text: str, findings: Iterable[Finding]) -> str:

@@ -5,8 +5,17 @@ anything, such as the traceback of another process. An exception group also puts
 each line, which breaks up a document that spans several lines.
 """
 
+import linecache
+import re
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from traceback import TracebackException
+from typing import Final
+
+from backwave_django.jobs.masking.text import FRAME_PATTERN, mask_outside_frames
+
+#: What Python adds to a frame's source lines: carets, and the count of the lines that it omits.
+_ANNOTATION_PATTERN: Final = re.compile(r"[~^ ]*|\.\.\.<\d+ lines>\.\.\.")
 
 
 def iter_related_reports(report: TracebackException) -> Iterator[TracebackException]:
@@ -21,14 +30,27 @@ def iter_related_reports(report: TracebackException) -> Iterator[TracebackExcept
 def format_with_masked_messages(report: TracebackException, mask: Callable[[str], str]) -> str:
     """Return the traceback with ``mask`` applied to its messages, but not to its frames.
 
-    An exception's notes and the text of a ``SyntaxError`` count as part of its message.
+    An exception's notes and the text of a ``SyntaxError`` count as part of its message. A frame
+    inside a message, as a process pool quotes it, is left alone if it shows only source code.
     ``report`` stays masked afterwards.
     """
     for each in iter_related_reports(report):
-        message = "".join(each.format_exception_only())
         # The mask of an unclosed string would swallow the last line break.
-        _replace_message(each, mask(message.removesuffix("\n")) + "\n")
+        message = "".join(each.format_exception_only()).removesuffix("\n")
+        frames = filter(_shows_only_source_code, FRAME_PATTERN.finditer(message))
+        _replace_message(each, mask_outside_frames(message, frames, mask) + "\n")
     return "".join(report.format())
+
+
+def _shows_only_source_code(frame: re.Match[str]) -> bool:
+    """Return whether a quoted frame names a Python file that has all of its source lines."""
+    path = frame["path"]
+    # The message may come from anybody, so other files, such as devices, are never read.
+    if not (path.endswith(".py") and Path(path).is_file()):
+        return False
+    source = {line.strip() for line in linecache.getlines(path)}
+    shown = (line.removeprefix(frame["margin"]).strip() for line in frame["source"].splitlines())
+    return all(line in source or _ANNOTATION_PATTERN.fullmatch(line) for line in shown)
 
 
 def _replace_message(report: TracebackException, message: str) -> None:

@@ -1,13 +1,16 @@
 """Messages whose secrets the formatted traceback hides from masking."""
 
+import json
 import logging
 import traceback
 
 import pytest
+from cryptography.fernet import Fernet
 
 import backwave_django as backwave
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.records import mask_error_record
+from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Outcome
 from backwave_django.pumps.reporting.tracebacks import failure_from_exception
@@ -38,6 +41,9 @@ ERRORS = {
     "member": lambda: catch(ExceptionGroup("calls", [catch(OSError(REMOTE_FRAME))])),
     "document in a member": lambda: catch(
         ExceptionGroup("calls", [OSError(f'{{\n  "password": "{VALUE}"\n}}')])
+    ),
+    "frame of a real file": lambda: catch(
+        OSError(REMOTE_FRAME.replace('"a"', f'"{__file__}"') + "\n.")
     ),
     "syntax": lambda: catch(SyntaxError("bad", ('a", line 1, in f', 1, None, f"token={VALUE}"))),
 }
@@ -72,6 +78,44 @@ def test_a_log_record_loses_the_secret_of_a_message(shape, has_exc_info):
 
 def test_an_error_needs_no_stand_in_for_its_source_lines():
     assert JobSecrets("any", encode_call([], {})).mask_error(catch(OSError("refused"))) is None
+
+
+def sort_rows(rows):
+    return sorted(
+        rows,
+        key=lambda row: row["price"],
+    )
+
+
+def test_a_message_keeps_the_source_lines_of_another_process():
+    with pytest.raises(KeyError) as remote:
+        sort_rows([{}])
+    # A process pool passes its child's traceback on as the message of a cause.
+    quoted = "".join(traceback.format_exception(remote.value))
+    assert "key=lambda" in quoted
+    error = catch(KeyError("price"), cause=Exception(quoted))
+    assert failure_from_exception(error).traceback == "".join(traceback.format_exception(error))
+    assert JobSecrets("any", encode_call([], {})).mask_error(error) is None
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_group_keeps_no_line_of_a_declared_secret(settings):
+    settings.BACKWAVE = {**settings.BACKWAVE, "SECRET_KEYS": [Fernet.generate_key()]}
+
+    @backwave.job("tracebacks.sign", secret=["pem"])
+    def sign(pem: str) -> None:
+        raise ExceptionGroup("calls", [ValueError(f"bad {pem}")])
+
+    sign.enqueue("-----BEGIN KEY-----\nMIIEvQIBADANBgkqhkiG9w0BAQEFAASC\nAb3=\n-----END KEY-----")
+    drained()
+    assert f"| ValueError: bad {MASK}\n    +--" in Outcome.objects.get().traceback
+
+
+@pytest.mark.parametrize("convert", [str, str.encode, ValueError, repr])
+def test_the_repr_of_an_indented_document_loses_its_secrets(convert):
+    document = json.dumps({"password": VALUE, "h": [["token", VALUE]], "tokens": 5}, indent=2)
+    text = repr(convert(document))
+    assert mask_text(text) == text.replace(VALUE, MASK)
 
 
 @backwave.job("tracebacks.log_in")
