@@ -19,12 +19,12 @@ from backwave_django.jobs.payload.extended_types import MASK
 _MAX_ESCAPE_DEPTH: Final = 8
 #: A text without these has no names, no credentials and no escapes.
 _SEPARATOR_PATTERN: Final = re.compile(r"""[=@"']""")
-#: A value that is only a number: it ends at a separator, and is not the start of a longer value.
-_NUMBER_PATTERN: Final = re.compile(
-    r"\d{1,12}(?:\.\d++)?(?=\.?(?:[\s;&)\]}]|\\++[nr]|\Z)|,(?!\w++(?!=)))"
-)
 #: Whitespace, also in the ``repr()`` of an indented document, where line breaks are escaped.
 _SPACE: Final = r"(?:\s|\\++[nrt])*+"
+#: A value that is only a number: it ends at a separator, and is not the start of a longer value.
+_NUMBER_PATTERN: Final = re.compile(
+    rf"\d{{1,12}}(?:\.\d++)?(?=\.?(?:[\s;&)]|{_SPACE}[\]}}]|\Z)|,(?!\w++(?!=)))"
+)
 #: A name up to the start of its value: a ``key`` as in ``{"name": ``, a ``pair`` as in ``("name",
 #: ``, or a ``parameter`` as in ``name=``.
 _NAME_PATTERN: Final = re.compile(
@@ -34,8 +34,11 @@ _NAME_PATTERN: Final = re.compile(
     | (?<![\w.%\[\]-]) (?P<parameter> [\w.%\[\]-]++ ) (?: [ ]++=[ ]*+ | = ) (?!=)
     """
 )
+#: An escaped quote in the ``repr()`` of JSON. Its backslash is doubled, so it looks like the end of
+#: the string, but no separator follows.
+_INNER_QUOTE: Final = r'(?<=\\)"(?![\s,:)\]}\\]|\Z)'
 #: A string in JSON or in Python. If it was cut off, it extends to the end.
-_QUOTED: Final = r""""(?>(?:[^"\\]++|\\.|"")*)"?|'(?>(?:[^'\\]++|\\.|'')*)'?"""
+_QUOTED: Final = rf""""(?>(?:[^"\\]++|\\.|""|{_INNER_QUOTE})*)"?|'(?>(?:[^'\\]++|\\.|'')*)'?"""
 _QUOTED_PATTERN: Final = re.compile(f"(?s)b?(?:{_QUOTED})")
 #: An opening or a closing bracket. Strings match too, so that the brackets in them are skipped.
 _BRACKET_PATTERN: Final = re.compile(rf"(?s){_QUOTED}|(?P<open>[\[{{(<])|(?P<close>[\]}})>])")
@@ -63,7 +66,7 @@ _SPACED_VALUE_PATTERN: Final = re.compile(
 #: exception group, the margin is wider and has a bar. A ``SyntaxError`` names no function, so its
 #: text, which may be data, counts as a message.
 FRAME_PATTERN: Final = re.compile(
-    r'(?m)^(?P<margin>[ |]+)File "(?P<path>[^"\n]*)", line \w+, in .*\n'
+    r'(?m)^(?P<margin>[ |]+)File "(?P<path>[^"\n]*)", line \w+, in (?P<function>.*)\n'
     r"(?P<source>(?:(?P=margin)  .*\n)*)"
 )
 
@@ -101,9 +104,15 @@ def mask_outside_frames(
     pieces = []
     position = 0
     for frame in frames:
-        pieces += [mask(text[position : frame.start()]), frame[0]]
+        pieces += [_mask_lines(text[position : frame.start()], mask), frame[0]]
         position = frame.end()
-    return "".join([*pieces, mask(text[position:])])
+    return "".join([*pieces, _mask_lines(text[position:], mask)])
+
+
+def _mask_lines(lines: str, mask: Callable[[str], str]) -> str:
+    # The mask of an unclosed string would swallow the last line break.
+    content = lines.removesuffix("\n")
+    return mask(content) + lines[len(content) :]
 
 
 def replace_findings(text: str, findings: Iterable[Finding]) -> str:

@@ -8,6 +8,7 @@ each line, which breaks up a document that spans several lines.
 import linecache
 import re
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from pathlib import Path
 from traceback import TracebackException
 from typing import Final
@@ -35,22 +36,30 @@ def format_with_masked_messages(report: TracebackException, mask: Callable[[str]
     ``report`` stays masked afterwards.
     """
     for each in iter_related_reports(report):
-        # The mask of an unclosed string would swallow the last line break.
-        message = "".join(each.format_exception_only()).removesuffix("\n")
+        message = "".join(each.format_exception_only())
         frames = filter(_shows_only_source_code, FRAME_PATTERN.finditer(message))
-        _replace_message(each, mask_outside_frames(message, frames, mask) + "\n")
+        _replace_message(each, mask_outside_frames(message, frames, mask))
     return "".join(report.format())
 
 
 def _shows_only_source_code(frame: re.Match[str]) -> bool:
-    """Return whether a quoted frame names a Python file that has all of its source lines."""
-    path = frame["path"]
-    # The message may come from anybody, so other files, such as devices, are never read.
-    if not (path.endswith(".py") and Path(path).is_file()):
+    """Return whether a quoted frame names a Python file that has all of its source lines.
+
+    The frames of another machine usually fail this test, and are masked like any other text.
+    """
+    source = _read_source_lines(frame["path"])
+    if not (source and frame["function"].strip("<>").isidentifier()):
         return False
-    source = {line.strip() for line in linecache.getlines(path)}
     shown = (line.removeprefix(frame["margin"]).strip() for line in frame["source"].splitlines())
     return all(line in source or _ANNOTATION_PATTERN.fullmatch(line) for line in shown)
+
+
+@lru_cache(maxsize=32)
+def _read_source_lines(path: str) -> frozenset[str]:
+    # The path is from a message, so other files, such as devices, are never read.
+    if not (path.endswith(".py") and Path(path).is_file()):
+        return frozenset()
+    return frozenset(line.strip() for line in linecache.getlines(path))
 
 
 def _replace_message(report: TracebackException, message: str) -> None:

@@ -45,6 +45,9 @@ ERRORS = {
     "frame of a real file": lambda: catch(
         OSError(REMOTE_FRAME.replace('"a"', f'"{__file__}"') + "\n.")
     ),
+    "function of a real file": lambda: catch(
+        OSError(f'failed:\n  File "{__file__}", line 1, in f password={VALUE}\n.')
+    ),
     "syntax": lambda: catch(SyntaxError("bad", ('a", line 1, in f', 1, None, f"token={VALUE}"))),
 }
 
@@ -98,6 +101,13 @@ def test_a_message_keeps_the_source_lines_of_another_process():
     assert JobSecrets("any", encode_call([], {})).mask_error(error) is None
 
 
+@pytest.mark.parametrize("before", ["failed:", 'cut off at {"password": "'])
+def test_a_quoted_frame_keeps_its_own_lines(before):
+    frame = f'  File "{__file__}", line 1, in sort_rows\n    key=lambda row: row["price"],\n'
+    error = catch(OSError(f"{before}{VALUE}\n{frame}".rstrip()))
+    assert failure_from_exception(error).traceback.endswith(f"\n{frame}")
+
+
 @pytest.mark.django_db(transaction=True)
 def test_a_group_keeps_no_line_of_a_declared_secret(settings):
     settings.BACKWAVE = {**settings.BACKWAVE, "SECRET_KEYS": [Fernet.generate_key()]}
@@ -116,6 +126,13 @@ def test_the_repr_of_an_indented_document_loses_its_secrets(convert):
     document = json.dumps({"password": VALUE, "h": [["token", VALUE]], "tokens": 5}, indent=2)
     text = repr(convert(document))
     assert mask_text(text) == text.replace(VALUE, MASK)
+
+
+@pytest.mark.parametrize(
+    "text", [f"tokens=5\notp={VALUE}", json.dumps({"password": f'a"{VALUE}', "user": "ada"})]
+)
+def test_an_escape_in_a_repr_does_not_end_a_secret(text):
+    assert VALUE not in mask_text(repr(text))
 
 
 @backwave.job("tracebacks.log_in")
