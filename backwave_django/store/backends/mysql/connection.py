@@ -264,10 +264,17 @@ class MySQLPumpConnection(PumpConnection):
             )
             # A receiver of connection_created may have set another level.
             cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            cursor.execute(
+                "SHOW VARIABLES WHERE Variable_name IN ('innodb_snapshot_isolation', 'wsrep_on')"
+            )
+            variables = dict(cursor.fetchall())
+            # With this default of MariaDB 11.8, a statement that has waited for a row fails if the
+            # row has changed. The store's statements are written to go on with the new version.
+            if variables.get("innodb_snapshot_isolation") == "ON":
+                cursor.execute("SET SESSION innodb_snapshot_isolation = OFF")
             # If Galera aborts a transaction in a round trip with several statements, the error can
             # get lost. The next statements would then commit without the earlier ones.
-            cursor.execute("SHOW VARIABLES LIKE 'wsrep_on'")
-            is_galera = ("wsrep_on", "ON") in cursor.fetchall()
+            is_galera = variables.get("wsrep_on") == "ON"
             cursor.executemany_fallback = "loop" if is_galera else "multi"
         except BaseException:
             cursor.connection.close()

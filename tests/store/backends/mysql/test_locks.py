@@ -13,7 +13,7 @@ from backwave_django.core.lifecycle.checkpoints import POSITION_CHECKPOINT, Chec
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.limits.keys import LimitSpec
-from backwave_django.models import Job, Lease, Pump, Schedule
+from backwave_django.models import FormerPump, Job, Lease, Pump, Schedule
 from backwave_django.monitor import database
 from backwave_django.store import default_store
 from backwave_django.store.opening import open_job_transaction
@@ -36,7 +36,7 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
-from tests.support.factories import JobFactory
+from tests.support.factories import JobFactory, PumpFactory
 from tests.support.store.mysql_sessions import run_on_other_connection, sql, wait_until_blocked
 from tests.support.waiting import until
 from tests.system.conformance.subjects import locked_row
@@ -309,6 +309,27 @@ def test_checkpoint_waits_for_no_other_jobs_checkpoint_under_snapshot_isolation(
         assert save(first, max_wait=None)
         with run_on_other_connection(save_second) as saved:
             assert saved.result()
+
+
+def test_two_purges_of_a_dead_pump_do_not_conflict_under_snapshot_isolation(
+    open_store, monkeypatch
+):
+    if not sql("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'"):
+        pytest.skip("only MariaDB has this variable")
+    init_command = "SET SESSION innodb_snapshot_isolation = ON"
+    monkeypatch.setitem(connection.settings_dict["OPTIONS"], "init_command", init_command)
+    store, watcher = open_store(), open_store()
+    dead = PumpFactory.create(seen_at=T0 - 30 * DAY)
+    with transaction.atomic():
+        # The other purge is saving the pump's name.
+        FormerPump.objects.create(
+            id=dead.id, group=dead.group, hostname=dead.hostname, pid=1, seen_at=dead.seen_at
+        )
+        with run_on_other_connection(lambda: store.purge(limit=10, now=T0)) as purge:
+            wait_until_blocked(watcher)
+            sql("COMMIT")
+    purge.result()
+    assert (Pump.objects.count(), FormerPump.objects.count()) == (0, 1)
 
 
 def test_job_is_recovered_from_a_pump_that_is_frozen_in_a_transaction(open_store):
