@@ -144,8 +144,17 @@ def test_next_job_under_a_full_limit_takes_one_survey(store):
 
 
 @pytest.mark.database("postgresql")
-def test_gather_reads_no_edges_of_earlier_gathers(store):
+@pytest.mark.parametrize("has_statistics_of_chains", [False, True])
+def test_gather_reads_no_edges_of_earlier_gathers(store, has_statistics_of_chains):
     store.enqueue([new_job(number) for number in range(1, 12)])
+    if has_statistics_of_chains:
+        # The planner then expects one edge for each child, and prefers the smaller index.
+        Dependency.objects.bulk_create(
+            Dependency(parent_id=uid(n), child_id=uid(n + 1), mode="on_success", settled=True)
+            for n in range(10_000, 13_000)
+        )
+        with connection.cursor() as cursor:
+            cursor.execute("ANALYZE backwave_dependency")
     Dependency.objects.bulk_create(
         Dependency(parent_id=uid(n), child_id=uid(1), mode="on_any", kind="gather", settled=True)
         for n in range(1_000, 3_000)

@@ -29,7 +29,7 @@ from backwave_django.store.report.dependents import (
     cancel_and_relink_successors,
 )
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import chunked_statement, find_reachable_jobs
 
 ParentModes = dict["UUID", EdgeMode]
@@ -73,14 +73,22 @@ UPDATE {job} SET state = CASE WHEN state = 'cancelled' THEN state ELSE %(state)s
 
 _LOCK_JOB: Final = Statement("SELECT j.pending_parents FROM {job} j WHERE j.id = %(job)s {lock:j}")
 # The subquery forces a lookup of each edge. The job may have many more, from its earlier gathers.
-_SELECT_EDGES_FROM_PARENTS: Final = Statement(
-    """
-SELECT o.id AS parent,
-  (SELECT d.settled FROM {dependency} d
-    WHERE d.parent_id = o.id AND d.child_id = %(job)s) AS settled
+# On PostgreSQL, >= and <= stand for "=". With "=", the planner may read all of the job's edges for
+# each parent, because its statistics say that a child has only one.
+_EDGES_FROM_PARENTS_SQL: Final = """
+SELECT o.id AS parent, (SELECT d.settled FROM {dependency} d WHERE {is_edge}) AS settled
 FROM {ids:parents}
-""",
+"""
+_SELECT_EDGES_FROM_PARENTS: Final = Statement(
+    fill_sql(
+        _EDGES_FROM_PARENTS_SQL,
+        is_edge="(d.parent_id, d.child_id) >= (o.id, %(job)s)"
+        " AND (d.parent_id, d.child_id) <= (o.id, %(job)s)",
+    ),
     _EdgeRow,
+    without_lateral=fill_sql(
+        _EDGES_FROM_PARENTS_SQL, is_edge="d.parent_id = o.id AND d.child_id = %(job)s"
+    ),
 )
 _SELECT_UNSETTLED_PARENTS: Final = Statement(
     "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND settled IS NOT TRUE",
