@@ -47,14 +47,14 @@ def open_stores(count: int = 1, *, lease: timedelta = LEASE) -> Iterator[list[Pu
         yield [stack.enter_context(open_own_store(lease=lease)) for _ in range(count)]
 
 
-def late_outcome_changes_nothing() -> None:
+def late_outcome_changes_nothing(make_outcome) -> None:
     with open_stores() as (store,):
         store.enqueue([new_job(1)])
         (lost,) = store.claim(claim_request(), now=T0).jobs
         store.expire_leases(limit=10, now=T0 + MINUTE)
         later = T0 + 2 * MINUTE
         (held,) = store.claim(claim_request(pump_id=OTHER_PUMP), now=later).jobs
-        (row,) = store.report([succeeded(lost, at=later)], now=later).rows
+        (row,) = store.report([make_outcome(lost, at=later)], now=later).rows
         assert row.verdict is ReportStatus.STALE
         assert Lease.objects.filter(id=held.lease_id).exists()
 
@@ -70,13 +70,13 @@ def claim_skips_a_locked_row() -> None:
         assert [job.job_id for job in jobs] == [uid(2)]
 
 
-def report_skips_a_locked_lease() -> None:
+def report_skips_a_locked_lease(make_outcome) -> None:
     with open_stores(lease=SHORT_LEASE) as (store,):
         store.enqueue([new_job(1)])
         (job,) = store.claim(claim_request(), now=T0).jobs
         with locked_row(models.Lease, job_id=uid(1)):
             try:
-                rows = store.report([succeeded(job)], now=T0).rows
+                rows = store.report([make_outcome(job)], now=T0).rows
             except StoreUnavailable as error:
                 raise AssertionError("it waited") from error
         assert [row.verdict for row in rows] == [ReportStatus.BUSY]

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
+from functools import partial
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
@@ -22,6 +23,7 @@ from backwave_django.store.report import observers
 from backwave_django.store.sql import statements
 from backwave_django.store.sql.statements import RenderedSql, Statement
 from backwave_django.store.store import DatabaseStore
+from tests.support.builders import failed, succeeded
 from tests.system.torture.races import checks
 
 POSTGRESQL_AND_SQLITE = ("postgresql", "sqlite")
@@ -155,12 +157,23 @@ _QUEUED_ROWS_ARE_TRUSTED = Replacement(r"(s\.parent_id = o\.id) FOR UPDATE OF s 
 MUTATIONS = (
     Mutation(
         "an outcome needs some lease, not its own",
-        checks.late_outcome_changes_nothing,
+        partial(checks.late_outcome_changes_nothing, failed),
         (
             Replacement(r"WHERE l\.id = o\.lease_id", "WHERE true"),
             Replacement(r"JOIN input i ON i\.lease_id = r\.id", "JOIN input i ON true"),
             Replacement(r"ON v\.lease_id = i\.lease_id", "ON true"),
         ),
+    ),
+    # A single success has a statement of its own.
+    Mutation(
+        "a single success needs some lease, not its own",
+        partial(checks.late_outcome_changes_nothing, succeeded),
+        (Replacement(r"WHERE id = %\(lease\)s (FOR UPDATE SKIP LOCKED)", r"\1"),),
+    ),
+    Mutation(
+        "a single success waits for a lease that another holds",
+        partial(checks.report_skips_a_locked_lease, succeeded),
+        (Replacement(r"(WHERE id = %\(lease\)s FOR UPDATE) SKIP LOCKED", r"\1"),),
     ),
     Mutation(
         "a claim waits for rows that others hold",
@@ -169,7 +182,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a report waits for leases that others hold",
-        checks.report_skips_a_locked_lease,
+        partial(checks.report_skips_a_locked_lease, failed),
         (Replacement(r"FOR UPDATE SKIP LOCKED\) h", "FOR UPDATE) h"),),
     ),
     Mutation(
@@ -215,7 +228,7 @@ MUTATIONS = (
     Mutation(
         "a timeout spends nothing",
         checks.timeout_spends_an_attempt,
-        (Replacement(r"v\.kind IN \([^)]*\)", "v.kind IN ('failed')"),),
+        (Replacement(r"IN \([^)]*\) AS uses_attempt", "IN ('failed') AS uses_attempt"),),
     ),
     Mutation(
         "a job that has ended keeps its key",
