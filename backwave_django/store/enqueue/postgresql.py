@@ -35,15 +35,6 @@ from backwave_django.store.sql.scripts import can_run_scripts, run_script, stop_
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
-_BLOCKING_POLICIES: Final = frozenset(
-    {
-        IfDuplicate.ALLOW,
-        IfDuplicate.ALLOW_AFTER_FAILURE,
-        IfDuplicate.REJECT,
-        IfDuplicate.REJECT_AFTER_FAILURE,
-    }
-)
-
 
 class _ResultRow(NamedTuple):
     """The job that has the key. Only one that the script has inserted has ``created_at``."""
@@ -55,17 +46,26 @@ class _ResultRow(NamedTuple):
     created_at: datetime | None
 
 
-# The ended job that still blocks the key. IS TRUE keeps the planner off the indexes of states.
-_ENDED_HOLDER_SQL: Final = """
-SELECT * FROM (
-  SELECT j.id, j.state, j.wire_name, j.owner FROM {job} j
-  WHERE j.unique_key {is_key:%(unique_key)s} AND CASE %(if_duplicate)s
-    WHEN 'allow' THEN false
-    WHEN 'allow_after_failure' THEN j.state = 'succeeded'
-    ELSE j.state IN {terminal} END IS TRUE
-  ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) newest
-WHERE %(if_duplicate)s <> 'reject_after_failure' OR newest.state NOT IN ('succeeded', 'cancelled')
-"""
+class _Blocking(NamedTuple):
+    """A policy in SQL: which ended jobs it considers, and whether the newest of them blocks."""
+
+    is_considered: str
+    is_blocking: str = "true"
+
+
+# The server plans each script anew, so a script has only the conditions of its own policy.
+_BLOCKING_BY_POLICY: Final = {
+    IfDuplicate.ALLOW: _Blocking("false"),
+    IfDuplicate.ALLOW_AFTER_FAILURE: _Blocking("j.state = 'succeeded'"),
+    IfDuplicate.REJECT: _Blocking("j.state IN {terminal}"),
+    IfDuplicate.REJECT_AFTER_FAILURE: _Blocking(
+        "j.state IN {terminal}", is_blocking="j.state NOT IN ('succeeded', 'cancelled')"
+    ),
+}
+# IS TRUE keeps the planner off the indexes of states.
+_FROM_NEWEST_ENDED_SQL: Final = """
+FROM {job} j WHERE j.unique_key {is_key:%(unique_key)s} AND ({is_considered}) IS TRUE
+ORDER BY j.unique_key DESC, j.id DESC LIMIT 1"""
 # The first statement inserts the job unless its key is taken or blocked, or a job has had its
 # fallback key. The second returns the job that makes it a duplicate, if any, and deletes the new
 # row if that job has ended just now.
@@ -75,30 +75,35 @@ INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
 SELECT {values}, 0, 0, began_at, COALESCE({instant:due_at}, began_at)
 FROM COALESCE({instant:now}, {now}) began_at
 WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
-  AND NOT EXISTS ({ended_holder})
+  AND (SELECT {is_blocking} {from_newest_ended}) IS NOT TRUE
   AND (SELECT j.id FROM {job} j WHERE j.unique_key {is_key:%(fallback_key)s}
     ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) IS NULL
 ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
 RETURNING id, state, wire_name, owner, created_at;
 
 -- A holder may have ended while the insert waited for it. Only a new statement can see that.
-WITH ended AS ({ended_holder}),
+WITH ended AS (
+  SELECT j.id, j.state, j.wire_name, j.owner, {is_blocking} AS is_blocking {from_newest_ended}),
 unfinished AS (
   SELECT j.id, j.state, j.wire_name, j.owner,
     j.id = %(id)s AND j.created_at = COALESCE({instant:now}, {now}) AS is_new
   FROM {job} j WHERE j.unique_live = %(unique_key)s),
 withdrawn AS (
-  DELETE FROM {job} WHERE id = (SELECT u.id FROM unfinished u, ended WHERE u.is_new))
+  DELETE FROM {job} WHERE id = (SELECT u.id FROM unfinished u, ended WHERE is_new AND is_blocking))
 SELECT id, state, wire_name, owner, NULL AS created_at FROM ended
-WHERE NOT EXISTS (SELECT FROM unfinished WHERE NOT is_new)
+WHERE is_blocking AND NOT EXISTS (SELECT FROM unfinished WHERE NOT is_new)
 UNION ALL
 -- A holder that was asked to stop may get a successor, which is left to the general path.
 SELECT id, state, wire_name, owner, NULL FROM unfinished u
 WHERE NOT is_new
   AND (state <> 'leased' OR (SELECT NOT l.cancel_requested FROM {lease} l WHERE l.job_id = u.id))
 """,
-    ended_holder=_ENDED_HOLDER_SQL,
+    from_newest_ended=_FROM_NEWEST_ENDED_SQL,
 )
+_UNIQUE_SQL_BY_POLICY: Final = {
+    policy: fill_sql(_UNIQUE_SQL, **blocking._asdict())
+    for policy, blocking in _BLOCKING_BY_POLICY.items()
+}
 # The first statement inserts the job if its key is free. Otherwise the second overwrites the
 # holder, provided that it has the same type and owner, has never run, and belongs to no workflow.
 _DEBOUNCE_SQL: Final = fill_sql(
@@ -132,14 +137,12 @@ RETURNING id, state, wire_name, owner, NULL AS created_at
 @retry_after_deadlock
 def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | None:
     """Enqueue a job that has a unique key, or return ``None`` if the general path must do so."""
-    is_covered = not job.parents and (job.debounce or job.if_duplicate in _BLOCKING_POLICIES)
+    sql = _DEBOUNCE_SQL if job.debounce else _UNIQUE_SQL_BY_POLICY.get(job.if_duplicate)
     may_mark_holder = job.exemption is Exemption.MARKED
-    if may_mark_holder or not (is_covered and can_run_scripts(session.executor)):
+    if sql is None or job.parents or may_mark_holder or not can_run_scripts(session.executor):
         return None
     values = build_keyed_job_row(job, now=None)
-    script = _build_script(
-        _DEBOUNCE_SQL if job.debounce else _UNIQUE_SQL, non_null_columns([values])
-    )
+    script = _build_script(sql, non_null_columns([values]))
     values["now"] = session.now_parameter_if_needed()
     if job.debounce:
         max_wait = job.debounce.max_wait
