@@ -44,9 +44,9 @@ _HALT_SECONDS: Final = 0.4
 #: How long it may wait for a distant database instead, provided that it keeps its lease meanwhile.
 #: An exclusive job does, and so does one at its hard limit, which has had no grace period.
 _LONG_HALT_SECONDS: Final = 3.0
-#: How long an aborted child may take to write its traceback.
+#: How long an aborted child may take to write its traceback, after which it dies by itself. On a
+#: busy machine, the fork server needs much of this time just to pass the abort on.
 _TRACEBACK_WAIT_SECONDS: Final = 0.5
-_HARD_LIMIT_TRACEBACK_WAIT_SECONDS: Final = 0.2
 #: The pump normally announces a timeout, but it is late while it waits for its database. This long
 #: after a hard limit, we enforce it without the pump.
 _LATE_PUMP_SECONDS: Final = 0.1
@@ -156,15 +156,12 @@ class ProcessStopper:
             # The fork server kills the process group, but a program may have a group of its own.
             # Such a program can be found only while its parent is alive.
             self._programs = find_descendants(self._process.pid)
-        if not self.has_reached_hard_limit:
-            self._process.abort()
-            self._kill_at = now + _TRACEBACK_WAIT_SECONDS
-        elif self._assignment.timeout_sample is None:
-            self._process.abort()
-            self._kill_at = now + _HARD_LIMIT_TRACEBACK_WAIT_SECONDS
-        else:
+        if self.has_reached_hard_limit and self._assignment.timeout_sample is not None:
             # The process has sent its stack, so an abort would add nothing.
             self._process.kill()
+        else:
+            self._process.abort()
+            self._kill_at = now + _TRACEBACK_WAIT_SECONDS
 
     def kill_programs(self) -> None:
         """Kill the programs of a job with a hard limit, once its process has been killed.

@@ -24,7 +24,7 @@ def find_living_processes(logs):
     return living
 
 
-# A process that is stuck in C code has only 0.2 s to write its stack.
+# A process that is stuck in C code has only half a second to write its stack.
 @pytest.mark.cost(sensitive=True)
 def test_each_kind_of_hang_ends_as_an_ordinary_timeout(runner):
     ways = ("socket", "C", "programs", "polite")
