@@ -20,11 +20,12 @@ def mask_error_record(record: logging.LogRecord, secrets: JobSecrets) -> bool:
     if (message := secrets.mask(record.getMessage())) != record.getMessage():
         record.msg, record.args = message, ()
     error = record.exc_info[1] if record.exc_info else None
+    masked = secrets.mask_error(error)
     if isinstance(fields := vars(record).get("data"), dict):
         # The record of an error that the task expects has a traceback only in its fields.
-        described_error = sys.exception() if error is None else error
-        vars(record)["data"] = _mask_celery_fields(fields, described_error, secrets)
-    if (masked := secrets.mask_error(error)) is None:
+        described = secrets.mask_error(sys.exception()) if error is None else masked
+        vars(record)["data"] = _mask_celery_fields(fields, described, secrets)
+    if masked is None:
         return False
     record.exc_info = (type(masked), masked, None)
     record.exc_text = None
@@ -32,13 +33,13 @@ def mask_error_record(record: logging.LogRecord, secrets: JobSecrets) -> bool:
 
 
 def _mask_celery_fields(
-    fields: dict[str, object], error: BaseException | None, secrets: JobSecrets
+    fields: dict[str, object], masked_error: BaseException | None, secrets: JobSecrets
 ) -> dict[str, object]:
-    """Mask the fields in which Celery describes ``error``, which structured logs print."""
+    """Mask the fields in which Celery describes an error, which structured logs print."""
     masked_fields = {
         name: secrets.mask_traceback(value) if isinstance(value, str) else value
         for name, value in fields.items()
     }
-    if "traceback" in fields and (masked := secrets.mask_error(error)):
-        masked_fields["traceback"] = str(masked)
+    if "traceback" in fields and masked_error is not None:
+        masked_fields["traceback"] = str(masked_error)
     return masked_fields
