@@ -195,8 +195,7 @@ def readme(session: nox.Session) -> None:
 def ci(session: nox.Session, database: str) -> None:
     """Run the ci tier on one database."""
     install_with_programs(session, database=database)
-    run = run_process_tests if database == "postgresql" else run_tests
-    run(session, "--tier=ci", f"--database={database}")
+    run_process_tests(session, "--tier=ci", f"--database={database}")
 
 
 @nox.session(python=PYTHON, tags=["long"])
