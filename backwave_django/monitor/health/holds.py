@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
-from backwave_django.core.limits.holds import OUTAGE_ALERT_AFTER
+from backwave_django.core.limits.holds import OUTAGE_ALERT_AFTER, SLOW_START
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.jobs.records import Alert
 from backwave_django.models.queue import Hold
@@ -22,7 +22,9 @@ from backwave_django.monitor.queues import QueueView
 
 def hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]:
     """Yield an alert for each limit with a long outage, and one for other holds if jobs are due."""
-    holds = Hold.objects.using(get_config().database)
+    holds = Hold.objects.using(get_config().database).filter(until__gt=clock - SLOW_START)
+    if not holds.exists():  # As is usual, so each health check saves a query.
+        return
     # The alert stays while the key reopens, or it would vanish whenever a job tries the vendor.
     is_long_outage = is_in_outage_condition(clock) & Q(
         outage_began_at__lte=clock - OUTAGE_ALERT_AFTER,
