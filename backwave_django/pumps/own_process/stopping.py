@@ -45,7 +45,7 @@ _HALT_SECONDS: Final = 0.4
 #: An exclusive job does, and so does one at its hard limit, which has had no grace period.
 _LONG_HALT_SECONDS: Final = 3.0
 #: How long an aborted child may take to write its traceback, after which it dies by itself. On a
-#: busy machine, the fork server needs much of this time just to pass the abort on.
+#: busy machine, the abort may also arrive late, because the fork server passes it on.
 _TRACEBACK_WAIT_SECONDS: Final = 0.5
 #: The pump normally announces a timeout, but it is late while it waits for its database. This long
 #: after a hard limit, we enforce it without the pump.
