@@ -101,8 +101,8 @@ WHERE NOT is_new
     from_newest_ended=_FROM_NEWEST_ENDED_SQL,
 )
 _UNIQUE_SQL_BY_POLICY: Final = {
-    policy: fill_sql(_UNIQUE_SQL, **blocking._asdict())
-    for policy, blocking in _BLOCKING_BY_POLICY.items()
+    policy: fill_sql(_UNIQUE_SQL, is_considered=each.is_considered, is_blocking=each.is_blocking)
+    for policy, each in _BLOCKING_BY_POLICY.items()
 }
 # The first statement inserts the job if its key is free. Otherwise the second overwrites the
 # holder, provided that it has the same type and owner, has never run, and belongs to no workflow.
