@@ -16,6 +16,7 @@ COMMITS = {
     "1.8.0": "478c8d802b5648a39868b3bc0d93c55623c58c2e",
     "1.8.1": "18ba0956251cc034d2bb0a4482b99c1433559091",
     "2.0.0": "06af15e71ca101fe86f67d905ab18c73a3a5ca67",
+    "2.1.0": "d56596fff56fbe4203fe223382879e1166408683",
 }
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
 CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
