@@ -7,8 +7,6 @@ table, a key lists the names that get the same advice.
 This module also recognizes the name of a parameter in an option that would take it literally.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from difflib import get_close_matches

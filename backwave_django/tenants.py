@@ -6,8 +6,6 @@ Name them in the settings::
     BACKWAVE = {"CARRY": {"tenant": TENANT}}
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar

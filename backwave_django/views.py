@@ -1,7 +1,5 @@
 """Views for monitoring systems. Add them to your project's URLs under paths of your choice."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -7,8 +7,6 @@ their leases until the last request is over. So if such a request waits for a ne
 process must run it. Under other servers, the pumps stop only after the last request.
 """
 
-from __future__ import annotations
-
 import atexit
 import concurrent.futures.process
 import concurrent.futures.thread  # noqa: F401 - See _stop_at_exit().
@@ -17,7 +15,7 @@ import threading
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextvars import copy_context
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.db import Error as DatabaseError
@@ -39,11 +37,15 @@ from backwave_django.pumps.web_servers import (
     watch_asgi_server,
     watch_wsgi_server,
 )
+lazy from backwave_django.monitor.migrations import find_unapplied
+lazy from backwave_django.pumps.node.node import Node
+lazy from backwave_django.pumps.node.server_checks import warn_of_server_settings
+lazy from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite
+lazy from backwave_django.pumps.own_process.client import create_own_process_runner
+lazy from backwave_django.pumps.plans import max_shutdown_seconds, plan_node
+lazy from backwave_django.store import default_store
 
-if TYPE_CHECKING:
-    from backwave_django.pumps.node.node import Node
-
-    Message = MutableMapping[str, Any]
+type Message = MutableMapping[str, Any]
 
 logger = SafeLogger("backwave.pump")
 
@@ -145,9 +147,6 @@ class _WebProcessPumps:
     def __init__(
         self, groups: tuple[str, ...], watch_server: Callable[[], Callable[[], bool] | None]
     ) -> None:
-        # wsgi.py imports this module before it sets Django up, which models need.
-        from backwave_django.pumps.plans import max_shutdown_seconds, plan_node  # noqa: PLC0415
-
         self._config = get_config()
         self._plan = plan_node(
             self._config, groups=groups, stop=PumpStopConditions(is_embedded=True)
@@ -244,9 +243,6 @@ class _WebProcessPumps:
                 logger.warning(message, alias, capacity, needed)
 
     def _run_node(self) -> int:
-        from backwave_django.pumps.node.node import Node  # noqa: PLC0415
-        from backwave_django.pumps.own_process.client import create_own_process_runner  # noqa: PLC0415
-
         if registry.source is not None:
             registry.source.require_pool_choice()
         if registry.source is not None and registry.source.get_prefork_settings() is not None:
@@ -272,11 +268,6 @@ class _WebProcessPumps:
         return False
 
     def _find_startup_problem(self) -> str:
-        from backwave_django.monitor.migrations import find_unapplied  # noqa: PLC0415
-        from backwave_django.pumps.node.server_checks import warn_of_server_settings  # noqa: PLC0415
-        from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite  # noqa: PLC0415
-        from backwave_django.store import default_store  # noqa: PLC0415
-
         try:
             if find_unapplied(connections[self._config.database]):
                 return "the database has unapplied backwave migrations; run manage.py migrate"

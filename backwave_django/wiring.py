@@ -5,11 +5,9 @@
 The *ports* are the objects through which ``jobs`` calls the store, the monitor and the operations.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import Any, Final, TextIO
 
 from django.apps import AppConfig
 from django.conf import settings
@@ -18,6 +16,8 @@ from django.db import connections
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import import_string
+lazy from django.db.migrations import Migration
+lazy from django.db.migrations.loader import MigrationLoader
 
 from backwave_django import (
     checks,  # noqa: F401 - Importing it registers them.
@@ -39,10 +39,14 @@ from backwave_django.jobs.tasks.adapter import find_task_job_by_path
 from backwave_django.operations.trial_requeues import REQUEUE_REMAINING_JOB_TYPE
 from backwave_django.store import default_store
 from backwave_django.store.pooled import ConnectionReleasingProxy, has_pool
-
-if TYPE_CHECKING:
-    from django.db.migrations import Migration
-
+lazy from backwave_django.alerting import check_alerts_after_request
+lazy from backwave_django.migrations._mysql import fit_unmigrated
+lazy from backwave_django.migrations._order import put_first
+lazy from backwave_django.migrations._resuming import make_resumable
+lazy from backwave_django.monitor.migrations import find_unapplied
+lazy from backwave_django.store.declared_schedules import sync_schedules
+lazy from backwave_django.store.enqueue.tenant_keys import insert_with_tenant_checks
+lazy from backwave_django.tasks import BackwaveBackend
 
 #: The prefixes of Django's own backends, which need not be imported to rule them out.
 _DJANGO_TASK_BACKEND_PREFIXES: Final = ("django.tasks.", "django_tasks.")
@@ -101,7 +105,7 @@ def _build_ports() -> ports.Ports:
 def _find_mail_job(wire_name: str) -> AnyJobType | None:
     if wire_name != MAIL_TYPE:
         return None
-    from backwave_django.mail.backend import send_mail  # noqa: PLC0415
+    from backwave_django.mail.backend import send_mail  # noqa: PLC0415 - declares the job
 
     return send_mail
 
@@ -117,9 +121,6 @@ def _prepare_backwave_migrations(
         each for each, is_backwards in plan if each.app_label == "backwave" and not is_backwards
     ]
     if ours:
-        from backwave_django.migrations._order import put_first  # noqa: PLC0415
-        from backwave_django.migrations._resuming import make_resumable  # noqa: PLC0415
-
         put_first()
         for migration in ours:
             make_resumable(migration)
@@ -127,11 +128,7 @@ def _prepare_backwave_migrations(
 
 def _adjust_unmigrated_mysql_tables(*, using: str, **_: object) -> None:
     """Apply migration 0031's table changes if the tables were made without migrations."""
-    from django.db.migrations.loader import MigrationLoader  # noqa: PLC0415
-
     if MigrationLoader.migrations_module("backwave")[0] is None:
-        from backwave_django.migrations._mysql import fit_unmigrated  # noqa: PLC0415
-
         fit_unmigrated(connections[using])
 
 
@@ -147,16 +144,12 @@ def _toggle_optional_features(*, setting: str = "BACKWAVE", **_: object) -> None
     if _has_valid_setting("CARRY"):
         carry_hooks.read = carried.read_carried_tags
         if tenants := carried.import_tenants_module():
-            from backwave_django.store.enqueue.tenant_keys import insert_with_tenant_checks  # noqa: PLC0415
-
             carry_hooks.read = carried.read_carried_tags_with_tenants
             carry_hooks.read_tenant = tenants.get_schema_for_new_job
             carry_hooks.guard = insert_with_tenant_checks
             tenants.patch_on_commit_to_track_tenant()
     request_finished.disconnect(dispatch_uid="backwave.alerts")
     if _has_valid_setting("ALERTS") and get_config().alerts is not None:
-        from backwave_django.alerting import check_alerts_after_request  # noqa: PLC0415
-
         request_finished.connect(check_alerts_after_request, dispatch_uid="backwave.alerts")
 
 
@@ -183,8 +176,6 @@ def _sync_schedules_after_migrate(
     ``flush`` also sends ``post_migrate``, without ``stdout``. The creation of a tenant sends it
     too, and is ignored, because its web process may have older code than the schedules.
     """
-    from backwave_django.monitor.migrations import find_unapplied  # noqa: PLC0415
-
     is_jobs_database = using == get_config().database and carried.current_tenant_schema() is None
     if not is_jobs_database or find_unapplied(connections[using]):
         return
@@ -192,8 +183,6 @@ def _sync_schedules_after_migrate(
     stored_schedules: QuerySet[Model] = QuerySet(app_config.get_model("Schedule"), using=using)
     if not schedules.specs() and not stored_schedules.exists():
         return
-    from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415
-
     store = default_store()
     for row in sync_schedules(store, now=store.clock()):
         if verbosity and row.result is not ScheduleSyncStatus.UNCHANGED:
@@ -217,9 +206,6 @@ def _uses_backwave_task_backend() -> bool:
 
 
 def _is_backwave_task_backend(path: str) -> bool:
-    # Here, because it loads the task framework, which other projects may not have.
-    from backwave_django.tasks import BackwaveBackend  # noqa: PLC0415
-
     try:
         backend = import_string(path)
     except ImportError:

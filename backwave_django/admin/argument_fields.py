@@ -4,8 +4,6 @@ A *plain* parameter is annotated with a class, but the project's code passes it 
 a dictionary. Its value is therefore not converted to that class.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Callable, Container, Mapping
@@ -29,11 +27,16 @@ from backwave_django.core.errors import (
 )
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.payload.documents import read_json
+lazy from backwave_django.jobs.masking.values import mask_call
+lazy from backwave_django.jobs.payload.typed.annotations import describe, resolve_annotations
+lazy from backwave_django.jobs.payload.typed.decimals import resolve_decimals
+lazy from backwave_django.jobs.payload.typed.edits import restore_untouched
+lazy from backwave_django.operations.json_arguments import convert_json_arguments
 
 Parameter = inspect.Parameter
 
 #: What a field returns for JSON's ``null``, because ``None`` stands for an empty field.
-JSON_NULL: Final = object()
+JSON_NULL: Final = sentinel("JSON_NULL")
 _MAX_ROWS: Final = 10
 
 
@@ -137,11 +140,6 @@ def coerce_json_arguments(
     positions of those that were left alone. ``plain`` has the parameters that stay plain data, and
     ``on_notes`` gets what the operator should know about the conversion.
     """
-    from backwave_django.jobs.payload.typed.annotations import describe, resolve_annotations  # noqa: PLC0415
-    from backwave_django.jobs.payload.typed.decimals import resolve_decimals  # noqa: PLC0415
-    from backwave_django.jobs.payload.typed.edits import restore_untouched  # noqa: PLC0415
-    from backwave_django.operations.json_arguments import convert_json_arguments  # noqa: PLC0415
-
     parameters = job_type.parameters.signature.parameters
     annotations = resolve_annotations(job_type)
 
@@ -181,8 +179,6 @@ def coerce_json_arguments(
 
 def build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]:
     """Return a field for each named parameter. One that shows its default has it as ``initial``."""
-    from backwave_django.jobs.masking.values import mask_call  # noqa: PLC0415
-
     namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
     parameters = job_type.parameters.signature.parameters.values()
     fields = {
@@ -212,9 +208,6 @@ def build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]
 
 def _describe_json_parameter(job_type: JobType[..., Any], name: str) -> str:
     """Return the help text of a JSON field: the parameter's type, and its masked default."""
-    from backwave_django.jobs.masking.values import mask_call  # noqa: PLC0415
-    from backwave_django.jobs.payload.typed.annotations import describe, resolve_annotations  # noqa: PLC0415
-
     annotation = resolve_annotations(job_type).get(name, Any)
     text = _('JSON, such as "text", 42, [1, 2] or {"name": "value"}.')
     if annotation is not Any:

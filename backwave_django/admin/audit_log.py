@@ -1,8 +1,6 @@
 """The read-only pages of the audit log."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import admin
 from django.db.models import QuerySet
@@ -15,9 +13,7 @@ from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.admin.display import audit, cells
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import OperatorAction
-
-if TYPE_CHECKING:
-    from backwave_django.admin.base.changelist import KeysetChangeList
+lazy from backwave_django.admin.base.changelist import AuditLogChangeList, KeysetChangeList
 
 
 class OperatorActionAdmin(ReadOnlyAdmin):
@@ -42,8 +38,6 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Return the class of the list, which reads pages by key instead of by offset."""
-        from backwave_django.admin.base.changelist import AuditLogChangeList  # noqa: PLC0415
-
         return AuditLogChangeList
 
     def get_search_results(

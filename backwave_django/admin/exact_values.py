@@ -19,6 +19,11 @@ from django import forms
 from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.validators import validate_bool
+lazy from backwave_django.jobs.payload.typed.annotations import (
+    resolve_annotations,
+    split_generic,
+    unwrap_alias,
+)
 
 
 class DurationField(forms.DurationField):
@@ -61,8 +66,6 @@ class InexactValue(Exception):
 
 def convert_exactly(value: Any, annotation: Any) -> Any:
     """Return a value as the annotated type. Raises ``InexactValue``."""
-    from backwave_django.jobs.payload.typed.annotations import split_generic, unwrap_alias  # noqa: PLC0415
-
     if (target := unwrap_alias(annotation)) is not annotation:
         return convert_exactly(value, target)
     origin, parameters = split_generic(NoneType if annotation is None else annotation)
@@ -117,8 +120,6 @@ def _convert_scalar(value: Any, cls: type) -> Any:
 
 
 def _convert_container(value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
-    from backwave_django.jobs.payload.typed.annotations import resolve_annotations  # noqa: PLC0415
-
     if is_typeddict(origin):
         types = resolve_annotations(origin)
         return _convert_values(value, lambda key: types.get(key, Any))

@@ -4,6 +4,7 @@ In a *trial requeue*, an operator requeues only the first few jobs of a failure.
 those succeed.
 """
 
+# Without this, defining the classes below would load the lazy names in their annotations.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Job types: how often each runs and fails, how long that takes, and the actions on a type."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping
 from datetime import datetime
@@ -33,22 +31,21 @@ from backwave_django.core.settings.fields import format_value
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job, JobType, OperatorAction
+lazy from backwave_django.admin.display import charts, history
+lazy from backwave_django.admin.run_form import RunJobForm, bind_form_arguments
+lazy from backwave_django.monitor.isolation import describe_isolation
 
 #: The maximum number of types in the list.
 MAX_SHOWN: Final = 200
 
 
 def _build_run_form(*args: Any, **kwargs: Any) -> ActionForm:
-    from backwave_django.admin.run_form import RunJobForm  # noqa: PLC0415 - only for pages
-
     return RunJobForm(*args, **kwargs)
 
 
 def _run_job_now(
     view: monitor.JobTypeView, values: Mapping[str, Any], **actor_and_now: Any
 ) -> ActionMessage:
-    from backwave_django.admin.run_form import bind_form_arguments  # noqa: PLC0415 - only for pages
-
     if view.admin_runnable_job_type is None:
         return nothing_changed_message(
             _("this job type cannot be run here: its code needs schedulable=True")
@@ -156,8 +153,6 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
 
         Paused types and failing types come first.
         """
-        from backwave_django.admin.display import charts, history  # noqa: PLC0415
-
         span = history.get_requested_span(request)
         views = monitor.read_job_type_views(clock=clock, span=span)
         rows = [
@@ -187,8 +182,6 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.JobTypeView | None:
         """Return the job type ``key`` with its statistics, or ``None`` if it is unknown."""
-        from backwave_django.admin.display import history  # noqa: PLC0415
-
         return monitor.read_job_type_view(
             key, clock=clock, span=history.get_requested_span(request)
         )
@@ -209,9 +202,6 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
         self, request: HttpRequest, target: monitor.JobTypeView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the template context of a job type's page: its description and charts."""
-        from backwave_django.admin.display import history  # noqa: PLC0415
-        from backwave_django.monitor.isolation import describe_isolation  # noqa: PLC0415
-
         query = urlencode({"type": target.name})
         jobs_url = f"{self.url('changelist', model='job')}?{query}"
         return {

@@ -1,7 +1,5 @@
 """The Limits page, and the actions that set one and lift a hold."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final
@@ -38,6 +36,7 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import is_strict, parse_stored_rate
 from backwave_django.models import Limit
+lazy from backwave_django.monitor.limits import unknown_key_warnings
 
 #: A limit, or a queue, which has one.
 type LimitTarget = monitor.LimitView | monitor.QueueView
@@ -240,8 +239,6 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     def _build_list_row(
         self, request: HttpRequest, view: monitor.LimitView
     ) -> Mapping[str, object]:
-        from backwave_django.monitor.limits import unknown_key_warnings  # noqa: PLC0415
-
         queue = parse_queue_key(view.key)
         starts = [
             start_at for start_at in (view.next_start, view.hold and view.hold.until) if start_at

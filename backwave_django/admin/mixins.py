@@ -1,7 +1,5 @@
 """Links from a project's own rows to the jobs about them, and back."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -28,6 +26,7 @@ from backwave_django.jobs.enqueue.about import format_about_subject
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
+lazy from backwave_django.monitor.jobs.details import MAX_JOBS_PER_SUBJECT
 
 
 class RelatedJobRow(Struct, frozen=True):
@@ -94,8 +93,6 @@ def _jobs_section_context(
     site: admin.AdminSite, request: HttpRequest, reference: str
 ) -> dict[str, Any]:
     """Return the template context for the jobs about the row that ``reference`` names."""
-    from backwave_django.monitor.jobs.details import MAX_JOBS_PER_SUBJECT  # noqa: PLC0415
-
     pauses = has_perm(request, "view_queue")
     clock = monitor.database_clock()
     related_jobs: Sequence[monitor.JobWithStateReason] | None = None

@@ -1,7 +1,5 @@
 """The Pumps page, and the action that shuts one down gracefully."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
@@ -24,6 +22,9 @@ from backwave_django.admin.base.permissions import can_view_sensitive_data
 from backwave_django.admin.display import cells
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.monitor.formats import format_number
+lazy from backwave_django.monitor import pumps
+lazy from backwave_django.monitor.health.deploys import killed_worker_alerts
+lazy from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpLiveness, count_leases_by_pump
 
 
 def _drain_pump(
@@ -37,8 +38,6 @@ def _drain_pump(
 
 def _warn_of_other_pumps(view: monitor.PumpView) -> Iterator[str]:
     """Yield a warning for each pump that stops with this one, because they share a process."""
-    from backwave_django.monitor import pumps  # noqa: PLC0415
-
     running = pumps.count_leases_by_pump()
     for other in pumps.find_pumps_of_same_process(view.pump, clock=monitor.database_clock()):
         text = ngettext(
@@ -76,13 +75,6 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
 
         Pumps that take jobs are first, and those that have stopped cleanly are listed separately.
         """
-        from backwave_django.monitor.health.deploys import killed_worker_alerts  # noqa: PLC0415
-        from backwave_django.monitor.pumps import (  # noqa: PLC0415
-            ENDED_PUMP_STATES,
-            PumpLiveness,
-            count_leases_by_pump,
-        )
-
         views = sorted(monitor.read_pump_views(clock=clock), key=lambda view: not view.is_claiming)
         alerts = list(killed_worker_alerts(views))
         if not can_view_sensitive_data(request):
@@ -127,8 +119,6 @@ class PumpAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
 
     def describe_target(self, target: monitor.PumpView, *, clock: datetime) -> ConfirmationDetails:
         """Describe a pump for the confirmation page: its state, heartbeat and running jobs."""
-        from backwave_django.monitor.pumps import count_leases_by_pump  # noqa: PLC0415
-
         count = count_leases_by_pump()[target.pump.pk]
         running = ngettext("%(count)d job running", "%(count)d jobs running", count) % {
             "count": count

@@ -1,7 +1,5 @@
 """The Queues page, and its actions: pause, resume, limit and set a window."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
@@ -30,6 +28,8 @@ from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
 from backwave_django.core.limits.windows import Window
 from backwave_django.models import Queue
+lazy from backwave_django.admin.display import history
+lazy from backwave_django.admin.display.charts import attempts_sparkline
 
 
 class WindowForm(ActionForm):
@@ -142,8 +142,6 @@ class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context: the queues, most delayed first, and the waiting shares."""
-        from backwave_django.admin.display.charts import attempts_sparkline  # noqa: PLC0415
-
         views = monitor.sort_queues_by_urgency(monitor.read_queue_views(clock=clock))
         last_hour = monitor.read_attempt_histories(monitor.SPANS["1h"], clock=clock, by="queue")
         rows = [
@@ -178,8 +176,6 @@ class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
         self, request: HttpRequest, target: monitor.QueueView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the template context of a queue's page: its state and its charts."""
-        from backwave_django.admin.display import history  # noqa: PLC0415
-
         queue_history = monitor.read_attempt_history(
             history.get_requested_span(request), clock=clock, queue=target.name
         )

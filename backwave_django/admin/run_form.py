@@ -1,7 +1,5 @@
 """The form that asks for the arguments of one job, built from the signature of its function."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator, Mapping
 from enum import Enum
@@ -24,6 +22,7 @@ from backwave_django.admin.argument_fields import (
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.errors import UnserializableValue, UsageError
 from backwave_django.jobs.declare.job_type import JobType
+lazy from backwave_django.operations.json_arguments import find_plain_parameters
 
 #: The prefix that separates the fields of arguments from the field of the reason.
 _ARGUMENT_FIELD_PREFIX: Final = "argument-"
@@ -32,7 +31,7 @@ _ARGUMENT_FIELD_PREFIX: Final = "argument-"
 _TYPED_SECRETS_FIELD: Final = "typed_secrets"
 _NOTED_WHITESPACE_FIELD: Final = "noted_whitespace"
 #: The cleaned value of a field for which the parameter's default applies.
-_DEFAULT: Final = object()
+_DEFAULT: Final = sentinel("_DEFAULT")
 
 
 class RunJobForm(ActionForm):
@@ -43,8 +42,6 @@ class RunJobForm(ActionForm):
     """
 
     def __init__(self, data: Any, *, target: monitor.JobTypeView, **kwargs: Any) -> None:
-        from backwave_django.operations.json_arguments import find_plain_parameters  # noqa: PLC0415
-
         super().__init__(data, target=target, **kwargs)
         if target.admin_runnable_job_type is not None:
             self._job_type = target.admin_runnable_job_type

@@ -1,10 +1,8 @@
 """The pages of workflows, and their actions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from django import forms
@@ -51,11 +49,10 @@ from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job, Workflow
 from backwave_django.monitor.formats import format_number
-
-if TYPE_CHECKING:
-    from backwave_django.admin.base.changelist import KeysetChangeList
-    from backwave_django.admin.display.graph import Diagram, NodeGroup
-    from backwave_django.jobs.records import WorkflowRecord
+lazy from backwave_django.admin.base.changelist import KeysetChangeList, WorkflowChangeList
+lazy from backwave_django.admin.display.graph import Diagram, NodeGroup, draw_workflow_diagram
+lazy from backwave_django.admin.workflow_jobs import build_job_list_context
+lazy from backwave_django.jobs.records import WorkflowRecord
 
 #: How many of a cancelled workflow's unfinished parts its page names.
 _MAX_NAMED_PARTS: Final = 10
@@ -253,8 +250,6 @@ class WorkflowAdmin(RowActionsAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Return the class of the list, which reads pages by key instead of by offset."""
-        from backwave_django.admin.base.changelist import WorkflowChangeList  # noqa: PLC0415
-
         return WorkflowChangeList
 
     def get_search_results(
@@ -283,8 +278,6 @@ class WorkflowAdmin(RowActionsAdmin):
         self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the context of a workflow's page: its progress, its diagram and its jobs."""
-        from backwave_django.admin.workflow_jobs import build_job_list_context  # noqa: PLC0415
-
         record = target.record
         sees_log = has_perm(request, "view_operatoraction")
         percent = monitor.read_workflow_percent(record)
@@ -335,8 +328,6 @@ class WorkflowAdmin(RowActionsAdmin):
         ]
 
     def _draw_diagram(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Diagram:
-        from backwave_django.admin.display.graph import draw_workflow_diagram  # noqa: PLC0415
-
         def url(node_group: NodeGroup) -> str:
             first, *others = node_group.nodes
             return "" if others else self._job_url(request, first.id)

@@ -8,8 +8,6 @@ A *report* tells the recipient that a problem has begun or is over. It stays in 
 is part of the stored alert state, until it has been delivered.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The project's Celery apps that use Backwave, and their options for it."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from typing import Any, Final, NoReturn
 

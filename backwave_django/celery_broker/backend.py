@@ -1,7 +1,5 @@
 """The result backend ``backwave://``."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Runs Celery's ``beat_schedule`` as schedules, which publish tasks as ``celery beat`` does."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from typing import Any, Final

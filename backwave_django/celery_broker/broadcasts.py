@@ -4,8 +4,6 @@ A command is a row in the sender's transaction. Each worker's main process polls
 runs each once. Like Celery's, a worker that starts later does not get it.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 import time

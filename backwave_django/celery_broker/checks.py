@@ -1,7 +1,5 @@
 """System checks for the settings and features of a Celery app that Backwave does not support."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import timedelta

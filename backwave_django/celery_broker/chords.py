@@ -4,8 +4,6 @@ A *chord* is a group of tasks, called its *header* or its members, and a task th
 them, called its *body*. An *errback* is a task that Celery calls after a failure.
 """
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ Celery starts Django only for ``worker`` and ``beat``, but each command on ``bac
 Commands of apps with another broker and backend stay as they are.
 """
 
-from __future__ import annotations
-
 from functools import wraps
 from typing import Any, Final
 

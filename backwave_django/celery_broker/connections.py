@@ -1,7 +1,5 @@
 """Chooses the connection and thread for Celery's calls, which also come from async code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
@@ -18,6 +16,7 @@ from backwave_django.jobs.runtime.context import current, is_event_loop_running
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.pooled import wrap_to_release_connection
 from backwave_django.store.sql.faults import close_lost_django_connection, is_transient
+lazy from backwave_django.pumps.sessions.connections import thread_connections
 
 _RETRY_SECONDS: Final = 0.5
 _MISSING_TABLES_MESSAGE: Final = (
@@ -132,8 +131,6 @@ def _get_second_connection() -> BaseDatabaseWrapper | None:
     """
     if current() is None or is_event_loop_running():
         return None
-    from backwave_django.pumps.sessions.connections import thread_connections  # noqa: PLC0415
-
     first = jobs_connection()
     # These are the attempt's connections to that database, which the pump has lent to it.
     lent = [loan.wrapper for loan in thread_connections.lent if loan.wrapper.alias == first.alias]

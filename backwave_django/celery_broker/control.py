@@ -6,8 +6,6 @@ A *marker* is a row that records a fact by its key alone, such as that a task ID
 *stamp* is a header of Celery by which several tasks can be revoked at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta

@@ -15,8 +15,6 @@ raises ``Reject(requeue=True)``                      is snoozed
 ``external_outcomes`` has the ends that the tracer does not see, such as a hard time limit.
 """
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ that Celery calls after a failure. The marker under ``task_ended_marker_key`` re
 end has already been handled.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from typing import Any, Final
@@ -43,6 +41,7 @@ from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.runtime.context import current
 from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
+lazy from backwave_django.sentry.events import add_traceback_to_scope
 
 logger = SafeLogger("backwave.job")
 
@@ -136,8 +135,6 @@ def _show_stack_in_sentry(history: JobHistory) -> None:
     """Add the task's last stack to the event that Celery's own log line causes."""
     failure = history.attempts[-1].failure if history.attempts else None
     if failure and failure.traceback and telemetry.reports_to_sentry():
-        from backwave_django.sentry.events import add_traceback_to_scope  # noqa: PLC0415
-
         add_traceback_to_scope(failure.traceback)
 
 

@@ -4,8 +4,6 @@ Celery catches some exceptions and only logs them, such as that of a signal's re
 have a ``NullHandler``, which turns off Python's own handler of last resort.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from typing import Final, TextIO

@@ -1,7 +1,5 @@
 """Interrupts a Celery task at its soft time limit, or after ``revoke(terminate=True)``."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable

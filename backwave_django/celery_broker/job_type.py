@@ -1,7 +1,5 @@
 """Celery's tasks as job types."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -9,8 +9,6 @@ as a chain. The *envelope* is all of the message but its body. A *mark* is a row
 by its key alone, and a *stamp* is a header by which several tasks can be revoked at once.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Turns the message of a Celery task into a job, and enqueues it."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from functools import partial
 from typing import Any

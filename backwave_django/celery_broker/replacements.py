@@ -5,8 +5,6 @@ group or a chord, the replacement's last task takes its place there. Celery hand
 correctly only for simple replacements. With others, a chord could hang, or get shuffled results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ A *hook* is code of the project that Celery calls around a task, such as a signa
 ``on_success``. *Follow-ups* are the tasks that a chain, a chord or a callback sends next.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextvars import ContextVar

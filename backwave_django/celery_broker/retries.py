@@ -9,8 +9,6 @@ attempts that its job has used, and each attempt adds those back. A requeue rese
 so gives the task fresh retries. Workers of version 1.8.1 count in the same way.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@
 are imported when a list of job types is first needed, because they may need all apps to be ready.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext

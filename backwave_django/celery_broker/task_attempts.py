@@ -11,8 +11,6 @@ task's own ``transaction.atomic()`` would roll them back.
 ``django-db`` only counts the ends of a chord's members, so here a requeued member is counted once.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The time limits of a Celery task: those of its call, or else its own, or else the settings'."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

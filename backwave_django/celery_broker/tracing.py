@@ -4,8 +4,6 @@ The *tracer* is Celery's function that calls a task and its hooks, and stores it
 is a row that records a fact by its key alone, such as that a task was revoked.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -3,8 +3,6 @@
 It only publishes, because pumps claim jobs themselves.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import cached_property, partial
 from queue import Empty

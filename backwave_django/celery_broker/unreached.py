@@ -5,8 +5,6 @@ wait for them. A *canvas* is a chain, a group or a chord. These failures are not
 task that has failed is requeued, ``requeues`` takes them back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256

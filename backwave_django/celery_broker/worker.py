@@ -1,7 +1,5 @@
 """Sends the signals that a Celery worker sends when its processes start and end."""
 
-from __future__ import annotations
-
 import faulthandler
 import logging
 import os

@@ -16,6 +16,8 @@ from backwave_django.checks.settings import CHECK_TAG, CheckMessages, register_c
 from backwave_django.checks.tables import get_backwave_table_names
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.limitations import SERVER_CHECK_TAG, connections_needed, pool_capacity
+lazy from backwave_django.checks.durability import warn_of_risky_settings
+lazy from backwave_django.checks.mysql import check_mysql_server, check_mysql_settings
 
 SUPPORTED_VENDORS: Final = ("postgresql", "mysql", "sqlite")
 #: The first SQLite with RETURNING.
@@ -39,8 +41,6 @@ def check_database_settings(config: conf.Config) -> CheckMessages:
     elif connection.vendor == "sqlite":
         yield from _check_sqlite_settings(config.database, connection.settings_dict)
     elif connection.vendor == "mysql":
-        from backwave_django.checks.mysql import check_mysql_settings  # noqa: PLC0415
-
         yield from check_mysql_settings(connection)
     else:
         yield from _check_psycopg_version(config.database, connection)
@@ -62,8 +62,6 @@ def check_database_server(
         return []
     connection = connections[alias]
     if connection.vendor == "mysql":
-        from backwave_django.checks.mysql import check_mysql_server  # noqa: PLC0415
-
         return list(check_mysql_server(connection))
     return []  # Django refuses a PostgreSQL or SQLite that is too old for us.
 
@@ -75,8 +73,6 @@ def check_guarantees_hold(
     """Report the server's settings that can lose jobs, or run them twice."""
     if (alias := _find_alias_to_check(databases)) is None:
         return []
-    from backwave_django.checks.durability import warn_of_risky_settings  # noqa: PLC0415
-
     return warn_of_risky_settings(connections[alias])
 
 

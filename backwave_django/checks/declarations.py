@@ -30,6 +30,7 @@ from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.runtime.context import WAIT_METHODS
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SUPPORTS_OWN_PROCESS
+lazy from backwave_django.checks.resumable import find_mistakes
 
 #: psycopg's number for READ COMMITTED, PostgreSQL's default; higher ones are stricter.
 READ_COMMITTED = 2
@@ -148,8 +149,6 @@ def check_resumable_functions() -> CheckMessages:
             continue
         if {*WAIT_METHODS, "chunks"}.isdisjoint(function.__code__.co_names):
             continue
-        from backwave_django.checks.resumable import find_mistakes  # noqa: PLC0415
-
         for line, problem, cure in find_mistakes(job_type, function):
             yield checks.Error(
                 f"Resumable job {job_type.wire_name!r} has a mistake in line {line} of "

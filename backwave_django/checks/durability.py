@@ -9,9 +9,12 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
 from django.core import checks
+lazy from django.db.backends.postgresql.psycopg_any import IsolationLevel
 
 from backwave_django.checks.tables import get_backwave_table_names
 from backwave_django.conf import get_config
+lazy from backwave_django.store.backends.postgresql.endpoints import is_direct_sql
+lazy from backwave_django.store.reads.server import has_asynchronous_standby
 
 #: For each setting, its risky values and a safe one.
 _Rules = Mapping[str, tuple[set[str], str]]
@@ -131,8 +134,6 @@ def _warn_of_isolation(setting: str, risk: str, hint: str) -> checks.Warning:
 
 
 def _check_postgresql(connection: Any, values: Mapping[str, str]) -> Iterator[checks.Warning]:
-    from backwave_django.store.reads.server import has_asynchronous_standby  # noqa: PLC0415
-
     with connection.cursor() as cursor:
         cursor.execute(_SELECT_UNLOGGED_TABLES, [list(get_backwave_table_names())])
         unlogged = [table for (table,) in cursor.fetchall()]
@@ -194,8 +195,6 @@ def is_behind_pooler(connection: Any) -> bool:
 
     This uses Django's cursor, because callers expect Django's errors in an outage.
     """
-    from backwave_django.store.backends.postgresql.endpoints import is_direct_sql  # noqa: PLC0415
-
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {is_direct_sql(connection.connection)}")
         return not cursor.fetchone()[0]
@@ -207,8 +206,6 @@ def _check_postgresql_isolation(
     setting = "default_transaction_isolation"
     level = values.get("default_transaction_isolation")
     if number := connection.settings_dict["OPTIONS"].get("isolation_level"):
-        from django.db.backends.postgresql.psycopg_any import IsolationLevel  # noqa: PLC0415
-
         setting = "isolation_level"
         level = IsolationLevel(number).name.lower().replace("_", " ")
     if level in {"repeatable read", "serializable"}:

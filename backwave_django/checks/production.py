@@ -14,6 +14,9 @@ from backwave_django import conf
 from backwave_django.checks.mail import is_mail_queued
 from backwave_django.checks.settings import CHECK_TAG, CheckMessages
 from backwave_django.jobs.declare.registry import registry
+lazy from backwave_django.checks.durability import is_behind_pooler
+lazy from backwave_django.pumps.sessions.churn import Obstacle
+lazy from backwave_django.pumps.sessions.pool import find_configured_obstacle
 
 _PGBOUNCER_PORT: Final = "6432"
 
@@ -83,8 +86,6 @@ def _describe_pooler(alias: str) -> checks.CheckMessage:
 
 def _seems_pooled(wrapper: Any, config: conf.Config, *, may_connect: bool) -> bool:
     """Ask the server if ``check --database`` allows that, and otherwise go by the settings."""
-    from backwave_django.checks.durability import is_behind_pooler  # noqa: PLC0415
-
     if wrapper.vendor != "postgresql":
         return False
     if may_connect:
@@ -109,10 +110,6 @@ def _find_unreused(config: conf.Config) -> CheckMessages:
 
     That mode is ``CONNECTIONS = "fresh"``. An *obstacle* is the reason why it cannot.
     """
-    # These imports are late, because every process registers the checks.
-    from backwave_django.pumps.sessions.churn import Obstacle  # noqa: PLC0415
-    from backwave_django.pumps.sessions.pool import find_configured_obstacle  # noqa: PLC0415
-
     groups = ", ".join(name for name, each in config.groups.items() if each.connections == "fresh")
     if not groups:
         return

@@ -1,7 +1,5 @@
 """Checks of ``settings.BACKWAVE`` and of the names it mentions."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,6 +20,7 @@ from backwave_django.jobs.payload.encryption import get_cipher
 from backwave_django.jobs.runtime.carried import import_tenants_module, uses_tenants
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import find_greenlet_patcher
+lazy from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries
 
 CHECK_TAG = "backwave"
 type CheckMessages = Iterator[checks.CheckMessage]
@@ -224,8 +223,6 @@ def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
     tenants = import_tenants_module()
     if tenants is None:
         return
-    from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries  # noqa: PLC0415
-
     if _is_backwave_in_tenant_apps():
         yield checks.Error(
             "Backwave is listed as a tenant app, but pumps read only the public schema.",

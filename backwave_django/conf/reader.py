@@ -1,7 +1,5 @@
 """The reader that validates the sections of ``BACKWAVE`` against their declarations."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta

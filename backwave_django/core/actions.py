@@ -1,7 +1,5 @@
 """The actor of an operator action, and the store's results for actions."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -25,8 +25,6 @@ An *edge* is a ``Dependency`` row. A job is *unroutable* if the pump that claime
 its type, version or arguments. A schedule has a ``shape`` only if code saved it at run time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Protocol, Unpack

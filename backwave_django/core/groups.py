@@ -1,11 +1,8 @@
 """The settings of a worker group, and the rule for when its pumps stop."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
-from types import MappingProxyType
 from typing import Final
 
 from msgspec import Struct
@@ -50,7 +47,7 @@ def _validate_queues(value: object, name: str) -> QueueOrder:
     if not isinstance(value, Mapping):
         return names
     weights = (_validate_weight(weight, f'{name}["{queue}"]') for queue, weight in value.items())
-    return MappingProxyType(dict(zip(names, weights, strict=True)))
+    return frozendict(zip(names, weights, strict=True))
 
 
 def _max_poll_interval_problem(group: GroupSettings) -> str:

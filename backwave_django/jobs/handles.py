@@ -4,12 +4,12 @@ With a handle, you can follow a job or a workflow, read its output, cancel it, a
 is waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
+import builtins
 import threading
-from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Self, overload
+from collections.abc import Coroutine, Iterable, Iterator, Mapping
+from datetime import datetime
+from typing import Any, Final, Self, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
@@ -37,23 +37,17 @@ from backwave_django.jobs.records import JobHistory
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.validators import build_actor
 from backwave_django.logs import SafeLogger, current_job_context
-
-if TYPE_CHECKING:
-    import builtins
-    from collections.abc import Coroutine, Iterator
-    from datetime import datetime
-
-    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
-    from backwave_django.core.durations import Duration
-    from backwave_django.core.lifecycle.job import EnqueueResult
-    from backwave_django.core.lifecycle.workflows import WorkflowStatus
-    from backwave_django.jobs.records import (
-        JobProgress,
-        JobRecord,
-        ProgressSummary,
-        Reason,
-        WorkflowRecord,
-    )
+lazy from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
+lazy from backwave_django.core.durations import Duration
+lazy from backwave_django.core.lifecycle.job import EnqueueResult
+lazy from backwave_django.core.lifecycle.workflows import WorkflowStatus
+lazy from backwave_django.jobs.records import (
+    JobProgress,
+    JobRecord,
+    ProgressSummary,
+    Reason,
+    WorkflowRecord,
+)
 
 logger = SafeLogger("backwave.job")
 

@@ -1,13 +1,10 @@
 """``@backwave.on_outcome``: job types that run because other jobs ended."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import (
-    TYPE_CHECKING,
     Any,
     Final,
     Protocol,
@@ -16,6 +13,7 @@ from typing import (
 
 from msgspec import Struct
 from msgspec.structs import replace
+lazy from django.tasks.base import Task
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.core.lifecycle.job import NewJob
@@ -30,11 +28,9 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import is_task
+lazy from backwave_django.jobs.observer_chains import build_count_tag, has_caused
 
-if TYPE_CHECKING:
-    from django.tasks.base import Task
-
-    type Observed = str | JobType[..., Any] | Task[..., Any]
+type Observed = str | JobType[..., Any] | Task[..., Any]
 
 
 _MAX_MESSAGE_CHARS: Final = 1_000
@@ -56,8 +52,6 @@ class DeclaredObserver(Struct, frozen=True):
 
     def ignores(self, event: OutcomeEvent, *, is_owner_closed: bool) -> bool:
         """Return whether the observer gets no job for an event, because it has caused that."""
-        from backwave_django.jobs.observer_chains import has_caused  # noqa: PLC0415
-
         if not has_caused(self.job_type, event):
             return False
         if is_owner_closed:  # Closing would also cancel the next job of the chain, without end.
@@ -307,8 +301,6 @@ def _build_job(observer: DeclaredObserver, ended: EndedJob, event: OutcomeEvent)
     tags = {name: value for name, value in event.tags.items() if name != RERUN_OF_TAG}
     tags[OBSERVED_JOB_TAG] = str(ended.job_id)
     if observer.chain:
-        from backwave_django.jobs.observer_chains import build_count_tag  # noqa: PLC0415
-
         tags |= build_count_tag(job_type, event)
     job = job_type.options().new_job((event,), {}, include_carried_values=False)
     merged_tags = _merge_observed_tags(job.tags, tags)

@@ -3,8 +3,6 @@
 With them, declaring and enqueueing jobs imports neither the models nor the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple, Protocol, Unpack

@@ -1,7 +1,5 @@
 """The snapshots of jobs, workflows and alerts that users read."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import astuple, dataclass, field

@@ -1,7 +1,5 @@
 """Validates the arguments that describe a schedule, and converts them to the values to store."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, tzinfo
 from typing import Any, Final
 from zoneinfo import ZoneInfo

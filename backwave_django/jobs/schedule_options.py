@@ -4,8 +4,6 @@ A deploy rewrites the schedules that the code declares, but not those from ``sav
 their options are brought up to date when they are read.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from typing import Any, Final

@@ -4,17 +4,16 @@ A *declared* schedule comes from ``@schedule`` or ``add_schedule``, and a *saved
 ``save_schedule``. The *owner* of a stored schedule says who may change or retire it.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextvars import copy_context
 from datetime import tzinfo
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.apps import apps
 from django.conf import settings
 from msgspec import Struct
+lazy from django.tasks.base import Task
 
 from backwave_django.core.actions import ActionResult, ScheduleActionResult
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
@@ -44,10 +43,6 @@ from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_key
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from django.tasks.base import Task
-
 
 logger = SafeLogger("backwave")
 

@@ -3,17 +3,16 @@
 It also derives the names of jobs and tasks.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from enum import Enum, StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, TypeIs
 from uuid import UUID
 
 from django.apps import apps
+lazy from django.tasks.base import Task
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import (
@@ -26,12 +25,6 @@ from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
 from backwave_django.core.settings.validators import integer_validator
 from backwave_django.core.strings import is_storable, strip_invisible
-
-if TYPE_CHECKING:
-    from typing import TypeIs
-
-    from django.tasks.base import Task
-
 
 _VALID_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)
 #: The modules of an app that every process imports to find jobs.

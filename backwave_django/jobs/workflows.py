@@ -5,13 +5,10 @@ They build graphs of jobs that are inserted atomically.
 Here, a *part* is a call or a graph inside another graph. It has nothing to do with ``ctx.gather``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial
 from typing import (
-    TYPE_CHECKING,
     Any,
     Final,
     Protocol,
@@ -23,6 +20,7 @@ from uuid import UUID
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 from msgspec.structs import replace
+lazy from django.tasks.base import Task
 
 from backwave_django import api_suggestions, telemetry
 from backwave_django.core.bounds import MAX_NAMED_STEPS_BYTES, MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
@@ -41,12 +39,9 @@ from backwave_django.jobs.tags import TagValue, carry_hooks, encode_tags
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_enum_member, check_key
 
-if TYPE_CHECKING:
-    from django.tasks.base import Task
-
-    type After = JobHandle | UUID | Sequence[JobHandle | UUID]
-    type Part = Signature | Graph
-    type Handles = tuple[JobHandle, ...]
+type After = JobHandle | UUID | Sequence[JobHandle | UUID]
+type Part = Signature | Graph
+type Handles = tuple[JobHandle, ...]
 
 
 _STEP_HINT = "pass a job type, its options, or a call: flow.add(charge.s(42), after=ok)"

@@ -4,8 +4,6 @@ A value that the payload codec takes stays as it is. Any other becomes a dict wi
 ``TYPE_TAG_KEY``.
 """
 
-from __future__ import annotations
-
 import email.policy
 from collections.abc import Mapping, ValuesView
 from collections.abc import Set as AbstractSet

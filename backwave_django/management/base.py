@@ -1,7 +1,5 @@
 """The base class of the commands, and their shared options, argument types and output."""
 
-from __future__ import annotations
-
 import getpass
 from argparse import ArgumentParser, ArgumentTypeError
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The selection of jobs for commands: by id, or by conditions."""
 
-from __future__ import annotations
-
 from argparse import Action, ArgumentError, ArgumentParser, Namespace
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What ``runpumps`` checks before it starts a pump."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

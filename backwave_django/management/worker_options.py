@@ -1,7 +1,5 @@
 """The options of ``runpumps``, and the plan that they describe."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Sequence

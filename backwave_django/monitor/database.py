@@ -1,7 +1,5 @@
 """Django's connection to the jobs' database: its clock, and a time limit for reads."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait

@@ -1,7 +1,5 @@
 """Parsing and formatting of numbers, durations and instants."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta, tzinfo

@@ -7,8 +7,6 @@ A *code* is a piece of a message that must be equal, such as an HTTP status. A *
 that may differ, such as an ID.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ A pump is *gone*, or *lost*, if its heartbeats have ended without a shutdown. A 
 of a pump's process.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The queues with their jobs, pumps, pauses and limits."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import islice

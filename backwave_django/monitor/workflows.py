@@ -1,7 +1,5 @@
 """The current state of workflows: their status, their jobs, and the graph of these jobs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress

@@ -4,8 +4,6 @@ The *actor* is who performs an action. Its ``source`` says through what: for exa
 "code", or "trial" for the job that finishes a trial requeue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -33,10 +31,9 @@ from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, OperatorAction
 from backwave_django.store import default_store
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # These need ``django.contrib.auth`` to be installed.
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
-
 
 logger = SafeLogger("backwave.job")
 

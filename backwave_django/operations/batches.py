@@ -1,7 +1,5 @@
 """The transactions of an action on many jobs, and its summary entry in the audit log."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

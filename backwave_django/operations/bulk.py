@@ -5,13 +5,11 @@ provides the basic ones, and ``_build_batch_action`` wraps them in further steps
 a succeeded job again as a new job.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from backwave_django import monitor
@@ -47,10 +45,10 @@ from backwave_django.operations.requeues import (
 )
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    from backwave_django.operations.batches import BatchAction, SideEffects
-
+lazy from backwave_django.operations import cancellations
+lazy from backwave_django.operations.batches import BatchAction, BulkAction, SideEffects
+lazy from backwave_django.operations.parts import ActionWithParts, group_parts
+lazy from backwave_django.operations.reruns import plan_rerun
 
 logger = SafeLogger("backwave.job")
 
@@ -73,8 +71,6 @@ def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
 @releases_pooled_connection
 def find_parts(job_ids: Iterable[UUID], *, action: str = "cancel") -> list[UUID]:
     """Find the ``ctx.gather`` jobs, at any depth, that ``with_parts`` would add to an action."""
-    from backwave_django.operations.parts import group_parts  # noqa: PLC0415
-
     selected = set(job_ids)
     parts = {part.id for group in group_parts(action, selected).values() for part in group}
     return sorted(parts - selected)
@@ -120,9 +116,6 @@ def on_jobs(
     has a summary entry in the audit log, which counts the results and keeps the conditions
     ``chosen``.
     """
-    from backwave_django.operations.batches import SideEffects  # noqa: PLC0415
-    from backwave_django.operations.parts import ActionWithParts  # noqa: PLC0415
-
     actor = to_actor(actor, reason)
     now = to_time(now)
     if action == "move":
@@ -170,8 +163,6 @@ def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
         apply_action = partial(requeue_and_check_steps, apply_action)
         return partial(requeue_without_duplicates, apply_action, side_effects.dependents)
     if action == "cancel":
-        from backwave_django.operations import cancellations  # noqa: PLC0415 - loads the store
-
         apply_action = partial(cancellations.cancel_and_report_dependents, apply_action)
         return partial(cancellations.cancel_and_log_skipped_steps, apply_action)
     return partial(_rerun_and_warn, apply_action) if action == "rerun" else apply_action
@@ -181,8 +172,6 @@ def _rerun_and_warn(
     apply_action: BatchAction, batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
     """Rerun a batch of jobs. Code sees no confirmation, so its warnings are logged."""
-    from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415
-
     if options["actor"].source == "code":
         for warning in plan_rerun(batch).warnings:
             logger.warning("rerun: %s", warning)
@@ -200,8 +189,6 @@ def _run_in_batches(
     chosen: Mapping[str, str] | None = None,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
-    from backwave_django.operations.batches import BulkAction  # noqa: PLC0415
-
     repeat_succeeded = None
     if action == "requeue":
         repeat_succeeded = options.pop("repeat_succeeded", None)

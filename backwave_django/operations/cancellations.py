@@ -4,13 +4,11 @@ The ``cancel_...`` functions are the steps that ``bulk`` wraps around the store'
 batch.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from django.db.models import F
@@ -30,9 +28,7 @@ from backwave_django.operations.arguments import (
 from backwave_django.store import default_store
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    from backwave_django.operations.batches import BatchAction
+lazy from backwave_django.operations.batches import BatchAction
 
 logger = SafeLogger("backwave.job")
 

@@ -1,7 +1,5 @@
 """Operator actions on a job that waits: send it an event, or end its wait."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
@@ -29,6 +27,7 @@ from backwave_django.operations.arguments import (
 from backwave_django.operations.bulk import reject_other_tenant_job
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
+lazy from backwave_django.jobs.payload import equality
 
 logger = SafeLogger("backwave.job")
 
@@ -94,8 +93,5 @@ def _has_event(job_id: UUID, name: str, encoded_value: str) -> bool:
     # The store has waited for the job's lock, so the event of a concurrent sender is committed.
     for event in default_store().read_checkpoints(job_id=job_id, names=[event_key(name)]):
         if event.value != EVENT_TIMED_OUT:
-            # The import is late, because every process loads this module, and few need it.
-            from backwave_django.jobs.payload import equality  # noqa: PLC0415
-
             return equality.are_encoded_values_equal(event.value, encoded_value)
     return False

@@ -3,8 +3,6 @@
 ``bulk`` carries them out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
@@ -30,6 +28,7 @@ from backwave_django.operations.arguments import (
 from backwave_django.operations.bulk import on_jobs
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
+lazy from backwave_django.operations import deletions
 
 _UNFINISHED_WARNING: Final = (
     "%s kept %d of its jobs, because they are unfinished: pass unfinished=True to cancel and "
@@ -152,8 +151,6 @@ def delete(
     >>> backwave.operations.delete(add.enqueue(1, 2), unfinished=True, actor="maria")[0].result
     <ActionResult.DONE: 'done'>
     """
-    from backwave_django.operations import deletions  # noqa: PLC0415
-
     ids = _to_job_ids(jobs)
     options: dict[str, Any] = {"actor": to_actor(actor, reason), "now": to_time(now)}
     options["with_parts"] = with_parts

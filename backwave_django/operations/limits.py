@@ -1,7 +1,5 @@
 """Operator actions on limits, holds and windows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Unpack

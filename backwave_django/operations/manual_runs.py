@@ -1,7 +1,5 @@
 """Enqueues a job on an operator's behalf, and records that in the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Closing, erasing and reopening owners."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from backwave_django import monitor

@@ -6,12 +6,10 @@ and its ``root`` is the selected job at the top. A job is *superseded* if a newe
 unique key has taken its place.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.db import transaction
@@ -37,9 +35,7 @@ from backwave_django.operations.arguments import (
 )
 from backwave_django.operations.batches import BatchAction
 from backwave_django.store import default_store
-
-if TYPE_CHECKING:
-    from backwave_django.store.parts import Part
+lazy from backwave_django.store.parts import Part
 
 _PARTS_REMAIN: Final = "some of its parts are still running, or unfinished jobs depend on them"
 _SUPERSEDED: Final = "it is a part of a superseded job"

@@ -1,10 +1,10 @@
 """Pausing and resuming queues and job types."""
 
-from __future__ import annotations
-
 import warnings
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from django.tasks.base import Task
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -21,9 +21,6 @@ from backwave_django.operations.arguments import to_actor, to_time, validate_que
 from backwave_django.store import default_store
 from backwave_django.store.opening import atomic
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    from django.tasks.base import Task
 
 
 @releases_pooled_connection

@@ -6,13 +6,11 @@ steps that ``bulk`` wraps around the store's requeue of a batch.
 A failed job is *outdated* if a newer failed job has its unique key and newer arguments.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from backwave_django import monitor
@@ -43,11 +41,9 @@ from backwave_django.operations.arguments import (
 )
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
-    from backwave_django.operations.batches import BatchAction
-
+lazy from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+lazy from backwave_django.operations.batches import BatchAction
+lazy from backwave_django.operations.parts import warn_of_old_parts
 
 logger = SafeLogger("backwave.job")
 
@@ -145,8 +141,6 @@ def requeue_and_check_steps(
     apply_action: BatchAction, batch: Sequence[UUID], *, drop_events: bool = False, **options: Any
 ) -> tuple[ActionAnswer, ...]:
     """Requeue a batch of jobs, and deal with the events and parts of the steps that they repeat."""
-    from backwave_django.operations.parts import warn_of_old_parts  # noqa: PLC0415
-
     answers = apply_action(batch, **options)
     if not repeats_steps(options):
         return answers

@@ -1,10 +1,10 @@
 """Operator actions on schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from django.tasks.base import Task
 
 from backwave_django.core import bounds
 from backwave_django.core.actions import Actor, ScheduleActionResult
@@ -15,9 +15,6 @@ from backwave_django.jobs.validators import check_key
 from backwave_django.operations.arguments import to_actor, to_time
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-
-if TYPE_CHECKING:
-    from django.tasks.base import Task
 
 
 @releases_pooled_connection

@@ -5,8 +5,6 @@ restarts, ends when a parent does not succeed, and can be cancelled. That job ha
 the conditions, because it must not touch a job that the user did not choose or may not see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from datetime import datetime

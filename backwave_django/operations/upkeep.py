@@ -1,7 +1,5 @@
 """Operator actions on pumps, failures and the database as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Operator actions on workflows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from datetime import datetime
@@ -27,6 +25,7 @@ from backwave_django.operations.bulk import find_parts, on_jobs
 from backwave_django.operations.requeues import keep_or_drop_events
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
+lazy from backwave_django.operations.cancellations import count_waiting_dependents
 
 logger = SafeLogger("backwave.job")
 
@@ -44,8 +43,6 @@ def cancel_workflow(
 
     Requeues then skip its jobs, until the workflow is retried.
     """
-    from backwave_django.operations.cancellations import count_waiting_dependents  # noqa: PLC0415
-
     actor = to_actor(actor, reason)
     now = to_time(now)
     store = default_store()

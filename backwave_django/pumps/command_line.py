@@ -1,7 +1,5 @@
 """The command lines with which a worker starts further processes of its project, on POSIX."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Makes sure that processes which a job function forks can end."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

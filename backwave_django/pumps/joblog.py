@@ -19,8 +19,6 @@ A *mistake* is a warning from ``warn_of_mistake``, which says that the project's
 not do what its author means.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys
@@ -33,7 +31,7 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from io import TextIOBase
 from itertools import accumulate
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 from uuid import UUID
 from weakref import ref
 
@@ -50,9 +48,7 @@ from backwave_django.pumps.reporting.attempt_log import JOB_LOG_FIELDS, job_log_
 from backwave_django.pumps.reporting.journal import MAX_LINES, JournalWriter
 from backwave_django.pumps.reporting.output import LineStream
 from backwave_django.pumps.reporting.tracebacks import describe_exception, truncate_middle
-
-if TYPE_CHECKING:
-    from backwave_django.pumps.reporting.progress import ProgressBuffer
+lazy from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 #: A log is read next to the outcome. Longer logs belong in a logging system.
 MAX_LOG_CHARS: Final = 16_000

@@ -7,16 +7,13 @@ Each process of a pool is counted as one connection. It has a second one for 5 s
 pool's ``max_size``, because that replaces each closed connection in the background.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from backwave_django.core.groups import GroupSettings
-    from backwave_django.jobs.declare.registry import AnyJobType
+lazy from backwave_django.core.groups import GroupSettings
+lazy from backwave_django.jobs.declare.registry import AnyJobType
 
 #: The default of psycopg_pool.
 _DEFAULT_POOL_SIZE: Final = 4

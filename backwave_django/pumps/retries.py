@@ -3,8 +3,6 @@
 If neither the job nor its type gives a delay, the driver uses the retry policy's.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import cast
 

@@ -7,14 +7,13 @@ A *check-in* tells Sentry that a scheduled run has begun or ended. Sentry collec
 schedule in a *monitor*.
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 from uuid import UUID
 
 from sentry_sdk.crons import capture_checkin
+lazy from sentry_sdk.types import MonitorConfig
 
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.observers import EndedJob
@@ -23,9 +22,6 @@ from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import warn_once
 from backwave_django.telemetry.sentry import log_and_suppress_errors
-
-if TYPE_CHECKING:
-    from sentry_sdk.types import MonitorConfig
 
 _MAX_SLUG_CHARS: Final = 50
 #: Sentry's integration for Celery monitors ``beat_schedule``, if the project asks for that.

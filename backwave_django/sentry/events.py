@@ -1,12 +1,11 @@
 """The error events of failed jobs."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import sentry_sdk
+lazy from sentry_sdk.types import Event, Hint
 
 from backwave_django import telemetry
 from backwave_django.conf import get_config
@@ -18,9 +17,6 @@ from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.masking.text import mask_text, mask_traceback
 from backwave_django.logs import IS_FINAL_FAILURE
 from backwave_django.telemetry.sentry import continue_trace, is_celery_task, log_and_suppress_errors
-
-if TYPE_CHECKING:
-    from sentry_sdk.types import Event, Hint
 
 #: One frame of a traceback: its file, line number, function and, if present, source line.
 _FRAME_PATTERN: Final = re.compile(r'(?m)^  File "(.*)", line (\d+), in (.*)\n(?:    (.*))?')

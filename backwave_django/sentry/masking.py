@@ -8,8 +8,6 @@ A streamed span can outlive its attempt: that of an unread HTTP response ends wh
 garbage collected. The job's secrets are forgotten by then, so such a span loses all its strings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

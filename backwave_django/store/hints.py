@@ -11,8 +11,6 @@ process only as a field in a new job's hint.
 The *settle sweep* schedules or cancels the children of finished jobs.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

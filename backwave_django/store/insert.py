@@ -1,7 +1,5 @@
 """New rows of jobs: one at a time, or many in one statement."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import cache

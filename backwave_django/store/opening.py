@@ -3,14 +3,12 @@
 The store's statements are loaded when the first one is opened, because most processes open none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -19,11 +17,12 @@ from backwave_django.conf import Config, get_config
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.observers import observers
 from backwave_django.store.sql.executor import Executor
-
-if TYPE_CHECKING:
-    from backwave_django.store.backends.base import Database
-    from backwave_django.store.sql.statements import Dialect, Statement
-    from backwave_django.store.store import DatabaseStore
+lazy from backwave_django.store.backends import backend_for_alias
+lazy from backwave_django.store.backends.base import Database
+lazy from backwave_django.store.sql.deadlocks import stop_retrying_at_commit
+lazy from backwave_django.store.sql.faults import is_outage
+lazy from backwave_django.store.sql.statements import Dialect, Statement
+lazy from backwave_django.store.store import DatabaseStore
 
 
 class DjangoExecutor(Executor):
@@ -45,8 +44,6 @@ class DjangoExecutor(Executor):
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """Open a transaction, or a savepoint inside the caller's transaction."""
-        from backwave_django.store.sql.deadlocks import stop_retrying_at_commit  # noqa: PLC0415
-
         is_outermost = connections[self.using].get_autocommit()
         with _with_write_lock(self, atomic(self.using)):
             if is_outermost:
@@ -128,8 +125,6 @@ def _cursor_marking_rollback(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
 
     After an error that may have ended the transaction, mark that as broken.
     """
-    from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415
-
     try:
         with wrapper.cursor() as cursor:
             yield cursor
@@ -186,8 +181,6 @@ def load_database_backend(using: str) -> Database:
 
     Raises ``ConfigurationError`` if it cannot work.
     """
-    from backwave_django.store.backends import backend_for_alias  # noqa: PLC0415
-
     return backend_for_alias(using)
 
 
@@ -208,8 +201,6 @@ def override_clock(using: str, clock: Callable[[], datetime]) -> Iterator[None]:
 
 
 def _create_store(executor: Executor, settings: StoreSettings, **options: Any) -> DatabaseStore:
-    from backwave_django.store.store import DatabaseStore  # noqa: PLC0415
-
     return DatabaseStore(executor, settings, **options)
 
 

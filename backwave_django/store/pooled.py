@@ -4,8 +4,6 @@ Django returns a thread's connection at the end of a request. Any other thread, 
 ``asyncio.to_thread``, would keep its connection forever, and a few of them would exhaust the pool.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps

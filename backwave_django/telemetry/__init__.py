@@ -4,8 +4,6 @@ A job stores the trace context of its enqueue: see ``contexts``. Neither library
 unless the project has imported it.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time
@@ -16,6 +14,7 @@ from typing import Final
 
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
+lazy from backwave_django.telemetry import opentelemetry, sentry
 
 type Insert = Callable[[Sequence[NewJob]], tuple[EnqueueResult, ...]]
 
@@ -40,8 +39,6 @@ def reports_to_sentry() -> bool:
 
 def list_active_libraries() -> list[str]:
     """Return which of Sentry and OpenTelemetry this process has set up."""
-    from backwave_django.telemetry import opentelemetry  # noqa: PLC0415
-
     is_active = {"Sentry": has_sentry(), "OpenTelemetry": opentelemetry.get_tracer() is not None}
     return [name for name in is_active if is_active[name]]
 
@@ -52,12 +49,8 @@ def insert_in_producer_span(jobs: Sequence[NewJob], insert: Insert) -> tuple[Enq
     Each job stores the span's context.
     """
     if "sentry_sdk" in sys.modules and reports_to_sentry():
-        from backwave_django.telemetry import sentry  # noqa: PLC0415
-
         insert = partial(sentry.insert_in_producer_span, insert=insert)
     if "opentelemetry.trace" in sys.modules:
-        from backwave_django.telemetry import opentelemetry  # noqa: PLC0415
-
         insert = partial(opentelemetry.insert_in_producer_span, insert=insert)
     return insert(jobs)
 
@@ -69,8 +62,6 @@ def add_creation_span(job: NewJob) -> NewJob:
     """
     if "opentelemetry.trace" not in sys.modules:
         return job
-    from backwave_django.telemetry import opentelemetry  # noqa: PLC0415
-
     return opentelemetry.add_creation_span(job)
 
 
@@ -85,8 +76,6 @@ def suppress_tracing() -> AbstractContextManager[None]:
     """Return a context manager that keeps a pump's own queries out of Sentry's traces."""
     if not has_sentry() or get_setting_problems() or not reports_to_sentry():
         return nullcontext()
-    from backwave_django.telemetry import sentry  # noqa: PLC0415
-
     return sentry.suppress_tracing()
 
 

@@ -4,22 +4,18 @@ Jobs keep the W3C trace context of the span that enqueued them. Attributes follo
 OpenTelemetry's conventions for messaging. Payloads and the messages of exceptions are left out.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
+lazy from opentelemetry.context import Context, attach
+lazy from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer, TracerProvider
+lazy from opentelemetry.trace.propagation import tracecontext
 
 from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from opentelemetry.context import Context
-    from opentelemetry.trace import Span, Tracer, TracerProvider
-
 
 logger = SafeLogger("backwave.job")
 
@@ -54,8 +50,6 @@ def insert_in_producer_span(
     tracer = get_tracer()
     if tracer is None:
         return insert(jobs)
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415
-
     initial_attributes = build_span_attributes("send", jobs)
     queue = initial_attributes.get(_QUEUE_ATTRIBUTE)
     with tracer.start_as_current_span(
@@ -84,8 +78,6 @@ def add_creation_span(job: NewJob) -> NewJob:
     tracer = get_tracer()
     if tracer is None:
         return job
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415
-
     initial_attributes = build_span_attributes("create", [job])
     initial_attributes |= {
         "messaging.message.id": str(job.id),
@@ -125,16 +117,12 @@ def mark_failed(span: Span, error: str) -> None:
 
     ``error`` is the kind of error, such as a class, not a message.
     """
-    from opentelemetry.trace import StatusCode  # noqa: PLC0415
-
     span.set_attribute("error.type", error)
     span.set_status(StatusCode.ERROR)
 
 
 def current_traceparent() -> str | None:
     """Return the current span's W3C ``traceparent`` header, which jobs store."""
-    from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
-
     carrier: dict[str, str] = {}
     tracecontext.TraceContextTextMapPropagator().inject(carrier)
     return carrier.get(_TRACEPARENT_HEADER)
@@ -142,9 +130,6 @@ def current_traceparent() -> str | None:
 
 def context_from_traceparent(traceparent: str | None) -> Context:
     """Return the context for a ``traceparent`` header, or an empty context if it is invalid."""
-    from opentelemetry.context import Context  # noqa: PLC0415
-    from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
-
     carrier = {_TRACEPARENT_HEADER: traceparent or ""}
     return tracecontext.TraceContextTextMapPropagator().extract(carrier, Context())
 
@@ -152,6 +137,4 @@ def context_from_traceparent(traceparent: str | None) -> Context:
 def attach_parent_span(span: str | None) -> None:
     """Make this thread's next spans children of ``span``, a header from another process."""
     if span is not None:
-        from opentelemetry.context import attach  # noqa: PLC0415
-
         attach(context_from_traceparent(span))

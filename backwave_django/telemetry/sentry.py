@@ -6,8 +6,6 @@ unless the project has turned streaming on. This module hides the difference.
 Import it only if ``telemetry.has_sentry()`` is true.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Compares jobs with the call that a test expects."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Time that a test moves by hand."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any

@@ -1,21 +1,17 @@
 """``on_commit`` callbacks and row locks inside a ``TestCase``, whose transaction never commits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial, update_wrapper
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from django.db import connections
 from django.db.transaction import TransactionManagementError
+lazy from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.calls import current_remembered_call, is_in_atomic_step
 from backwave_django.jobs.runtime.context import JobContext, current, set_current_context
-
-if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper
 
 
 class _RunOnceCallback:

@@ -1,20 +1,15 @@
 """Async jobs in a harness: on one event loop, with their synchronous calls on the test's thread."""
 
-from __future__ import annotations
-
 import os
 from functools import cache
 from queue import SimpleQueue
-from typing import TYPE_CHECKING
 
 from backwave_django.core.driver.events import AttemptEnded
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.loops import EventLoop
 from backwave_django.pumps.event_loop.task_groups import AttemptTasks
-
-if TYPE_CHECKING:
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.attempts.runner import AttemptRunner
+lazy from backwave_django.pumps.attempts.assignment import Assignment
+lazy from backwave_django.pumps.attempts.runner import AttemptRunner
 
 
 @cache

@@ -1,7 +1,5 @@
 """Attempts on the test's own thread and connection."""
 
-from __future__ import annotations
-
 import asyncio
 import decimal
 from collections import defaultdict
@@ -10,7 +8,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from contextvars import copy_context
 from datetime import timedelta
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.conf import settings
@@ -59,10 +57,8 @@ from backwave_django.testing.inline_pump import find_worker_timeout, get_harness
 from backwave_django.testing.mistakes import warn_if_timeout_has_passed
 from backwave_django.testing.replays import ReplayWatcher
 from backwave_django.testing.spending import DeferredSpender
-
-if TYPE_CHECKING:
-    from backwave_django.store.store import DatabaseStore
-    from backwave_django.testing.clock import VirtualClock
+lazy from backwave_django.store.store import DatabaseStore
+lazy from backwave_django.testing.clock import VirtualClock
 
 #: A job function that waits more often polls for something that cannot happen.
 MAX_WAITS: Final = 100_000

@@ -1,12 +1,9 @@
 """A pump without threads, which runs everything that is due at one virtual time."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec import structs
@@ -30,10 +27,8 @@ from backwave_django.pumps.pump.store_client import (
 )
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.progress import ProgressBuffer
-
-if TYPE_CHECKING:
-    from backwave_django.store.store import DatabaseStore
-    from backwave_django.testing.clock import VirtualClock
+lazy from backwave_django.store.store import DatabaseStore
+lazy from backwave_django.testing.clock import VirtualClock
 
 type AttemptFunction = Callable[[LeasedJob, UUID], tuple[e.Event, ...] | None]
 type _PendingItem = c.Command | ReportAndClaim | e.Event

@@ -5,8 +5,6 @@ and reports the result. It rolls the action back if another user acted on the sa
 confirmation page was shown. A form that is sent twice acts once.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
@@ -43,6 +41,8 @@ from backwave_django.core.strings import quote_for_shell
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import OperatorAction
 from backwave_django.operations.arguments import run_in_write_transaction
+lazy from backwave_django.admin.base import submissions
+lazy from backwave_django.admin.base.logins import report_lost_confirmations
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
@@ -218,8 +218,6 @@ class RowActionsAdmin(ReadOnlyAdmin):
 
     def get_urls(self) -> list[URLPattern]:
         """Return a URL pattern for each action, followed by Django's own."""
-        from backwave_django.admin.base.logins import report_lost_confirmations  # noqa: PLC0415
-
         view = self.admin_site.admin_view(self.row_action_view)
         action_urls = [
             path(
@@ -269,8 +267,6 @@ class RowActionsAdmin(ReadOnlyAdmin):
         self, request: HttpRequest, respond: Callable[[], HttpResponse]
     ) -> HttpResponse:
         """Call ``respond``, unless the request repeats an earlier one. Then show that result."""
-        from backwave_django.admin.base import submissions  # noqa: PLC0415
-
         return submissions.respond_once(request, respond, list_url=self.url("changelist"))
 
     def _respond_to_row_action(
@@ -359,8 +355,6 @@ class RowActionsAdmin(ReadOnlyAdmin):
         An action without a target adds a row. ``newest_audit_id`` is the ID of the audit log's
         newest entry from before the target was read.
         """
-        from backwave_django.admin.base import submissions  # noqa: PLC0415
-
         description = (
             ConfirmationDetails() if target is None else self.describe_target(target, clock=now)
         )

@@ -6,8 +6,6 @@ A *tenant* is a customer's schema in django-tenants. The tables hold the jobs of
 these pages exist only in the public schema.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from datetime import datetime

@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy
 from backwave_django import monitor
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.errors import InvalidOption
+lazy from backwave_django.monitor.schedules import is_global_pause_active
 
 UNTIL_TIME_CHOICE: Final = "time"
 _DATE_LABEL: Final = gettext_lazy("Date")
@@ -74,8 +75,6 @@ def resolve_pause_end(values: Mapping[str, Any], *, now: datetime) -> datetime |
 
 def warn_of_global_pause(_target: object) -> Iterator[str]:
     """Yield a warning if all queues are paused, so that resuming one thing starts no job."""
-    from backwave_django.monitor.schedules import is_global_pause_active  # noqa: PLC0415
-
     if is_global_pause_active(monitor.database_clock()):
         yield _(
             "All queues are paused, so no job starts yet. To end that, run backwave_resume --all."

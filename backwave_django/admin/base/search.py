@@ -23,6 +23,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import normalize_about_query
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Checkpoint, Job
+lazy from backwave_django.monitor.jobs.short_ids import short_id_condition
 
 #: More names than this make a drop-down useless; the search box still finds them.
 MAX_CHOICES: Final = 500
@@ -81,8 +82,6 @@ def search_term_condition(term: str) -> Q:
     The term can be a shortened ID, part of a job type's name, a unique key, or the name of a wait.
     Types are looked up among the registered ones, so that the query only tests for equality.
     """
-    from backwave_django.monitor.jobs.short_ids import short_id_condition  # noqa: PLC0415 - not needed at startup
-
     named_ids = _job_ids_by_unique_key_or_wait(term)
     # A list of IDs lets the database use the primary key. If there are too many IDs for a list,
     # the jobs are so frequent that a scan soon finds them.

@@ -1,7 +1,5 @@
 """Pieces of HTML that several pages show. Data is always escaped."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -6,8 +6,6 @@ An ``AttemptHistory`` lists its periods newest first, so the charts draw them in
 SVG, ``y`` grows downwards.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta

@@ -6,8 +6,6 @@ state share a box, but the first failed jobs keep their own.
 A *node* is one job of the workflow here, and an *edge* leads from a parent to its child.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from graphlib import TopologicalSorter

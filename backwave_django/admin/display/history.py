@@ -1,7 +1,5 @@
 """The charts and figures of attempts over time, which several pages share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

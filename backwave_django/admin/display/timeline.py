@@ -1,7 +1,5 @@
 """The diagram of one job: how long it waited and ran, attempt by attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from math import log10

@@ -1,7 +1,5 @@
 """The messages that tell a user what an action has done to the selected jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -27,6 +25,7 @@ from backwave_django.core.actions import (
     count_reasons,
 )
 from backwave_django.monitor.formats import format_number
+lazy from backwave_django.operations.parts import PartsSummary
 
 _CANCELLED_DEPENDENT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.DONE: lambda number: ngettext(
@@ -172,8 +171,6 @@ def mention_dropped_jobs(message: ActionMessage, target: JobSelection) -> Action
 
 def describe_parts_and_events(results: Sequence[ActionAnswer | WorkflowAnswer]) -> Iterator[str]:
     """Yield sentences about the parts that an action included or left, and the events it kept."""
-    from backwave_django.operations.parts import PartsSummary  # noqa: PLC0415
-
     parts = PartsSummary()
     for result in results:
         parts.add(result)

@@ -5,8 +5,6 @@ the jobs one by one. ``target.kinds`` counts the jobs by their properties, such 
 key or saved steps, which lets a warning skip its query if no job can be affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from uuid import UUID
 
@@ -25,6 +23,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.operations.arguments import find_started_at_most_once
 from backwave_django.store.sql.time_limits import StatementTimeout
+lazy from backwave_django.operations.cancellations import count_affected_dependents
 
 
 def warn_jobs_cannot_start(target: JobSelection) -> Iterator[str]:
@@ -115,8 +114,6 @@ def warn_dependents_cancelled(target: JobSelection) -> Iterator[str]:
 
 def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
     """Yield warnings about the other jobs that a cancellation of these ends, or lets start."""
-    from backwave_django.operations.cancellations import count_affected_dependents  # noqa: PLC0415
-
     try:
         with statement_timeout():
             cancelled, released = count_affected_dependents(job_ids)

@@ -6,8 +6,6 @@ user picked the jobs one by one, and is set if they chose all jobs that match so
 after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from functools import partial
@@ -62,6 +60,9 @@ from backwave_django.core.strings import quote_for_shell
 from backwave_django.models import Dependency
 from backwave_django.operations import trial_requeues
 from backwave_django.operations.arguments import put_lines_in_order
+lazy from backwave_django.admin.jobs.forms import FORM_BY_ACTION
+lazy from backwave_django.monitor.jobs.filters import has_rows_condition
+lazy from backwave_django.operations import reruns
 
 #: The form fields that are passed to the operation.
 _OPERATION_FIELDS: Final = frozenset(
@@ -88,8 +89,6 @@ def _build_skip_condition(
     else:
         return Q()
     if condition and options.get("with_parts"):  # Their parts may still need the change.
-        from backwave_django.monitor.jobs.filters import has_rows_condition  # noqa: PLC0415
-
         gathers = Dependency.objects.filter(child_id=OuterRef("pk"), kind="gather")
         return condition & ~has_rows_condition(gathers)
     return condition
@@ -129,8 +128,6 @@ def _equivalent_management_command(name: str, target: JobSelection, *extra_args:
 
 
 def _build_form(action: str, *args: Any, **kwargs: Any) -> ActionForm:
-    from backwave_django.admin.jobs.forms import FORM_BY_ACTION  # noqa: PLC0415
-
     return FORM_BY_ACTION[action](*args, **kwargs)
 
 
@@ -153,8 +150,6 @@ def _make_job_action(
     """
 
     def run(target: JobSelection, values: Mapping[str, Any], **actor_and_now: Any) -> ActionMessage:
-        from backwave_django.operations import reruns  # noqa: PLC0415
-
         options = _read_operation_options(values)
         filters_for_audit_log = None if target.selection is None else target.filter_values
         skips = _build_skip_condition(name, target, options, actor_and_now["now"])

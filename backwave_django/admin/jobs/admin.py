@@ -6,11 +6,9 @@ Every process imports this module, so it imports the list and the job's page onl
 ``error``. The columns read them with ``getattr``.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
@@ -48,9 +46,12 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from backwave_django.admin.base.changelist import KeysetChangeList
+lazy from backwave_django.admin.base.changelist import KeysetChangeList
+lazy from backwave_django.admin.jobs import detail
+lazy from backwave_django.admin.jobs.changelist import JobChangeList
+lazy from backwave_django.admin.jobs.detail import JobPageBuilder
+lazy from backwave_django.admin.jobs.list_selection import read_selection
+lazy from backwave_django.monitor.redaction import collect_secrets
 
 #: The columns that the list reads. Payloads and outputs stay in the database.
 LIST_COLUMNS: Final = (
@@ -125,9 +126,6 @@ class JobAdmin(RowActionsAdmin):
             return self.redirect_for_missing_row(request, object_id)
         if getattr(job, name) is None:  # A requeue has discarded the output.
             return HttpResponseRedirect(self.row_url(job.pk))
-        from backwave_django.admin.jobs import detail  # noqa: PLC0415
-        from backwave_django.monitor.redaction import collect_secrets  # noqa: PLC0415
-
         steps = monitor.read_saved_steps(job, clock=timezone.now()).steps
         secrets = collect_secrets(job, steps)
         response = HttpResponse(
@@ -153,8 +151,6 @@ class JobAdmin(RowActionsAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Return the class of the list, which reads pages by key instead of by offset."""
-        from backwave_django.admin.jobs.changelist import JobChangeList  # noqa: PLC0415
-
         return JobChangeList
 
     def get_search_results(
@@ -220,8 +216,6 @@ class JobAdmin(RowActionsAdmin):
     def _respond_to_bulk_action(
         self, request: HttpRequest, action: Action[JobSelection] | None
     ) -> HttpResponse:
-        from backwave_django.admin.jobs.list_selection import read_selection  # noqa: PLC0415
-
         problem = _("choose an action")
         if action is not None:
             newest_log_id = newest_audit_log_id()
@@ -270,8 +264,6 @@ class JobAdmin(RowActionsAdmin):
         )
         if detail is None:
             raise Http404
-        from backwave_django.admin.jobs.detail import JobPageBuilder  # noqa: PLC0415
-
         return JobPageBuilder(self, request, detail).context(clock=clock)
 
     @admin.display(description=gettext_lazy("ID"))

@@ -4,8 +4,6 @@ A *segment* is a part of the list that one index returns in order. The scheduled
 tabs, called *timings*: due, delayed and retrying.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime

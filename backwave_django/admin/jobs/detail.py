@@ -1,7 +1,5 @@
 """The page of one job: its facts, the reasons for its state, and its attempts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime

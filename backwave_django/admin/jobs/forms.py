@@ -4,8 +4,6 @@
 all jobs that match some conditions. Each form removes the fields that do not apply to its jobs.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django import forms

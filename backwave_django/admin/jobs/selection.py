@@ -1,5 +1,6 @@
 """The jobs that an action is about: one, those selected in a list, or all that the list shows."""
 
+# Without this, defining the classes below would load the lazy names in their annotations.
 from __future__ import annotations
 
 from collections import Counter
@@ -7,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property
 from time import monotonic  # noqa: TID251 - A request has a time limit.
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.db.models import Q
@@ -28,11 +29,12 @@ from backwave_django.monitor.formats import format_number
 from backwave_django.operations.arguments import iter_batches
 from backwave_django.operations.requeues import find_stopped_steps
 from backwave_django.store import default_store
-
-if TYPE_CHECKING:
-    from backwave_django.admin.jobs.unaffected import MoveProgress
-    from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
-    from backwave_django.operations.reruns import RerunPlan
+lazy from backwave_django.admin.jobs.unaffected import MoveProgress
+lazy from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+lazy from backwave_django.monitor.jobs.checkpoints import read_awaited_events
+lazy from backwave_django.monitor.jobs.details import read_payload_and_error_previews
+lazy from backwave_django.monitor.redaction import render_arguments_preview
+lazy from backwave_django.operations.reruns import RerunPlan, plan_rerun
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
 MAX_JOBS_PER_ACTION: Final = bounds.MAX_ROWS_COUNTED_PER_PAGE
@@ -151,8 +153,6 @@ class JobSelection(Struct, frozen=True, dict=True):
     @cached_property
     def awaited_events(self) -> Sequence[str]:
         """The events that the first job is waiting for, and that can still be sent."""
-        from backwave_django.monitor.jobs.checkpoints import read_awaited_events  # noqa: PLC0415
-
         job = self.jobs[0]
         if not any(wait.kind is WaitKind.EVENT for wait in monitor.get_open_waits(job)):
             return ()
@@ -161,8 +161,6 @@ class JobSelection(Struct, frozen=True, dict=True):
     @cached_property
     def rerun_plan(self) -> RerunPlan:
         """What a rerun of the jobs would do."""
-        from backwave_django.operations.reruns import plan_rerun  # noqa: PLC0415
-
         return plan_rerun(self.job_ids)
 
     @cached_property
@@ -233,10 +231,6 @@ class JobSelection(Struct, frozen=True, dict=True):
 
     def format_sample_jobs(self, *, clock: datetime) -> list[object]:
         """Return the ID, type, state and visible arguments of the first jobs, as HTML."""
-        # Every process imports this module, and only pages need these.
-        from backwave_django.monitor.jobs.details import read_payload_and_error_previews  # noqa: PLC0415
-        from backwave_django.monitor.redaction import render_arguments_preview  # noqa: PLC0415
-
         jobs = self.jobs[:MAX_LISTED]
         wait_labels = monitor.read_wait_labels(jobs, clock=clock)
         arguments = {}

@@ -10,13 +10,13 @@ from typing import Any, Final
 from django.db.models import Q
 from django.http import HttpRequest
 
+lazy from backwave_django.monitor.jobs.checkpoints import has_open_wait_condition
+
 _SESSION_KEY: Final = "backwave-unfinished-move"
 
 
 def run_now_skips(*, now: datetime) -> Q:
     """Match the jobs that are due already, or that would only go on waiting."""
-    from backwave_django.monitor.jobs.checkpoints import has_open_wait_condition  # noqa: PLC0415
-
     return Q(due_at__lte=now) | has_open_wait_condition()
 
 

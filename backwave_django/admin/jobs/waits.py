@@ -25,6 +25,8 @@ from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.payload.documents import read_json
 from backwave_django.jobs.payload.values import decode_value
+lazy from backwave_django.admin.jobs.detail import render_step_result
+lazy from backwave_django.monitor.redaction import collect_secrets
 
 
 def _pending_wait_names(target: JobSelection, *kinds: WaitKind) -> list[str]:
@@ -168,9 +170,6 @@ class EndWaitForm(_WaitForm):
 
 def _describe_received_events(target: JobSelection) -> Iterator[str]:
     """Tell a latecomer which events have arrived, and their values if they may see those."""
-    from backwave_django.admin.jobs.detail import render_step_result  # noqa: PLC0415
-    from backwave_django.monitor.redaction import collect_secrets  # noqa: PLC0415
-
     job = target.jobs[0]
     steps = monitor.read_saved_steps(job, clock=monitor.database_clock()).steps
     received = [step for step in steps if step.is_wait and step.result]

@@ -1,7 +1,5 @@
 """The admin's actions on a schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,6 +25,9 @@ from backwave_django.jobs.schedule_arguments import (
     parse_schedule_rule,
 )
 from backwave_django.models import Schedule
+lazy from backwave_django.admin.schedules.arguments import restore_schedule_arguments
+lazy from backwave_django.admin.schedules.forms import ScheduleForm
+lazy from backwave_django.monitor.schedules import to_schedule_row
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
@@ -78,9 +79,6 @@ def _save_schedule(
 
 def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec:
     """Return the schedule that a form describes. ``row`` is the one that it changes."""
-    from backwave_django.admin.schedules.arguments import restore_schedule_arguments  # noqa: PLC0415
-    from backwave_django.monitor.schedules import to_schedule_row  # noqa: PLC0415
-
     every_text = values["every"].strip()
     cron = values["cron"].strip() or None
     every = monitor.parse_duration(every_text, option="every") if every_text else None
@@ -112,8 +110,6 @@ def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec
 
 
 def _build_form(*args: Any, **kwargs: Any) -> ActionForm:
-    from backwave_django.admin.schedules.forms import ScheduleForm  # noqa: PLC0415 - only for pages
-
     return ScheduleForm(*args, **kwargs)
 
 

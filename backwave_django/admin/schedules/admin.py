@@ -3,8 +3,6 @@
 A schedule is *retired* once the code no longer declares it.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, Final
 
@@ -21,6 +19,9 @@ from backwave_django.admin.base.permissions import can_view_sensitive_data, has_
 from backwave_django.admin.display import cells
 from backwave_django.admin.schedules.actions import ACTIONS, ADD_SCHEDULE_ACTION
 from backwave_django.monitor.formats import format_instant
+lazy from backwave_django.admin.display.charts import upcoming_runs_chart
+lazy from backwave_django.admin.schedules.pages import build_schedule_row, schedule_page_context
+lazy from backwave_django.monitor.schedules import MAX_EXTRA_SCHEDULES
 
 DEFINED_IN_CODE_NOTE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
 
@@ -42,8 +43,6 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
         self, target: monitor.ScheduleView, *, clock: datetime
     ) -> ConfirmationDetails:
         """Describe a schedule for the confirmation page: its status and when it runs."""
-        from backwave_django.admin.schedules.pages import build_schedule_row  # noqa: PLC0415
-
         row = build_schedule_row(target, clock=clock)
         code_note = [DEFINED_IN_CODE_NOTE] if target.is_defined_in_code else []
         return ConfirmationDetails(
@@ -55,10 +54,6 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
 
         If there are too many schedules, it has only some of them.
         """
-        from backwave_django.admin.display.charts import upcoming_runs_chart  # noqa: PLC0415
-        from backwave_django.admin.schedules.pages import build_schedule_row  # noqa: PLC0415
-        from backwave_django.monitor.schedules import MAX_EXTRA_SCHEDULES  # noqa: PLC0415
-
         first_name = request.GET.get("from", "").strip()
         views = monitor.read_schedule_views(clock=clock, begin=first_name)
         # The list is partial if it starts at a name, or if the table has more rows than were read.
@@ -80,8 +75,6 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
         self, request: HttpRequest, target: monitor.ScheduleView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the context of a schedule's page, with its next and its last runs."""
-        from backwave_django.admin.schedules.pages import schedule_page_context  # noqa: PLC0415
-
         name = target.schedule.name
         manual_runs = monitor.read_manual_runs(target.schedule)
         runs = sorted([*manual_runs, *target.runs], key=lambda run: run.scheduled_for, reverse=True)

@@ -1,7 +1,5 @@
 """The form of a schedule that belongs to the database, not to code."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, Final
 
@@ -22,6 +20,9 @@ from backwave_django.core.errors import InvalidOption, UnknownJobType, UsageErro
 from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.extended_types import MASK
+lazy from backwave_django.admin.schedules import arguments as saved
+lazy from backwave_django.admin.schedules.arguments import render_masked_arguments
+lazy from backwave_django.operations.json_arguments import find_plain_parameters
 
 #: The form's field for each option that an error can name, where the two names differ.
 _FIELD_BY_OPTION: Final = {"": "arguments", "job": "arguments", "job name": "wire_name"}
@@ -137,8 +138,6 @@ class ScheduleForm(ActionForm):
         """Return the schedule's values as the initial values of the fields."""
         if target is None:
             return {"timezone": settings.TIME_ZONE}
-        from backwave_django.admin.schedules.arguments import render_masked_arguments  # noqa: PLC0415
-
         row = target.schedule
         every = row.every_seconds
         # The job type's own values are shown as empty fields, so that they follow a new type.
@@ -171,8 +170,6 @@ class ScheduleForm(ActionForm):
 
     def clean_arguments(self) -> object:
         """Return the arguments with their secrets, and with the types that the job declares."""
-        from backwave_django.operations.json_arguments import find_plain_parameters  # noqa: PLC0415
-
         wire_name = self.cleaned_data.get("wire_name", "")
         job_type = registry.find(wire_name)
         arguments = self.cleaned_data["arguments"]
@@ -181,8 +178,6 @@ class ScheduleForm(ActionForm):
         stored: object = (), {}
         unchanged: set[str | int] = set()
         if self._target is not None:
-            from backwave_django.admin.schedules import arguments as saved  # noqa: PLC0415
-
             if job_type is registry.find(self._target.schedule.wire_name):
                 stored = saved.read_stored_call(self._target.schedule)
                 unchanged = saved.find_unchanged_arguments(arguments, self._target.schedule)

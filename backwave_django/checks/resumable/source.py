@@ -1,7 +1,5 @@
 """The source of a job function, and what its names certainly stand for. Nothing here runs it."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

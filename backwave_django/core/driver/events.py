@@ -6,8 +6,6 @@ A *hint* is a notification that may be wrong or missing. An *embedded* pump runs
 program, such as a web server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Final

@@ -4,8 +4,6 @@ In this module, every such saved value is a *checkpoint*, and its name shows its
 a call of ``ctx.gather()``. Its *snapshot* records how the gathered jobs had ended.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime

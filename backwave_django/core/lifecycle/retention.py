@@ -1,7 +1,5 @@
 """How long ended jobs, and the records about them, are kept."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

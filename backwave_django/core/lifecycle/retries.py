@@ -4,8 +4,6 @@ They use exponential backoff, with jitter that is derived from the job's ID and 
 same attempt always waits equally long, so a replay of the same events gives the same decisions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 ``tests/support/core/transitions.py`` lists the changes of state that a job may make.
 """
 
-from __future__ import annotations
-
 import warnings
 from enum import StrEnum
 from typing import Final

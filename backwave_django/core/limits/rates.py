@@ -10,8 +10,6 @@ A rate is always two integers and a unit, because pumps of every release can rea
 is converted to the same average with the smallest possible burst: ``0.5/s`` is ``1/2 seconds``.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import datetime, timedelta
 from fractions import Fraction

@@ -10,8 +10,6 @@ skipped time counts at the first instant after the gap. This applies to both end
 adjacent windows stay adjacent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import date, datetime, time, timedelta, tzinfo

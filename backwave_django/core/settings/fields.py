@@ -5,13 +5,10 @@ A section is a frozen dataclass that extends ``SettingsSection``. Each of its fi
 read, checked, documented and shown by these declarations alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import field, fields
 from datetime import timedelta
 from functools import cache
-from types import MappingProxyType
 from typing import Any, Final, Self
 
 from msgspec import Struct
@@ -178,7 +175,7 @@ class NestedSectionsByName[S: "SettingsSection"]:
         if not isinstance(value, Mapping) or not value:
             raise invalid_value_error(name, value, self.valid)
         keys = validate_dict_keys(value, named=self.named, within=name)
-        return MappingProxyType(dict(zip(keys, value.values(), strict=True)))
+        return frozendict(zip(keys, value.values(), strict=True))
 
 
 def get_declared_settings(section: type[SettingsSection]) -> tuple[Setting, ...]:

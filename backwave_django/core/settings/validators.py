@@ -6,14 +6,11 @@ that the code uses, and accepts that form as input too. For a wrong value, it ra
 accepts a string that has only one meaning, such as ``"20"`` or ``"true"``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from math import isfinite
-from types import MappingProxyType
 from typing import Final
 
 from backwave_django.core.durations import GROUPED_DIGITS_PATTERN, ZERO, as_duration
@@ -157,7 +154,7 @@ def dict_validator[T](
             raise invalid_value_error(name, value, f"a dict, such as {example}")
         values = (read(item, f'{name}["{key}"]') for key, item in value.items())
         keys = validate_dict_keys(value, named=named, within=name)
-        return MappingProxyType(dict(zip(keys, values, strict=True)))
+        return frozendict(zip(keys, values, strict=True))
 
     return validate_mapping
 

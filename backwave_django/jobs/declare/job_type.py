@@ -5,15 +5,12 @@ the name of its class. A call is *unbound* if its arguments cannot be matched to
 parameters, because a decorator changes them on the way.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import (
-    TYPE_CHECKING,
     Any,
     Final,
     Protocol,
@@ -58,9 +55,8 @@ from backwave_django.jobs.runtime.function import FirstArgumentFactory, JobFunct
 from backwave_django.jobs.runtime.parameters import Call, JobParameters
 from backwave_django.jobs.tags import TagsFunction, TagValue, encode_tags
 from backwave_django.jobs.validators import derive_wire_name
-
-if TYPE_CHECKING:
-    from backwave_django.jobs.payload.typed.arguments import TypedArguments
+lazy from backwave_django.jobs.payload.typed.arguments import TypedArguments
+lazy from backwave_django.jobs.runtime.direct_call import direct_call_context
 
 type Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 
@@ -253,8 +249,6 @@ class JobType[**P, R]:
             return await self._function.acall(args, kwargs, ctx)
 
     def _open_direct_call(self) -> AbstractContextManager[JobContext]:
-        from backwave_django.jobs.runtime.direct_call import direct_call_context  # noqa: PLC0415
-
         return direct_call_context(self._wire_name or self.label, queue=self.queue)
 
     @property
@@ -602,8 +596,6 @@ def _note_misplaced_option(error: WrongArguments, name: str) -> None:
 
 def get_typed_arguments(job_type: JobType[Any, Any]) -> TypedArguments:
     """Return the converter of a job type's dataclasses, enums and models."""
-    from backwave_django.jobs.payload.typed.arguments import TypedArguments  # noqa: PLC0415
-
     return TypedArguments(
         job_type,
         wire_name=job_type.wire_name,

@@ -3,8 +3,6 @@
 Each option has its type in ``JobOptions``, and its validator in ``OPTIONS``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pkgutil import resolve_name

@@ -1,7 +1,5 @@
 """Enqueues jobs: checks and encodes the arguments of a call, and inserts its row."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The options of one enqueue, validated when they are passed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum, IntEnum

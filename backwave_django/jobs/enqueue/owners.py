@@ -4,8 +4,6 @@ Code runs in a *scope*, which has the owner that its jobs inherit. A running job
 does ``owned_by``.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """``Signature``: a job type with options and arguments, to enqueue later or repeatedly."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from inspect import currentframe

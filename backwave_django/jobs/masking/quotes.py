@@ -13,8 +13,6 @@ are often quoted alone. A *declared* secret is named in the job type's ``secret`
 *guessed* one only has a name that suggests a secret. An *ordinary* value does not look generated.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Iterator

@@ -3,20 +3,17 @@
 The first of ``SECRET_KEYS`` encrypts, and any of them can decrypt.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from json import JSONDecoder
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from cryptography.fernet import InvalidToken, MultiFernet
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.extended_types import Secret
-
-if TYPE_CHECKING:
-    from cryptography.fernet import MultiFernet
 
 
 class NoDecryptionKey(Exception):
@@ -66,8 +63,6 @@ def decrypt(value: Any, *, tagged_decoder: JSONDecoder | None = None) -> Any:
         fernet = get_cipher()
     except ConfigurationError as error:
         raise NoDecryptionKey(str(error)) from None
-    from cryptography.fernet import InvalidToken  # noqa: PLC0415
-
     try:
         return decode(fernet.decrypt(value.token.encode()).decode(), tagged_decoder=tagged_decoder)
     except InvalidToken:

@@ -35,6 +35,7 @@ from backwave_django.jobs.payload.codec import OBJECT_DECODER, decode, encode, e
 from backwave_django.jobs.payload.encryption import decrypt, encrypt
 from backwave_django.jobs.payload.extended_types import MASK, Secret
 from backwave_django.jobs.payload.values import restore_objects
+lazy from backwave_django.jobs.payload.typed.dump import dump
 
 #: The limit for each argument and attribute, and how many of them are kept.
 _MAX_VALUE_BYTES: Final = 16 * 1024
@@ -241,8 +242,6 @@ def _serialize_object(value: object) -> tuple[str, object]:
     if message := library_errors.dump_http_message(value):
         return "httpx", message
     if not isinstance(value, str | bytes) and not _can_encode(value):
-        from backwave_django.jobs.payload.typed.dump import dump  # noqa: PLC0415
-
         with suppress(UnserializableValue):
             return "typed", dump(value, wire_name=None, where="exception", limit=_MAX_VALUE_BYTES)
     return "plain", value

@@ -9,6 +9,8 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
+lazy from pydantic_core import PydanticCustomError, ValidationError
+
 from backwave_django.jobs.payload.extended_types import StoredObject
 
 #: httpx2 is a fork with the same API.
@@ -89,8 +91,6 @@ def dump_validation_error(error: Any, pack: Callable[[object], object]) -> Store
 
 def load_validation_error(fields: dict[str, Any], unpack: Callable[[Any], object]) -> Exception:
     """Return the exception whose ``fields`` were stored by ``dump_validation_error``."""
-    from pydantic_core import PydanticCustomError, ValidationError  # noqa: PLC0415
-
     build: Any = ValidationError.from_exception_data
 
     def has_standard_message(line: dict[str, Any], mode: str) -> bool:

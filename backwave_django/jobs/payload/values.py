@@ -11,6 +11,8 @@ from backwave_django.core.bounds import MAX_OUTPUT_BYTES
 from backwave_django.core.errors import UnserializableValue
 from backwave_django.core.lifecycle.job import OBJECT_TAG
 from backwave_django.jobs.payload.codec import OBJECT_DECODER, decode, encode
+lazy from backwave_django.jobs.payload.typed import edits, load
+lazy from backwave_django.jobs.payload.typed.dump import dump
 
 
 def encode_value(
@@ -20,8 +22,7 @@ def encode_value(
     try:
         return encode(value, where=where, limit=limit)
     except UnserializableValue:
-        from backwave_django.jobs.payload.typed.dump import dump  # noqa: PLC0415
-
+        pass  # It may be a typed value, whose errors should not be chained to this one.
     dumped = dump(value, wire_name=wire_name, where=where, limit=limit)
     return encode(dumped, where=where, limit=limit)
 
@@ -40,8 +41,6 @@ def restore_objects(
     upcast: Callable[[Any], Any] | None = None,
 ) -> Any:
     """Restore the typed values in a result of ``OBJECT_DECODER``. Raises ``ValueDoesNotFit``."""
-    from backwave_django.jobs.payload.typed import edits, load  # noqa: PLC0415
-
     if upcast is not None:
         value = edits.apply_edit(value, upcast(edits.to_plain(value)))
     return load.load(value, wire_name=wire_name, where=where)

@@ -1,9 +1,9 @@
 """Finds the ancestors of a running job: the jobs that it waited for, even indirectly."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 from uuid import UUID
+
+lazy from django.tasks.base import Task
 
 from backwave_django.core.errors import NotAnAncestor
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -12,9 +12,6 @@ from backwave_django.jobs.handles import JobHandle, set_record
 from backwave_django.jobs.records import JobRecord
 from backwave_django.jobs.validators import is_task, task_name_and_aliases
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from django.tasks.base import Task
 
 logger = SafeLogger("backwave.job")
 

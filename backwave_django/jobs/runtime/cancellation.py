@@ -1,7 +1,5 @@
 """A pump's stop signals to a running job function, and the waits that they interrupt."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -3,8 +3,6 @@
 Carried values are read when a job is enqueued, and applied around each of its attempts.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -23,6 +21,8 @@ from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX, TagValue, validate_tags
 from backwave_django.logs import SafeLogger, warn_once
+lazy from backwave_django.jobs.runtime import context_tenant
+lazy from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries
 
 logger = SafeLogger("backwave.job")
 
@@ -73,8 +73,6 @@ def tenant_tags() -> dict[str, TagValue]:
     tenants = import_tenants_module()
     if tenants is None or tenants.current_non_public_schema() is None:
         return {}
-    from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries  # noqa: PLC0415
-
     names = find_tenant_entries(tenants).tag_names | {tenants.TENANT_ID_TAG}
     return {name: value for name, value in read_carried_tags().items() if name in names}
 
@@ -114,7 +112,7 @@ def import_tenants_module() -> ModuleType | None:
     """
     if not apps.is_installed("django_tenants"):
         return None
-    from backwave_django import tenants  # noqa: PLC0415
+    from backwave_django import tenants  # noqa: PLC0415 - needs django-tenants' settings
 
     return tenants
 
@@ -169,8 +167,6 @@ def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator
             with _reject_thread_local_state(name, reader_path) if shares_threads else ExitStack():
                 stack.enter_context(import_string(applier_path)(values[name]))
         if tenants := import_tenants_module():
-            from backwave_django.jobs.runtime import context_tenant  # noqa: PLC0415
-
             tenants.verify_job_tenant(stored)
             stack.callback(
                 _carried_values_check.reset,

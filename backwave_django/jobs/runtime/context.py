@@ -1,7 +1,5 @@
 """The context of an attempt: what a job function can read and do while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
@@ -15,11 +13,13 @@ from enum import Enum
 from functools import cached_property
 from inspect import GEN_CREATED, currentframe, getgeneratorlocals, getgeneratorstate, isgenerator
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, Final, Protocol, TextIO, cast, overload
+from typing import Any, Final, Protocol, TextIO, cast, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
+lazy import svcs
+lazy from django.tasks.base import Task, TaskResult
 
 from backwave_django import api_suggestions
 from backwave_django.core.durations import Duration, as_timeout
@@ -34,20 +34,15 @@ from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTy
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.tags import RERUN_OF_TAG, TagValue, encode_tags, validate_tags
 from backwave_django.logs import current_job_context, current_job_log
-
-if TYPE_CHECKING:
-    import svcs
-    from django.tasks.base import Task, TaskResult
-
-    from backwave_django.jobs.runtime.calls import RememberedCall
-    from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
-    from backwave_django.jobs.runtime.durable.steps import DurableSteps
-    from backwave_django.jobs.runtime.durable.waits import (
-        DurableWaits,
-        GatherableSignature,
-        PendingWait,
-    )
-    from backwave_django.jobs.runtime.progress import AttemptProgress, SendProgress
+lazy from backwave_django.jobs.runtime.calls import RememberedCall
+lazy from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
+lazy from backwave_django.jobs.runtime.durable.steps import DurableSteps
+lazy from backwave_django.jobs.runtime.durable.waits import (
+    DurableWaits,
+    GatherableSignature,
+    PendingWait,
+)
+lazy from backwave_django.jobs.runtime.progress import AttemptProgress, SendProgress
 
 
 class Throttle(Protocol):
@@ -598,8 +593,6 @@ class JobContext:
 
     @cached_property
     def _progress(self) -> AttemptProgress:
-        from backwave_django.jobs.runtime.progress import AttemptProgress  # noqa: PLC0415
-
         job = self._job
         return AttemptProgress(
             self._send_progress,
@@ -615,8 +608,6 @@ class JobContext:
     @property
     def _steps(self) -> DurableSteps:
         if self.started_steps is None:
-            from backwave_django.jobs.runtime.durable.steps import DurableSteps  # noqa: PLC0415
-
             checkpoints = self._open_checkpoints()
             # A saved step resets the failure counts, so the next attempt would not know to do this.
             self._progress.drop_failure_message()

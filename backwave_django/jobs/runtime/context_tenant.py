@@ -15,8 +15,6 @@ its job, and never applies on the thread or the connection of another job. A thi
 tell whom it works for: there, such a copy keeps the tenant for as long as the job runs.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,10 +1,9 @@
 """The context of a job function that is called directly, like any function."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+
+lazy import svcs
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.ids import get_id_timestamp, new_id
@@ -12,9 +11,6 @@ from backwave_django.jobs.runtime import checkpoints, services
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.context import JobContext, current, get_throttle
 from backwave_django.jobs.tags import NO_TAGS
-
-if TYPE_CHECKING:
-    import svcs
 
 
 @contextmanager

@@ -1,7 +1,5 @@
 """The code of a job type: a function, an async function, or a class with ``run``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

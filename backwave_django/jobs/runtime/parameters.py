@@ -5,8 +5,6 @@ gets a service or the context from the attempt. A *callback* is a function in an
 ``unique=``, which gets some of the job's arguments.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, lru_cache

@@ -5,8 +5,6 @@ handles, action results, and the result of a task's ``enqueue``. Other readers, 
 get an ID and plain text.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable
@@ -26,6 +24,8 @@ from backwave_django.jobs.payload import extended_types as tags
 from backwave_django.jobs.payload.codec import decode, encode, encode_with_fallback
 from backwave_django.jobs.payload.values import restore_objects
 from backwave_django.logs import warn_in_job as warn
+lazy from backwave_django.jobs.framework import framework_of_task
+lazy from backwave_django.jobs.payload.typed.dump import dump
 
 #: This white space stands before each string from ``mark_safe``. Other JSON readers ignore it, and
 #: it cannot occur inside a string, where JSON escapes these characters.
@@ -44,8 +44,7 @@ def encode_checkpoint_value(
     try:
         return _encode_with_special_values(value, where=where, limit=limit)
     except UnserializableValue:
-        from backwave_django.jobs.payload.typed.dump import dump  # noqa: PLC0415
-
+        pass  # It may be a typed value, whose errors should not be chained to this one.
     dumped = dump(value, wire_name=wire_name, where=where, limit=limit, keeps_choices=True)
     return _encode_with_special_values(dumped, where=where, limit=limit)
 
@@ -151,8 +150,6 @@ def _rebuild_task_result(task: Any, job_id: str, call: str) -> object:
 
     This works even if the job has been deleted.
     """
-    from backwave_django.jobs.framework import framework_of_task  # noqa: PLC0415
-
     base = framework_of_task(task).base
     (backend, enqueued_at, args, kwargs) = json.loads(call)
     call_fields = {"task": task, "id": job_id, "backend": backend, "args": args, "kwargs": kwargs}

@@ -3,23 +3,19 @@
 svcs is imported when services are first used: its imports take 3 MB, and many projects have none.
 """
 
-from __future__ import annotations
-
 import atexit
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
+lazy import svcs
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    import svcs
 
 _is_instantiating_job_classes: Final = ContextVar("backwave_making_instances", default=False)
 
@@ -56,8 +52,6 @@ class _ServiceRegistryCache:
 
 
 def _build_service_registry() -> svcs.Registry:
-    import svcs  # noqa: PLC0415
-
     class Registry(svcs.Registry):
         """An svcs registry that also accepts a ``@job`` class.
 
@@ -136,8 +130,6 @@ def close_registry() -> None:
 
 def new_container() -> svcs.Container:
     """Return a new svcs container for the project's services. The caller must close it."""
-    import svcs  # noqa: PLC0415
-
     return svcs.Container(registry())
 
 

@@ -22,7 +22,7 @@ _SCHEMA_FUNCTIONS: Final = frozenset(
 )
 #: With these names, a project states a tenant that is not read from django-tenants.
 _STATED_NAMES: Final = frozenset({"tenant", "tenant_id"})
-_FAILED: Final = object()
+_FAILED: Final = sentinel("_FAILED")
 
 
 class TenantEntries(NamedTuple):

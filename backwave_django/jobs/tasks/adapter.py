@@ -3,15 +3,14 @@
 This module needs no task framework. Only a project that has tasks loads one.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, Unpack
+from typing import Any, Final, Unpack
 
 from msgspec.structs import replace
+lazy from django.tasks.base import Task
 
 from backwave_django import conf
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
@@ -25,10 +24,7 @@ from backwave_django.jobs.validators import (
     is_task,
     task_name_and_aliases,
 )
-
-if TYPE_CHECKING:
-    from django.tasks.base import Task
-
+lazy from backwave_django.jobs.tasks.job_type import DjangoTaskJobType
 
 #: Where a task's function keeps its options as they were passed.
 _OPTIONS_ATTRIBUTE: Final = "backwave_options"
@@ -140,9 +136,6 @@ def get_or_register_task_job[**P, R](task: Task[P, R]) -> JobType[P, R]:
 
     Changes from ``using()`` are ignored.
     """
-    # Here, because it loads the task framework.
-    from backwave_django.jobs.tasks.job_type import DjangoTaskJobType  # noqa: PLC0415
-
     wire_name = task_name_and_aliases(task)[0]
     registered = registry.declared(wire_name)
     if isinstance(registered, DjangoTaskJobType) and registered.task.func is task.func:

@@ -1,7 +1,5 @@
 """The backend for Django's tasks, and its class of tasks. Imports no models."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, fields
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Django's tasks as job types."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict

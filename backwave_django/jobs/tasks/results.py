@@ -1,7 +1,5 @@
 """Builds the ``TaskResult`` of a Django task from its job."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

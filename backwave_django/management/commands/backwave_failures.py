@@ -1,7 +1,5 @@
 """``manage.py backwave_failures``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any

@@ -22,7 +22,7 @@ from backwave_django.management.base import (
 from backwave_django.monitor.limits import unknown_key_warnings
 
 #: A sentinel for an option that was not passed, so that its value does not change.
-UNCHANGED: Final = object()
+UNCHANGED: Final = sentinel("UNCHANGED")
 
 
 def parse_limit_argument(text: str) -> int | None:

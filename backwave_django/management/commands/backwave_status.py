@@ -1,7 +1,5 @@
 """``manage.py backwave_status``."""
 
-from __future__ import annotations
-
 import json
 import sys
 from argparse import ArgumentParser

@@ -1,12 +1,11 @@
 """``manage.py runpumps``: run the pumps of one or more worker groups until a stop signal.
 
-This module preloads ``steps`` and ``monitor.exports``, which are otherwise imported at their first
-use. By then, a deploy may have replaced their files, and the worker would mix two releases.
+This module preloads ``steps`` and the monitor's queries, which are otherwise imported at their
+first use. By then, a deploy may have replaced their files, and the worker would mix two releases.
 """
 
-from __future__ import annotations
-
 import argparse
+import inspect
 import logging
 import os
 import socket
@@ -23,7 +22,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 from msgspec.structs import replace
 
-from backwave_django import telemetry
+from backwave_django import monitor, telemetry
 from backwave_django.alerting import check_alerts_before_exit, checking_alerts_in_background
 from backwave_django.api_suggestions import append_flag_suggestions
 from backwave_django.conf import Config, GroupSettings, get_alert_recipient, get_config
@@ -45,7 +44,6 @@ from backwave_django.management.worker_options import (
     build_plan_from_options,
     parse_duration,
 )
-from backwave_django.monitor import exports  # noqa: F401 - Preloaded; see above.
 from backwave_django.pumps.attempts.setup import import_urlconf
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.descendants import find_descendants
@@ -86,6 +84,9 @@ from backwave_django.pumps.supervisor.forking import ForkTemplate
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
 from backwave_django.store.opening import open_pump_store
+lazy from backwave_django.pumps.own_process import child, forkserver
+lazy from backwave_django.pumps.own_process.forkserver import prepare_for_forks
+lazy from backwave_django.pumps.supervisor import probes
 
 logger = SafeLogger("backwave.pump")
 
@@ -168,6 +169,7 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the pumps, and exit with one of the codes in ``EPILOG``."""
+        inspect.getmembers(monitor)  # This resolves its lazy imports; see the module's docstring.
         if (verbosity := options["verbosity"]) != 1 and self._is_run_from_command_line():
             logging.getLogger("backwave").setLevel(logging.DEBUG if verbosity else logging.WARNING)
         if options["forkserver_of"] is not None:
@@ -238,8 +240,6 @@ class Command(BaseCommand):
         runner = self._create_runner(plan, config, options)
         with copy_memory_databases_to_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
-                from backwave_django.pumps.supervisor import probes  # noqa: PLC0415
-
                 pump_count = options["processes"] * sum(group.pumps for group in plan.groups)
                 health_probes = probes.HealthProbes(
                     pids=runner.pids,
@@ -286,8 +286,6 @@ class Command(BaseCommand):
         """
         if plan.prefork is None or registry.source is None or not IS_LINUX:
             return None
-        from backwave_django.pumps.own_process.forkserver import prepare_for_forks  # noqa: PLC0415
-
         using = config.database
         lease = plan.groups[0].lease_duration
         import_urlconf()
@@ -437,9 +435,6 @@ def _run_forkserver_or_attempt(
     descriptor: int, *, attempt: Sequence[int] | None, runs_checks: bool
 ) -> None:
     """Run as the server that forks ``own_process`` attempts, or as one such ``attempt``."""
-    # Windows lacks modules that these need.
-    from backwave_django.pumps.own_process import child, forkserver  # noqa: PLC0415
-
     _log_to_stderr()
     if os.environ.get("CELERY_SKIP_CHECKS"):  # The processes of a Celery worker obey this too.
         runs_checks = False

@@ -4,8 +4,6 @@ The *subject* of a job is that object, which its ``about`` column names. An *edg
 ``Dependency`` table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple

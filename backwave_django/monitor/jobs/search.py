@@ -4,8 +4,6 @@ The database finds the jobs that may match, and Python decides with the secrets 
 with a masked argument is read in every search, so that the time of a search reveals no secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection

@@ -3,8 +3,6 @@
 The counts outlive the jobs, so a requeue or a deletion does not change them.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta

@@ -17,18 +17,18 @@ plays the pump and the sampler. In the pump's process, the worker thread then co
 process reports into the first ``Assignment``.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from threading import Thread
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from msgspec import Struct, field
+lazy from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
@@ -47,19 +47,12 @@ from backwave_django.pumps.sessions.cancelling import (
 from backwave_django.pumps.sessions.connections import BorrowedConnection, connections_of_thread
 from backwave_django.pumps.sessions.other_threads import list_guards_of_other_threads
 from backwave_django.pumps.sessions.own_loops import wait_for_outliving_calls
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.core.lifecycle.stacks import StackSample
-    from backwave_django.pumps.attempts.permits import CallPermit
-    from backwave_django.pumps.event_loop.task_groups import AttemptTasks
-    from backwave_django.pumps.joblog import JobLog
-    from backwave_django.pumps.reporting.error_tracker import AttemptReporter
-    from backwave_django.pumps.reporting.journal import JournalWriter
-
+lazy from backwave_django.core.lifecycle.stacks import StackSample
+lazy from backwave_django.pumps.attempts.permits import CallPermit
+lazy from backwave_django.pumps.event_loop.task_groups import AttemptTasks
+lazy from backwave_django.pumps.joblog import JobLog
+lazy from backwave_django.pumps.reporting.error_tracker import AttemptReporter
+lazy from backwave_django.pumps.reporting.journal import JournalWriter
 
 #: The value of ``Assignment.waited_until`` while an atomic job waits for its transaction.
 STILL_WAITING: Final = datetime.max.replace(tzinfo=UTC)

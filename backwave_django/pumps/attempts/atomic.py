@@ -10,13 +10,11 @@ On SQLite, the transaction of a job that hangs in a loop over ``queryset.iterato
 ended from outside. The job keeps the write lock until the worker is restarted.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.db import connections, transaction
 from msgspec import Struct, field
@@ -50,9 +48,7 @@ from backwave_django.store.sql.faults import (
     is_sqlite_busy,
     sqlstate,
 )
-
-if TYPE_CHECKING:
-    from backwave_django.store.store import DatabaseStore
+lazy from backwave_django.store.store import DatabaseStore
 
 logger = SafeLogger("backwave.job")
 

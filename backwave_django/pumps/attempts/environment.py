@@ -17,8 +17,6 @@ jobs inherit what that thread has set up, such as a receiver of ``worker_process
 attempt gets a copy, so it still cannot affect the next one.
 """
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable
 from contextvars import copy_context

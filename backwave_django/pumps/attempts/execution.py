@@ -1,7 +1,5 @@
 """Runs the job function of one attempt, and turns its result or exception into an event."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from datetime import datetime

@@ -11,8 +11,6 @@ A *request* is what one ``ctx.spend`` or ``ctx.throttle`` asks of a limit key's 
 *withdraws* by taking its request back before the thread has begun to write it.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

@@ -6,6 +6,7 @@ lease, and queries at the prompt have the job's tenant and other context.
 
 import sys
 from traceback import walk_tb
+lazy import pdb
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.signals import AttemptSignal, Cancelled, CannotReplay, Suspended
@@ -31,8 +32,6 @@ def is_worth_debugging(error: BaseException) -> bool:
 
 def debug_failure(error: BaseException, job: LeasedJob) -> None:
     """Show ``error``, and run the debugger until the user leaves it. Raises nothing."""
-    import pdb  # noqa: PLC0415 - Only --pdb needs it.
-
     # The traceback of a task group ends in asyncio, not in the task that has raised.
     culprit = next(filter(is_worth_debugging, iter_leaf_exceptions(error)), error)
     culprit = culprit if culprit.__traceback__ else error

@@ -17,8 +17,6 @@ A timeout comes from the pump's thread, at any stage, through ``notify_timed_out
 Every error in a job function becomes an outcome. No exception of a job function leaves this module.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext

@@ -6,14 +6,12 @@ own container and are closed in reverse order. All attempts share any other stat
 process (``threading.local``, environment variables, the working directory).
 """
 
-from __future__ import annotations
-
 import decimal
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -21,6 +19,7 @@ from django.core.cache import caches, close_caches
 from django.core.cache.backends.base import BaseCache
 from django.core.cache.backends.redis import RedisCache
 from django.utils.module_loading import import_string
+lazy import svcs
 
 from backwave_django.core.driver.events import AttemptCommitted, AttemptSnoozed, AttemptSucceeded
 from backwave_django.logs import SafeLogger
@@ -30,10 +29,6 @@ from backwave_django.pumps.event_loop.task_groups import cancel_leftover_tasks
 from backwave_django.pumps.forks import exit_if_forked
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.pumps.sessions.own_loops import this_thread, use_helper_threads
-
-if TYPE_CHECKING:
-    import svcs
-
 
 #: After any other end, the job function may not have cleaned up its database sessions.
 _ORDERLY_ENDS: Final = (AttemptSucceeded, AttemptCommitted, AttemptSnoozed)

@@ -6,12 +6,10 @@ commit was lost, the tokens count twice, which errs on the side of the budget.
 The *writer* is the thread in ``expense_writer``, which commits on a connection of its own.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -42,11 +40,9 @@ from backwave_django.pumps.attempts.expense_writer import (
 from backwave_django.pumps.attempts.permits import has_one_writer
 from backwave_django.pumps.retries import describe_valid_limits, map_limits_to_keys
 from backwave_django.store.opening import default_store
-
-if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.jobs.runtime.cancellation import AttemptSignals
-    from backwave_django.pumps.attempts.assignment import Assignment
+lazy from backwave_django.core.lifecycle.job import LeasedJob
+lazy from backwave_django.jobs.runtime.cancellation import AttemptSignals
+lazy from backwave_django.pumps.attempts.assignment import Assignment
 
 #: How long a job retries while it has a transaction open. This is short, because that transaction
 #: holds a session, which the writer and the pump may be waiting for.

@@ -5,7 +5,6 @@ import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from asgiref.sync import sync_to_async
 from django.utils.asyncio import async_unsafe
@@ -30,10 +29,8 @@ from backwave_django.pumps.attempts.spending import (
     refuse_transaction_on_sqlite,
 )
 from backwave_django.switch_interval import short_switch_interval
-
-if TYPE_CHECKING:
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.clock import Clock
+lazy from backwave_django.pumps.attempts.assignment import Assignment
+lazy from backwave_django.pumps.clock import Clock
 
 
 class _Turn(Struct):

@@ -4,8 +4,6 @@ A call borrows a thread, with a database session, for as long as it takes. While
 awaits anything else, it has neither. So a thousand of them need a few threads and sessions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """The event loop of a process, on its own thread, and the handling of jobs that block it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import selectors
@@ -11,7 +9,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -26,8 +24,7 @@ from backwave_django.pumps.event_loop.task_groups import (
 from backwave_django.pumps.sessions.connections import close_connections
 from backwave_django.pumps.stacks.frames import Stack, can_read_frames, read_thread
 
-if TYPE_CHECKING:
-    _AttemptCoroutines = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
+type _AttemptCoroutines = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
 
 logger = SafeLogger("backwave.pump")
 

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+lazy from celery.app import trace
+
 from backwave_django.jobs.declare.registry import registry
 
 
@@ -12,8 +14,6 @@ def keep_frames_of_celery_tasks() -> Iterator[None]:
     if registry.source is None:
         yield
         return
-    from celery.app import trace  # noqa: PLC0415 - Celery is optional.
-
     original = getattr(trace, "traceback_clear", None)
     trace.traceback_clear = lambda *_args, **_kwargs: None
     try:

@@ -9,6 +9,7 @@ from functools import partial
 from backwave_django import telemetry
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.pumps.reporting.error_tracker import AttemptReporter, ErrorTracker
+lazy from backwave_django.pumps.integrations import sentry_attempts
 
 
 class SentryTracker(ErrorTracker):
@@ -22,8 +23,6 @@ class SentryTracker(ErrorTracker):
         """Return the attempt's isolation scope."""
         if not telemetry.has_sentry():
             return nullcontext()
-        from backwave_django.pumps.integrations import sentry_attempts  # noqa: PLC0415
-
         return sentry_attempts.sentry_attempt_scope(job, now=now, pump_span=handed_over)
 
     def capture_process_scope(self) -> Callable[[], object] | None:

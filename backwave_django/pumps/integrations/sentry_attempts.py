@@ -6,16 +6,15 @@ exception, so it is captured when the attempt ends.
 Import this module only if ``telemetry.has_sentry()`` is true.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import copy_context
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import sentry_sdk
+lazy from sentry_sdk.types import Event, Hint
 
 from backwave_django import telemetry
 from backwave_django.core.driver import events as e
@@ -30,9 +29,6 @@ from backwave_django.pumps.reporting.variables import hide_frame_locals
 from backwave_django.sentry import events, masking
 from backwave_django.telemetry import sentry as spans
 from backwave_django.telemetry.sentry import log_and_suppress_errors
-
-if TYPE_CHECKING:
-    from sentry_sdk.types import Event, Hint
 
 _TIMEOUT_FAILURE: Final = Failure("backwave_django.JobTimedOut", "the attempt exceeded its timeout")
 

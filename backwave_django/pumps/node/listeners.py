@@ -4,8 +4,6 @@
 listener sends to itself, to check that notifications arrive at all.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket
@@ -15,9 +13,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
 from django.db import connections
+lazy import psycopg
 
 from backwave_django.core.strings import mask_passwords
 from backwave_django.jobs.ids import new_id
@@ -29,9 +28,10 @@ from backwave_django.store.backends.postgresql.endpoints import (
 )
 from backwave_django.store.hints import CHANNEL, Hint, build_probe_payload, decode_hint, is_probe
 from backwave_django.store.sql.faults import database_errors
-
-if TYPE_CHECKING:
-    import psycopg
+lazy from backwave_django.store.backends.postgresql.connection import (
+    SERVER_KEEPALIVE_SETTINGS,
+    connect,
+)
 
 logger = SafeLogger("backwave.pump")
 
@@ -179,11 +179,6 @@ class PostgresListener:
 
         Raises ``_SessionSharedByPooler`` behind a transaction pooler.
         """
-        # This import is late, because a project on SQLite has no psycopg.
-        from backwave_django.store.backends.postgresql.connection import (  # noqa: PLC0415
-            SERVER_KEEPALIVE_SETTINGS,
-        )
-
         connection = _connect(self._listen_alias)
         try:
             parameters = {
@@ -274,8 +269,5 @@ def _read_data_version(connection: sqlite3.Connection) -> int | None:
 
 
 def _connect(using: str) -> psycopg.Connection[Any]:
-    # This import is late, because a project on SQLite has no psycopg.
-    from backwave_django.store.backends.postgresql.connection import connect  # noqa: PLC0415
-
     options = connections[using].settings_dict["OPTIONS"]
     return connect(using, {**PostgreSQL.timeouts, **options, **_FAST_KEEPALIVES})

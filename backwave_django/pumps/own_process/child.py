@@ -11,8 +11,6 @@ Each process starts in the same steps, so that a job finds the same in all of th
 The messages to and from the pump are dicts; see ``protocol``. The pump's side is in ``client``.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import logging

@@ -5,8 +5,6 @@ A worker gets a new process from the ``launcher``, or a used one from its pump's
 the other side, and ``protocol`` for what the two say to each other.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The events and log lines for an attempt whose process has ended without reporting an outcome."""
 
-from __future__ import annotations
-
 import logging
 from datetime import datetime
 from typing import Final

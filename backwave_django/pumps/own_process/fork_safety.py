@@ -4,8 +4,6 @@ Forks would share its open connections. They would also lack its other threads, 
 for their locks or their work. Each function returns descriptions for the log.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -8,8 +8,6 @@ Only the fork server kills and reaps its children, so that no signal hits anothe
 pump's process ends, all children end too.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -4,8 +4,6 @@ A process with threads cannot fork safely. So a node starts a fork server for th
 needs a process, and asks that server for each process; see ``forkserver``.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import threading

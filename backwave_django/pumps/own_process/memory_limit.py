@@ -1,7 +1,5 @@
 """The ``memory_limit`` of a job, in its own process."""
 
-from __future__ import annotations
-
 import resource
 from pathlib import Path
 

@@ -5,8 +5,6 @@ the fork server, which kills the process on request and reports its exit code. T
 the job's log and the traceback of a crash.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

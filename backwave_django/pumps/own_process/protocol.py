@@ -21,8 +21,6 @@ Messages hold plain fields, not pickles, so data that a job function writes ther
 never executed.
 """
 
-from __future__ import annotations
-
 import json
 import selectors
 import socket

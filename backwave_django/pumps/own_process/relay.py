@@ -4,8 +4,6 @@ The main thread runs the job. Meanwhile, a second thread regularly passes the pu
 attempt, and the attempt's progress to the pump. Between jobs, the main thread reads the socket.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

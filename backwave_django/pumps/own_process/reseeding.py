@@ -4,8 +4,6 @@ A fork copies every generator that the project has created at import, so all for
 same numbers. Python reseeds only the global generator of ``random``.
 """
 
-from __future__ import annotations
-
 import gc
 import random  # noqa: TID251 - This only seeds.
 import sys

@@ -1,7 +1,5 @@
 """Sends one attempt to its process, watches it there, and decides how it has ended."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -1,7 +1,5 @@
 """What the main thread of a job's process does: run one attempt, or all those of a pool."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

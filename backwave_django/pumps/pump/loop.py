@@ -4,8 +4,6 @@ This thread also enforces timeouts, and a few hundred at once can delay its next
 seconds. That matters only if a lease is as short as that.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime

@@ -12,8 +12,6 @@ Worker threads, and tasks   ``Worker`` runs the jobs.
 What they share is in ``PumpState``. Other threads reach the driver only through the pump's inbox.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from datetime import datetime

@@ -1,7 +1,5 @@
 """What a pump's thread shares with its workers and with its node."""
 
-from __future__ import annotations
-
 from typing import Final
 from uuid import UUID
 

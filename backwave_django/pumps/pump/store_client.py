@@ -1,7 +1,5 @@
 """Runs the commands of a pump's ``Driver`` on the store, and turns each result into an event."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """The life of a pump's thread, from its registration to the record that it has stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from functools import partial

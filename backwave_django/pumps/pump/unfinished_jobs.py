@@ -1,7 +1,5 @@
 """The log lines about the jobs that a pump leaves behind when it stops."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 from uuid import UUID

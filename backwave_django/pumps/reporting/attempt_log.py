@@ -5,8 +5,6 @@ Each attempt that ends becomes one ``AttemptEnd``, which every ``AttemptObserver
 metrics.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

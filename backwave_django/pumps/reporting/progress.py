@@ -1,7 +1,5 @@
 """The progress and the last log lines of running attempts, until their pump stores them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 from uuid import UUID

@@ -1,12 +1,13 @@
 """A span for each attempt, in processes that have set up OpenTelemetry."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
+
+lazy from opentelemetry import context, trace
+lazy from opentelemetry.trace import Span, Tracer
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
@@ -18,10 +19,6 @@ from backwave_django.telemetry.opentelemetry import (
     get_tracer,
     mark_failed,
 )
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import Span, Tracer
-
 
 logger = SafeLogger("backwave.job")
 
@@ -74,8 +71,6 @@ class TracingObserver(AttemptObserver):
         tracer = get_tracer()
         if tracer is None:
             return
-        from opentelemetry import context, trace  # noqa: PLC0415
-
         # An attempt that could not get a process of its own begins again on a thread.
         span = self._spans[job.lease_id] = self._spans.get(job.lease_id) or self._start_span(
             tracer, job
@@ -83,8 +78,6 @@ class TracingObserver(AttemptObserver):
         context.attach(trace.set_span_in_context(span))
 
     def _start_span(self, tracer: Tracer, job: LeasedJob) -> Span:
-        from opentelemetry import trace  # noqa: PLC0415
-
         enqueue_context = context_from_traceparent(job.trace)
         enqueue_span = trace.get_current_span(enqueue_context).get_span_context()
         return tracer.start_span(

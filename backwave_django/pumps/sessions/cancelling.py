@@ -13,8 +13,6 @@ its client hangs up first. If the pooler cannot reach the server, the attempt th
 locks, unless ``idle_in_transaction_session_timeout`` ends its transaction.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -8,8 +8,6 @@ A *wrapper* is Django's connection object. The *raw* connection is the driver's 
 which a ``ServerSession`` holds and a pool lends to the wrapper.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 import traceback

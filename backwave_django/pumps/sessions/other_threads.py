@@ -14,6 +14,8 @@ from backwave_django.pumps.sessions.cancelling import StatementGuard
 from backwave_django.pumps.sessions.churn import Obstacle
 from backwave_django.pumps.sessions.connections import thread_connections
 from backwave_django.pumps.sessions.mysql import MySQLSession
+lazy from backwave_django.pumps.sessions.postgresql import PostgresSession, ReusePolicy
+lazy from backwave_django.pumps.sessions.server_settings import ServerSettings
 
 _guards: Final[WeakKeyDictionary[BaseDatabaseWrapper, StatementGuard]] = WeakKeyDictionary()
 
@@ -40,9 +42,6 @@ def _guard_connection(*, connection: Any, **_: object) -> None:
     if connection.vendor == "mysql":
         guard.session = MySQLSession(connection.connection, connection, {})
     elif connection.Database.__name__ == "psycopg":
-        from backwave_django.pumps.sessions.postgresql import PostgresSession, ReusePolicy  # noqa: PLC0415
-        from backwave_django.pumps.sessions.server_settings import ServerSettings  # noqa: PLC0415
-
         # A process that is stuck in C code cannot cancel anything, but the server notices its end.
         ServerSettings(connection.alias).apply(connection.connection)
         policy = ReusePolicy(obstacle=Obstacle.NEW_SESSION)

@@ -10,8 +10,6 @@ the connection's state before they run any, and would take the call's transactio
 a lent connection gets a subclass, in which each use of an attribute first waits for the calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

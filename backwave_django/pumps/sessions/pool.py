@@ -25,6 +25,10 @@ from backwave_django.pumps.sessions.session import (
 )
 from backwave_django.pumps.sessions.sqlite import open_sqlite
 from backwave_django.store.sql.connecting import is_overridden_by_engine
+lazy from backwave_django.pumps.sessions.postgresql_sources import (
+    DjangoPoolSessionSource,
+    PostgresSessionOpener,
+)
 
 type OpenSession = Callable[[BaseDatabaseWrapper, Connect, Parameters], ServerSession]
 
@@ -210,12 +214,6 @@ def _create_session_source(wrapper: Any, churn: ChurnWarning, *, mode: str) -> S
     elif driver in _MYSQL_DRIVERS:
         open_session = partial(open_mysql, is_persistent=obstacle is None)
     elif driver == "psycopg":
-        # This import is late, because a project on SQLite has no psycopg.
-        from backwave_django.pumps.sessions.postgresql_sources import (  # noqa: PLC0415
-            DjangoPoolSessionSource,
-            PostgresSessionOpener,
-        )
-
         if _uses_django_pool(wrapper) and not obstacle:
             return DjangoPoolSessionSource(wrapper.alias, is_persistent=mode == "persistent")
         opener = PostgresSessionOpener(

@@ -1,15 +1,14 @@
 """PostgreSQL sessions, which are reset or examined between attempts."""
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from copy import copy
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
+lazy from psycopg.pq.abc import PGresult
 
 from backwave_django.pumps.sessions.cancel_requests import CancelRequests
 from backwave_django.pumps.sessions.churn import Obstacle
@@ -23,10 +22,6 @@ from backwave_django.pumps.sessions.session import (
 )
 from backwave_django.store.backends.postgresql.connection import with_socket_timeout
 from backwave_django.store.sql.connecting import warn_once_of_library_api_change
-
-if TYPE_CHECKING:
-    from psycopg.pq.abc import PGresult
-
 
 #: How long an attempt waits for its session to be reset. It takes a tenth of a millisecond. A
 #: server that hangs must not hold up the outcome, which may belong to another database.

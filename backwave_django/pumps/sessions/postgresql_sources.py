@@ -3,8 +3,6 @@
 *Our settings* are those of ``server_settings``, by which the server notices a dead worker.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """Child processes that run the same command as this one."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

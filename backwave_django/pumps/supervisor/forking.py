@@ -6,8 +6,6 @@ and the watcher forks the new process and reports its pid and its exit code. If 
 the watcher kills the process, because a Celery pool does not outlive its main process either.
 """
 
-from __future__ import annotations
-
 import gc
 import multiprocessing.util
 import os

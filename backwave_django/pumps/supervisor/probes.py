@@ -1,7 +1,5 @@
 """``--http-bind``: health and metrics over HTTP, for all pumps of one command."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator

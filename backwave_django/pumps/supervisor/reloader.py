@@ -1,7 +1,5 @@
 """``--reload``: a parent that restarts its child when code changes, for development."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path

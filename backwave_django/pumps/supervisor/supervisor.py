@@ -4,8 +4,6 @@ A *pool* is Celery's prefork pool, and ``plan.prefork`` is set for one. A *slot*
 of one child process, not of a job.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 import threading

@@ -1,7 +1,5 @@
 """A claim from start to end: the fast path, and then a search if that was not enough."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

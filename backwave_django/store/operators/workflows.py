@@ -4,8 +4,6 @@ A *retry* requeues jobs of the workflow itself. A *restart* enqueues a copy of t
 The *members* are the workflow's jobs, and an *edge* is a row of ``Dependency``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime

@@ -9,8 +9,6 @@ of a segment's index and a row. A slice ``[size - 1 :: -1]`` takes the nearest `
 backward read, and puts them into the list's order again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial, reduce

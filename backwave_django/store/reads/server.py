@@ -1,7 +1,5 @@
 """The state of the database server: its mode, its standbys, its limits and its oldest snapshot."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, Final, NamedTuple
 

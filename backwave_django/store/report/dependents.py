@@ -9,8 +9,6 @@ parent goes into the *settle queue*, and this process's pumps are asked to sweep
 An *edge* is a row of ``Dependency``, and it is *open* until it has been settled.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from datetime import datetime

@@ -22,6 +22,8 @@ from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, Cause, JobState
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
+lazy from backwave_django.sentry import check_ins, events
+lazy from backwave_django.sentry.check_ins import open_check_in
 
 #: The error class of a job whose output the database has refused.
 REFUSED_OUTPUT_ERROR_CLASS: Final = "backwave_django.RefusedByDatabase"
@@ -64,8 +66,6 @@ def states_reported_to_sentry(outcomes: Iterable[Outcome] = ()) -> frozenset[Job
 def open_check_ins(session: Session, jobs: Iterable[NewJob]) -> None:
     """Open a check-in for each of these new jobs that is a scheduled run."""
     if _sends_check_ins():
-        from backwave_django.sentry.check_ins import open_check_in  # noqa: PLC0415
-
         for job in jobs:
             session.executor.on_commit(partial(open_check_in, job))
 
@@ -74,8 +74,6 @@ def report_to_sentry(session: Session, ended_jobs: Iterable[EndedJob]) -> None:
     """Close the check-ins of these jobs, and report the failures that no attempt reports."""
     if not telemetry.reports_to_sentry():
         return
-    from backwave_django.sentry import check_ins, events  # noqa: PLC0415
-
     for ended in ended_jobs:
         if ended.state in _REPORTED_STATES and (
             ended.cause in _REPORTED_CAUSES or ended.error_class == REFUSED_OUTPUT_ERROR_CLASS

@@ -4,8 +4,6 @@ So the project's database engine and its receivers of ``connection_created`` set
 other: with a fresh token, a role or a ``search_path``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any

@@ -4,16 +4,16 @@ An executor does not know the contract. It runs statements, makes transactions, 
 to and from its database's types.
 """
 
+# Without this, defining the classes below would load the lazy names in their annotations.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 
-if TYPE_CHECKING:  # Every process loads this module, and most run no statement.
-    from backwave_django.store.sql.statements import Dialect, Statement
-    from backwave_django.store.sql.values import ValueConverter
+lazy from backwave_django.store.sql.statements import Dialect, Statement
+lazy from backwave_django.store.sql.values import ValueConverter
 
 Query = tuple["Statement[Any]", "Mapping[str, object]"]
 

@@ -9,8 +9,6 @@ If a project's own trigger or constraint on our tables rejects a claim or a repo
 the pump. The jobs that it was running then start again.
 """
 
-from __future__ import annotations
-
 import functools
 import sqlite3
 import sys

@@ -4,8 +4,6 @@ Such a job would get a second lease, or a second outcome for one run. The databa
 with them the whole batch. Only then does the store look for these jobs, and repair them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Concatenate, Final

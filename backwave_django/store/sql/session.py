@@ -1,7 +1,5 @@
 """The session that every store method works with: one connection, and its cached state."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field

@@ -5,8 +5,6 @@ A statement is written once. Where databases differ in a word, the text has a pl
 after ``--`` are removed. Values are always parameters: ``%(name)s``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import (

@@ -1,7 +1,5 @@
 """Helpers that run several statements on MySQL where other databases need only one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """A bound on how long statements on Django's connection may read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import count

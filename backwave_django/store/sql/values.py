@@ -3,8 +3,6 @@
 Rows are read by the names of columns.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, tzinfo

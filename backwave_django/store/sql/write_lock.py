@@ -4,17 +4,14 @@ SQLite keeps no queue for its lock. Waiting writers try again every 100 ms, and 
 the moment between two batches. Without pauses, a long purge would lock out the site and all pumps.
 """
 
-from __future__ import annotations
-
 import threading
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.db import connections
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from backwave_django.store.sql.session import Session
+lazy from backwave_django.store.sql.session import Session
 
 #: How long batches may follow each other without a pause.
 MAX_SECONDS_BETWEEN_PAUSES: Final = 0.3

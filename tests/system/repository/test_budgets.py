@@ -31,7 +31,7 @@ NOT_AT_SETUP = (
     "backwave_django.core.driver",
     "backwave_django.jobs.runtime.durable",
     "backwave_django.mail",
-    "backwave_django.monitor.exports",
+    "backwave_django.monitor.health",
     "backwave_django.pumps.attempts",
     "backwave_django.pumps.pump",
     "backwave_django.sentry",
@@ -105,3 +105,30 @@ def test_modules_that_setup_loads():
     assert [name for name in loaded if name.startswith(NOT_AT_SETUP)] == []
     our_files = [Path(file) for name, file in loaded.items() if name.startswith("backwave_django")]
     assert sum(len(file.read_bytes().splitlines()) for file in our_files) <= LINES
+
+
+LOAD_LAZY_NAMES = """
+import json, sys, django, freezegun
+from django.conf import settings
+settings.configure(
+    INSTALLED_APPS=["backwave_django"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+)
+django.setup()
+import backwave_django.templatetags.backwave, backwave_django.web
+loaded = None
+while loaded != set(sys.modules):
+    loaded = set(sys.modules)
+    with freezegun.freeze_time("2027-01-01"):
+        pass
+print(json.dumps(sorted(loaded)))
+"""
+
+
+@pytest.mark.cost("slow")
+def test_tool_that_loads_every_lazy_name_turns_on_no_integration():
+    done = subprocess.run([sys.executable, "-c", LOAD_LAZY_NAMES], capture_output=True, check=True)
+    loaded = set(json.loads(done.stdout))
+    assert "backwave_django.store.store" in loaded
+    integrations = {"celery_broker", "mail.backend", "tenants", "admin"}
+    assert loaded.isdisjoint(f"backwave_django.{name}" for name in integrations)

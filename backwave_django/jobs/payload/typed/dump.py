@@ -37,7 +37,7 @@ from backwave_django.jobs.payload.typed.libraries import (
 #: The least that the tag of an object takes, and how many levels of nesting it counts as.
 _OBJECT_BYTES: Final = 30
 _OBJECT_DEPTH: Final = 3
-_NOT_SERIALIZED: Final = object()
+_NOT_SERIALIZED: Final = sentinel("_NOT_SERIALIZED")
 
 
 def dump(

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final, NamedTuple
 from zlib import crc32
 
 import msgspec
+lazy from pydantic_core import PydanticUndefined
 
 from backwave_django.jobs.payload.errors import ValueRefused
 from backwave_django.jobs.payload.typed.annotations import (
@@ -22,7 +23,7 @@ from backwave_django.jobs.payload.typed.annotations import (
     resolve_annotations,
 )
 
-_ABSENT: Final = object()
+_ABSENT: Final = sentinel("_ABSENT")
 
 
 class Field:
@@ -183,8 +184,6 @@ class _ModelLayout(Layout):
         return state._replace(unset=[name for name in fields if name not in value.model_fields_set])
 
     def restore(self, state: State) -> Any:
-        from pydantic_core import PydanticUndefined  # noqa: PLC0415
-
         attributes = dict(state.attributes)
         extra = dict(state.fields)
         private = {}

@@ -12,6 +12,15 @@ from types import GenericAlias
 from typing import Annotated, Any, Final
 
 import msgspec
+lazy from pydantic import (
+    BeforeValidator,
+    Field,
+    PlainValidator,
+    PydanticUserError,
+    TypeAdapter,
+    ValidationError,
+    WrapValidator,
+)
 
 from backwave_django.jobs.payload.errors import ValueRefused, format_path_segment
 from backwave_django.jobs.payload.typed.annotations import describe, iter_constraints
@@ -54,8 +63,6 @@ def _convert_custom_type(cls: type, value: Any) -> Any:
 
 def convert_with_pydantic(value: Any, annotation: Any, *, config: Any = None) -> Any:
     """Return ``value`` as the annotated type. Raises ``ValueRefused``."""
-    from pydantic import PydanticUserError, ValidationError  # noqa: PLC0415
-
     try:
         # The value is validated as the only item of a list, because Pydantic accepts a ``config``
         # for a list of models, but not for a model itself.
@@ -74,8 +81,6 @@ def convert_with_pydantic(value: Any, annotation: Any, *, config: Any = None) ->
 
 def add_field_validators(annotation: Any, *, owner: Any, name: str) -> Any:
     """Return a field's annotation with each ``@field_validator`` that gets the field's input."""
-    from pydantic import BeforeValidator, PlainValidator, WrapValidator  # noqa: PLC0415
-
     classes = {"before": BeforeValidator, "plain": PlainValidator, "wrap": WrapValidator}
     declared = owner.__pydantic_decorators__
     validators = [
@@ -127,8 +132,6 @@ def _sort_lists(data: object) -> object:
 
 def _build_list_adapter(annotation: Any, config: Any) -> Any:
     """Return an adapter for a list of the type, because that of a model takes no ``config``."""
-    from pydantic import TypeAdapter  # noqa: PLC0415
-
     list_type: Any = GenericAlias(list, annotation)
     return TypeAdapter(list_type, config=config)
 
@@ -151,6 +154,4 @@ def check_constraints(value: Any, metadata: Sequence[Any], *, pydantic_config: A
 
 @lru_cache(maxsize=_MAX_CACHED_VALIDATORS)
 def _constrain(cls: Any, limits: tuple[tuple[str, Any], ...]) -> Any:
-    from pydantic import Field  # noqa: PLC0415
-
     return Annotated[cls, Field(**dict(limits))]

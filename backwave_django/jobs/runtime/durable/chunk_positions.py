@@ -4,8 +4,6 @@ A *digest* is a checksum of the finished rows, or of a queryset's filters. It ma
 with further data, as an ``IntWithMetadata``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal

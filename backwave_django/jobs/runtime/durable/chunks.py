@@ -8,8 +8,6 @@ gives no more rows, even if its source has new ones.
 ``chunks_by_pk`` reads querysets, and ``chunks_by_offset`` reads all other sources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sized
 from contextlib import AbstractContextManager
 from functools import cache

@@ -4,8 +4,6 @@ That is safe only if those rows are the same in each attempt, so they are compar
 of the saved position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any, Final

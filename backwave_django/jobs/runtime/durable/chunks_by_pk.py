@@ -3,8 +3,6 @@
 A queryset is *pageable* if it can be read in the order of its primary key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ An offset is useless once finished rows have left the query. So each position al
 rows that are still to do, and a later attempt looks for exactly that sequence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ asyncio has no public way to tell, so this reads the private attributes in
 require them first. Only ``seconds_until_next_timeout`` has a fallback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Collection, Iterator, Set

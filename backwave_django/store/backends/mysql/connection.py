@@ -1,7 +1,5 @@
 """MySQL and MariaDB: their values, a pump's own connection, and the transactions of jobs."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -10,8 +10,6 @@ block other enqueues until the caller's transaction ends.
 A transaction that has locked the job holding a key may pass the key on, without the key's lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, nullcontext
 from datetime import datetime, timedelta

@@ -1,17 +1,16 @@
 """A pump's own connection to PostgreSQL."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import psycopg
 from django.db import connections
 from psycopg.pq import Format
 from psycopg.rows import tuple_row
+lazy from psycopg.abc import PQGen
 
 from backwave_django.core.database_waits import max_database_wait
 from backwave_django.logs import SafeLogger
@@ -24,9 +23,6 @@ from backwave_django.store.sql.connecting import (
 from backwave_django.store.sql.executor import PumpConnection, Query
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import ValueConverter
-
-if TYPE_CHECKING:
-    from psycopg.abc import PQGen
 
 logger = SafeLogger("backwave.pump")
 

@@ -25,6 +25,7 @@ from backwave_django.store.sql.statements import (
     quoted_table_name,
 )
 from backwave_django.store.sql.values import DjangoValueConverter, ValueConverter
+lazy from backwave_django.store.backends.postgresql.connection import PostgresPumpConnection
 
 #: libpq's states of a transaction: active, open, failed.
 _IN_TRANSACTION_STATUSES: Final = range(1, 4)
@@ -184,9 +185,6 @@ class PostgreSQL(Database):
 
         ``pooler`` is true behind a transaction pooler.
         """
-        # This import is late, because a project on SQLite has no psycopg.
-        from backwave_django.store.backends.postgresql.connection import PostgresPumpConnection  # noqa: PLC0415
-
         return PostgresPumpConnection(
             using,
             self,

@@ -19,6 +19,7 @@ from contextlib import closing, suppress
 from typing import Any, Final
 
 from msgspec import Struct
+lazy import psycopg
 
 from backwave_django.conf import get_config
 
@@ -64,8 +65,6 @@ def examine_for_pump(
     alias: str, raw: Any, *, is_session_mode_stated: bool, connect: Callable[[], Any]
 ) -> Endpoint:
     """Find out what a pump has reached, and record whether a stated session mode is true."""
-    import psycopg  # noqa: PLC0415
-
     is_pooler = is_behind_pooler(raw)
     is_verified = False
     if is_pooler and is_session_mode_stated:
@@ -119,8 +118,6 @@ def _query_backend_pid(raw: Any) -> int:
 
 def _query(raw: Any, statement: str) -> Any:
     """Return the first value of a statement's result, whatever cursor class the project uses."""
-    import psycopg  # noqa: PLC0415
-
     with psycopg.Cursor(raw, row_factory=psycopg.rows.scalar_row) as cursor:
         cursor.execute(statement.encode(), prepare=False)
         return cursor.fetchone() if cursor.description else None
