@@ -45,7 +45,6 @@ lazy from backwave_django.migrations._order import put_first
 lazy from backwave_django.migrations._resuming import make_resumable
 lazy from backwave_django.monitor.migrations import find_unapplied
 lazy from backwave_django.store.declared_schedules import sync_schedules
-lazy from backwave_django.store.enqueue.tenant_keys import insert_with_tenant_checks
 lazy from backwave_django.tasks import BackwaveBackend
 
 #: The prefixes of Django's own backends, which need not be imported to rule them out.
@@ -144,6 +143,8 @@ def _toggle_optional_features(*, setting: str = "BACKWAVE", **_: object) -> None
     if _has_valid_setting("CARRY"):
         carry_hooks.read = carried.read_carried_tags
         if tenants := carried.import_tenants_module():
+            from backwave_django.store.enqueue.tenant_keys import insert_with_tenant_checks  # noqa: PLC0415
+
             carry_hooks.read = carried.read_carried_tags_with_tenants
             carry_hooks.read_tenant = tenants.get_schema_for_new_job
             carry_hooks.guard = insert_with_tenant_checks

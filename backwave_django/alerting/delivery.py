@@ -16,7 +16,6 @@ from backwave_django.conf import get_alert_recipient
 from backwave_django.conf.config import ADMINS
 from backwave_django.core.incidents import DELIVERY_TIMEOUT, Report
 from backwave_django.jobs.records import Alert
-lazy from backwave_django.alerting.emails import mail_admins
 
 #: A thread cannot be killed. With this many hung calls, further ones are made less often.
 _MAX_HUNG_CALLS: Final = 3
@@ -80,7 +79,9 @@ def _run_call(call: Future[None], reports: Sequence[Report[Alert]], now: datetim
 
 
 def _send(reports: Sequence[Report[Alert]], now: datetime) -> None:
-    from backwave_django.mail.backend import send_directly  # noqa: PLC0415 - declares a job
+    # Importing the package ``mail`` declares its job type.
+    from backwave_django.alerting.emails import mail_admins  # noqa: PLC0415
+    from backwave_django.mail.backend import send_directly  # noqa: PLC0415
 
     send_directly.set(True)  # Mail bypasses the queue, which may be broken.
     recipient = get_alert_recipient()
