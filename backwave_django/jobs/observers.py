@@ -1,5 +1,8 @@
 """``@backwave.on_outcome``: job types that run because other jobs ended."""
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 import json
 import threading
 from collections.abc import Callable, Sequence

@@ -4,6 +4,9 @@ A *declared* schedule comes from ``@schedule`` or ``add_schedule``, and a *saved
 ``save_schedule``. The *owner* of a stored schedule says who may change or retire it.
 """
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 import threading
 from collections.abc import Callable
 from contextvars import copy_context

@@ -5,6 +5,9 @@ They build graphs of jobs that are inserted atomically.
 Here, a *part* is a call or a graph inside another graph. It has nothing to do with ``ctx.gather``.
 """
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 import json
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial

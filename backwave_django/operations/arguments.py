@@ -4,6 +4,9 @@ The *actor* is who performs an action. Its ``source`` says through what: for exa
 "code", or "trial" for the job that finishes a trial requeue.
 """
 
+# Some annotations name classes that only type checkers import.
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime

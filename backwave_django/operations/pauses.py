@@ -1,5 +1,8 @@
 """Pausing and resuming queues and job types."""
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 import warnings
 from datetime import datetime
 from typing import Any

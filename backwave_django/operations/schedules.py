@@ -1,5 +1,8 @@
 """Operator actions on schedules."""
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any

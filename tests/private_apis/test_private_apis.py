@@ -91,6 +91,7 @@ def strings(nodes):
         elif isinstance(node, ast.Assign) and getattr(node.targets[0], "id", "") == "__slots__":
             harmless.update(ast.walk(node))
         elif isinstance(node, ast.Call) and getattr(node.func, "id", "") in {
+            "sentinel",
             "TypeVar",
             "ParamSpec",
         }:

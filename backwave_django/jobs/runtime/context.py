@@ -1,5 +1,8 @@
 """The context of an attempt: what a job function can read and do while it runs."""
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 import asyncio
 import json
 import math

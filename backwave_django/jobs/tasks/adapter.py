@@ -3,6 +3,9 @@
 This module needs no task framework. Only a project that has tasks loads one.
 """
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 import dataclasses
 import sys
 from collections.abc import Callable, Mapping

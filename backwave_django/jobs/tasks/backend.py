@@ -1,5 +1,8 @@
 """The backend for Django's tasks, and its class of tasks. Imports no models."""
 
+# Django's ``Task`` is generic only for type checkers.
+from __future__ import annotations
+
 from collections.abc import Iterator
 from dataclasses import dataclass, fields
 from datetime import timedelta

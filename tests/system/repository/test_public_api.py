@@ -3,7 +3,7 @@
 import json
 import subprocess
 import sys
-from inspect import isroutine
+from inspect import isclass, isfunction, isroutine, signature
 
 import pytest
 
@@ -86,3 +86,13 @@ def test_enqueueing_before_django_is_ready_says_what_is_missing():
     )
     assert "AppRegistryNotReady" in str(problem)
     assert "django.setup()" in str(problem)
+
+
+def test_signatures_of_public_functions_can_be_inspected():
+    """``help()`` and editors evaluate their annotations."""
+    public = [getattr(backwave, name) for name in backwave.__all__]
+    public += [getattr(backwave.operations, name) for name in backwave.operations.__all__]
+    classes = filter(isclass, public)
+    methods = [method for each in classes for method in vars(each).values()]
+    signatures = [signature(f) for f in (*public, *methods) if isfunction(f)]
+    assert len(signatures) > 100
