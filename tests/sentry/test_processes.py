@@ -89,7 +89,7 @@ def test_a_project_without_sentry_imports_nothing_of_it(studio):
     )
     assert Job.objects.filter(state="dead_lettered").count() == 3
     # These two only find out whether the project has imported the SDK.
-    hooks = ["backwave_django.pumps.integrations.sentry", "backwave_django.store.report.sentry"]
+    hooks = ["backwave_django.pumps.integrations.sentry", "backwave_django.store.endings.sentry"]
     assert str(hooks) in output
 
 

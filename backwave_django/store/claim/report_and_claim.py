@@ -15,9 +15,9 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 from backwave_django.store.claim.claim import claim, finish_claim
 from backwave_django.store.claim.fast_path import FastPathCache
+from backwave_django.store.endings.failure_groups import record_failure_groups
+from backwave_django.store.endings.follow_ups import may_need_follow_ups
 from backwave_django.store.hints import postpone_due_hints
-from backwave_django.store.report.failure_groups import record_failure_groups
-from backwave_django.store.report.observers import may_trigger_observers
 from backwave_django.store.report.report import report, settle_dependents_of_results
 from backwave_django.store.sql.faults import (
     database_errors,
@@ -79,7 +79,7 @@ def _try_report_and_claim_together(
     )
     if not (outcomes and has_unique_leases and are_simple):
         return None
-    if may_trigger_observers(session, outcomes):
+    if may_need_follow_ups(session, outcomes):
         return None
     # If this function gives up below, ``report`` does this again. That is harmless, because a
     # failure group stores when it was seen, and not how often.

@@ -10,6 +10,8 @@ from typing import Final
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, Cause, JobState
+from backwave_django.store.endings.finish import Ending
+from backwave_django.store.endings.settling import cancel_jobs, end_jobs
 from backwave_django.store.hints import announce_cancel_request
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.lease_locks import (
@@ -19,11 +21,6 @@ from backwave_django.store.lease_locks import (
     request_cancel,
 )
 from backwave_django.store.line_gaps import PredecessorsBusy
-from backwave_django.store.report.dependents import (
-    cancel_and_relink_successors,
-    cancel_locked_jobs,
-    settle_dependents,
-)
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -62,8 +59,6 @@ def cancel_and_settle(
         ),
         retry_on=_LockOutOfOrder,
     )
-    cancelled = [job.id for job in before.values() if job.state in CANCELLABLE_STATES]
-    settle_dependents(session, cancelled, now=now)
     if requested:
         announce_cancel_request(session)
     return before, requested
@@ -78,7 +73,7 @@ def _try_cancel_jobs(
     now: datetime,
     last_try: bool,
 ) -> tuple[dict[UUID, LockedJob], set[UUID]]:
-    """Make one try at ``cancel_and_settle``, without the dependents, and return the same values.
+    """Make one try at ``cancel_and_settle``, and return the same values.
 
     To avoid deadlocks, all transactions lock leases before jobs, and jobs in the order of their
     IDs. If this one finds that it would have to wait for a row out of that order, it raises
@@ -105,13 +100,13 @@ def _try_cancel_jobs(
         job.state is JobState.AWAITING and job.unique_key for job in locked.values()
     )
     if not may_be_in_line:
-        cancel_locked_jobs(session, waiting, cause=cause, now=now)
+        end_jobs(session, dict.fromkeys(waiting, Ending.cancellation(cause)), now=now)
         return locked, requested
 
     # The job behind a cancelled one must go on waiting for the job ahead, which takes a lock on
     # that job too. If somebody else has it, the next try locks it together with ours.
     try:
-        cancel_and_relink_successors(session, waiting, cause=cause, now=now, may_wait=last_try)
+        cancel_jobs(session, waiting, cause=cause, now=now, may_wait=last_try)
     except PredecessorsBusy as busy:
         ahead.update(busy.job_ids)
         raise _LockOutOfOrder from None

@@ -22,12 +22,10 @@ from backwave_django.core.lifecycle.dependencies import (
 )
 from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.store.endings.finish import Ending, finish_and_relink_successors
+from backwave_django.store.endings.settle_queue import add_to_settle_queue
 from backwave_django.store.enqueue.unique_keys import UniqueKeyResolution, resolve_unique_keys
 from backwave_django.store.hints import request_early_sweep
-from backwave_django.store.report.dependents import (
-    add_to_settle_queue,
-    cancel_and_relink_successors,
-)
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement, fill_sql
 from backwave_django.store.sql.steps import chunked_statement, find_reachable_jobs
@@ -339,9 +337,9 @@ def _write_initial_states(
     ]
     session.executor.execute_many(_SET_INITIAL_STATE, changed)
     if to_cancel:
-        cancel_and_relink_successors(
-            session, to_cancel, cause=Cause.PARENT, now=clock, may_wait=True
-        )
+        # These jobs are new, so the initial states of their children already allow for this.
+        endings = dict.fromkeys(to_cancel, Ending.cancellation(Cause.PARENT))
+        finish_and_relink_successors(session, endings, now=clock, may_wait=True)
 
 
 def set_edges_settled(

@@ -27,6 +27,7 @@ from backwave_django.core.lifecycle.job import (
 )
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.endings.settle_queue import add_to_settle_queue
 from backwave_django.store.enqueue.owned_keys import check_holders_owner, take_over_mark
 from backwave_django.store.enqueue.unique_keys import (
     RELEASE_UNIQUE_KEYS,
@@ -37,7 +38,6 @@ from backwave_django.store.insert import build_job_row, insert_with_keys_and_par
 from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL
 from backwave_django.store.job_locks import lock_job_ids
 from backwave_django.store.line_gaps import DELETE_LINE_DEPENDENCIES
-from backwave_django.store.report.dependents import add_to_settle_queue
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chunked_statement, delete_where, lock_by_ids_sql

@@ -11,11 +11,12 @@ from uuid import UUID
 from backwave_django.core.lifecycle.job import EnqueueResult, NewJob
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.logs import warn_of_mistake
+from backwave_django.store.endings.finish import Ending
+from backwave_django.store.endings.settling import end_jobs
 from backwave_django.store.enqueue.cancellation import cancel_and_settle, lock_leases
 from backwave_django.store.enqueue.dependencies import read_job_states
 from backwave_django.store.enqueue.lines import LastJobWithKeyRow, join_lines, read_last_jobs
 from backwave_django.store.parts import find_parts
-from backwave_django.store.report.dependents import cancel_locked_jobs, settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import find_reachable_jobs
@@ -48,8 +49,7 @@ def enqueue_and_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[Enq
     # Otherwise, whole lines are cancelled, and their running jobs are asked to stop.
     if len(newest) == len(jobs) and all(map(_waits_alone, lasts)):
         older = sorted(last.id for last in lasts)  # These are all, and we have locked them.
-        cancel_locked_jobs(session, older, cause=Cause.SUPERSEDED, now=now)
-        settle_dependents(session, older, now=now)
+        end_jobs(session, dict.fromkeys(older, Ending.cancellation(Cause.SUPERSEDED)), now=now)
         if any(last.run for last in lasts):  # A job that has never run has no parts.
             _cancel_parts(session, older, now=now)
     elif older := _find_jobs_ahead(session, newest.values()):

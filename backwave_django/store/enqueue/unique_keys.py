@@ -29,6 +29,7 @@ from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJo
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
+from backwave_django.store.endings.finish import Ending, finish_jobs, record_endings
 from backwave_django.store.enqueue.fallback_keys import with_fallback_key
 from backwave_django.store.enqueue.owned_keys import (
     check_holders_owner,
@@ -38,7 +39,6 @@ from backwave_django.store.enqueue.owned_keys import (
 from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import insert_with_keys_and_parents
 from backwave_django.store.line_gaps import SELECT_LINE_POSITIONS
-from backwave_django.store.report.dependents import cancel_locked_jobs, record_cancelled_outcomes
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow
 from backwave_django.store.sql.steps import chunked_statement
@@ -219,7 +219,8 @@ def _deduplicate_and_insert(
     # 2. Decide, and free the keys that change hands.
     plan = _plan_batch(jobs, live=live, ended=ended, stopping=stopping, awaited=awaited)
     predecessors = _take_keys_of_stopping_jobs(session, plan, live=live, stopping=stopping)
-    cancel_locked_jobs(session, sorted(locked & plan.replaced), cause=Cause.SUPERSEDED, now=clock)
+    superseded = Ending.cancellation(Cause.SUPERSEDED)
+    finish_jobs(session, dict.fromkeys(sorted(locked & plan.replaced), superseded), now=clock)
     replaced = plan.replaced - locked
 
     # 3. Insert. A job is a duplicate after all if another transaction has used its key since.
@@ -231,7 +232,7 @@ def _deduplicate_and_insert(
             late = _find_holders_of_refused_jobs(session, refused, last_try=last_try)
         winners = [job for job in plan.to_insert if job.id in ids and job.id not in replaced]
         late |= _delete_duplicates_of_ended_jobs(session, winners)
-    record_cancelled_outcomes(session, sorted(replaced), cause=Cause.SUPERSEDED, now=clock)
+    record_endings(session, dict.fromkeys(sorted(replaced), superseded), now=clock)
 
     # If a job of this batch has turned out to be a duplicate, its own duplicates get its holder
     # too.

@@ -5,7 +5,8 @@
 - ``unknown_leases`` releases the jobs of a claim whose response was lost.
 - ``orphaned_jobs`` and ``jobless_leases`` clean up after rows that were deleted by hand.
 - ``trials`` lets a job run alone if it is suspected of crashing its process.
-- ``deadlines`` ends overdue jobs, and settles the dependents that no report has settled.
+- ``settle`` updates the children that no report has settled, and has ``deadlines`` end overdue
+  jobs.
 - ``purging`` deletes rows that are past their retention.
 
 The other modules serve these duties.

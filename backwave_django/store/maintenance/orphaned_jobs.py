@@ -1,5 +1,6 @@
 """The sweep for jobs that are in the state ``leased``, but whose lease somebody has deleted."""
 
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -11,17 +12,15 @@ from backwave_django.core.lifecycle.interruptions import (
     Interruption,
     decide_after_interruption,
 )
-from backwave_django.core.lifecycle.outcomes import (
-    OutcomeKind,
-)
+from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.endings.failure_groups import record_failures_of_jobs
+from backwave_django.store.endings.finish import Ending
+from backwave_django.store.endings.history import INSERT_OUTCOME, build_outcome_row
+from backwave_django.store.endings.settling import end_jobs
 from backwave_django.store.hints import announce_jobs_in_any_queue
 from backwave_django.store.maintenance.lost_attempts import log_dead_letter
-from backwave_django.store.report.dependents import settle_dependents
-from backwave_django.store.report.failure_groups import record_failures_of_jobs
-from backwave_django.store.report.history import INSERT_OUTCOME, build_outcome_row
-from backwave_django.store.report.observers import enqueue_observers_for_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
@@ -74,9 +73,8 @@ FROM {{job}} j{{index:PRIMARY}} WHERE j.id {{any:jobs}} AND {IS_ORPHANED_SQL}
 _RELEASE_ORPHANED_JOB: Final = Statement(
     """
 UPDATE {job}{index:PRIMARY}
-SET state = %(state)s, cause = %(cause)s, due_at = %(due)s, shelf = NULL,
-  interrupted = %(interrupted)s, blamed = %(blamed)s, terminal_at = %(terminal_at)s,
-  unique_live = CASE WHEN %(is_over)s THEN NULL ELSE unique_live END,
+SET state = 'scheduled', cause = NULL, due_at = %(due)s, shelf = NULL,
+  interrupted = %(interrupted)s, blamed = %(blamed)s,
   fingerprint = COALESCE(%(fingerprint)s, fingerprint),
   failed_at = COALESCE(%(failed_at)s, failed_at)
 WHERE id = %(job)s
@@ -94,27 +92,50 @@ def reschedule_orphaned_jobs(session: Session, *, limit: int, now: datetime) -> 
         if not spent:
             return 0
         jobs = session.executor.fetch(_SELECT_STILL_ORPHANED_JOBS, {"jobs": list(spent)})
-        rows = {job.id: _build_orphan_row(job, spent=spent[job.id], now=now) for job in jobs}
-        session.executor.execute_many(_RELEASE_ORPHANED_JOB, list(rows.values()))
-        session.executor.execute_many(INSERT_OUTCOME, list(rows.values()))
-        failure = (LEASE_GONE_FAILURE.fingerprint, LEASE_GONE_FAILURE)
-        failing = {job_id: failure for job_id, row in rows.items() if row["failed_at"]}
-        record_failures_of_jobs(session, failing, now=now)
-        if rows:
-            announce_jobs_in_any_queue(session)
-        if ended := [job_id for job_id, row in rows.items() if row["is_over"]]:
-            enqueue_observers_for_jobs(session, ended, among=(JobState.DEAD_LETTERED,), now=now)
-            settle_dependents(session, ended, now=now)
+        _release_or_end_jobs(session, jobs, spent, now=now)
     for job in jobs:
         if job.at_most_once:
             log_dead_letter(job.id, job.wire_name, "its lease was deleted")
-    return len(rows)
+    return len(jobs)
 
 
-def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> dict[str, object]:
-    """Return the column values for a job without a lease, and for its outcome."""
+def _release_or_end_jobs(
+    session: Session,
+    jobs: Sequence[_InterruptedJobRow],
+    spent: Mapping[UUID, int],
+    *,
+    now: datetime,
+) -> None:
+    """Schedule the jobs again, and then end those that may not run again."""
+    rows = []
+    released = []
+    endings = {}
+    for job in jobs:
+        next_state, failure = decide_after_interruption(_build_interruption(job, now), now=now)
+        row = _build_orphan_row(job, next_state.due_at, failure, spent=spent[job.id], now=now)
+        rows.append(row)
+        if next_state.cause is None:
+            released.append(row)
+        else:
+            endings[job.id] = Ending(
+                kind=OutcomeKind.RELEASED,
+                state=next_state.state,
+                cause=next_state.cause,
+                failure=failure,
+            )
+    session.executor.execute_many(_RELEASE_ORPHANED_JOB, rows)
+    session.executor.execute_many(INSERT_OUTCOME, released)
+    lease_gone = (LEASE_GONE_FAILURE.fingerprint, LEASE_GONE_FAILURE)
+    failing = {job.id: lease_gone for job, row in zip(jobs, rows, strict=True) if row["failed_at"]}
+    record_failures_of_jobs(session, failing, now=now)
+    if jobs:
+        announce_jobs_in_any_queue(session)
+    end_jobs(session, endings, now=now)
+
+
+def _build_interruption(job: _InterruptedJobRow, now: datetime) -> Interruption:
     # The job's retry policy was lost with its lease, so the default policy applies.
-    interruption = Interruption(
+    return Interruption(
         job_id=job.id,
         due_at=now,
         earlier=job.interrupted,
@@ -124,23 +145,31 @@ def _build_orphan_row(job: _InterruptedJobRow, *, spent: int, now: datetime) -> 
         failure=LEASE_GONE_FAILURE,
         deadline=job.deadline,
     )
-    next_state, failure = decide_after_interruption(interruption, now=now)
+
+
+def _build_orphan_row(
+    job: _InterruptedJobRow,
+    due_at: datetime | None,
+    failure: Failure | None,
+    *,
+    spent: int,
+    now: datetime,
+) -> dict[str, object]:
+    """Return the column values for a job that is scheduled again, and for its outcome."""
     blamed_in_current_series = min(job.blamed, job.interrupted)
     return build_outcome_row(
         job=job.id,
         spent=spent,
         kind=OutcomeKind.RELEASED,
-        state=next_state.state,
-        cause=next_state.cause,
+        state=JobState.SCHEDULED,
+        cause=None,
         finished=now,
         failure=failure,
-        next_due=next_state.due_at,
+        next_due=due_at,
     ) | {
-        "due": next_state.due_at or now,
+        "due": due_at or now,
         "interrupted": min(job.interrupted + 1, MAX_INTERRUPTIONS + MAX_BLAMELESS_INTERRUPTIONS),
         # This interruption counts as blamed.
         "blamed": min(blamed_in_current_series + 1, MAX_INTERRUPTIONS),
-        "terminal_at": None if next_state.due_at else now,
-        "is_over": next_state.due_at is None,
         "failed_at": failure and now,
     }

@@ -11,8 +11,8 @@ from backwave_django.core.contract import SweepResult
 from backwave_django.core.lifecycle import owners
 from backwave_django.core.lifecycle.owners import ClosedOwner, VisitStage
 from backwave_django.store.closed_owners import try_lock_due_owner, update_owner
-from backwave_django.store.maintenance.deadlines import settle
 from backwave_django.store.maintenance.due import PendingSweepsCache
+from backwave_django.store.maintenance.settle import settle
 from backwave_django.store.owners import erasing, stopping
 from backwave_django.store.sql.faults import database_errors, is_foreign_key_violation
 from backwave_django.store.sql.session import Session

@@ -13,13 +13,10 @@ from backwave_django.core.lifecycle.owners import ClosedOwner, Exemption
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, Cause, JobState
 from backwave_django.logs import warn_once
 from backwave_django.store.closed_owners import read_closed_owners
+from backwave_django.store.endings.settling import cancel_jobs
 from backwave_django.store.hints import announce_cancel_request
 from backwave_django.store.lease_locks import TRY_LOCK_LEASES, request_cancel
 from backwave_django.store.line_gaps import try_lock_predecessors
-from backwave_django.store.report.dependents import (
-    cancel_and_relink_successors,
-    settle_dependents,
-)
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.workflow_marks import mark_cancelled_if_wholly_owned
@@ -85,8 +82,7 @@ def _cancel_waiting_jobs(
     busy = try_lock_predecessors(session, [job.id for job in jobs if job.if_duplicate])
     free = [job.id for job in jobs if job.id not in busy]
     if free:
-        cancel_and_relink_successors(session, free, cause=Cause.OPERATOR, now=now, may_wait=True)
-        settle_dependents(session, free, now=now)
+        cancel_jobs(session, free, cause=Cause.OPERATOR, now=now, may_wait=True)
     return set(free)
 
 

@@ -22,7 +22,7 @@ from backwave_django.core.lifecycle.outcomes import (
 )
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.strings import dict_or_empty
-from backwave_django.store.report.history import INSERT_OUTCOME, build_outcome_row
+from backwave_django.store.endings.history import INSERT_OUTCOME, build_outcome_row
 from backwave_django.store.sql.rows import AppliedOutcome, LeaseConditions
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement

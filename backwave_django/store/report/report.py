@@ -32,21 +32,22 @@ from backwave_django.core.lifecycle.outcomes import (
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.strings import make_storable, to_ascii
 from backwave_django.logs import SafeLogger
+from backwave_django.store.endings.failure_groups import record_failure_groups
+from backwave_django.store.endings.follow_ups import (
+    follow_up_outcomes,
+    may_need_follow_ups,
+)
+from backwave_django.store.endings.sentry import REFUSED_OUTPUT_ERROR_CLASS
+from backwave_django.store.endings.settle_queue import delete_settle_queue_rows
+from backwave_django.store.endings.settling import settle_dependents
+from backwave_django.store.endings.waits import update_snoozed_jobs_from_waits
 from backwave_django.store.report.closed_jobs import stop_jobs
-from backwave_django.store.report.dependents import delete_settle_queue_rows, settle_dependents
-from backwave_django.store.report.failure_groups import record_failure_groups
 from backwave_django.store.report.holds import save_holds
 from backwave_django.store.report.next_calls import save_next_calls
-from backwave_django.store.report.observers import (
-    enqueue_observers_for_outcomes,
-    may_trigger_observers,
-)
-from backwave_django.store.report.sentry import REFUSED_OUTPUT_ERROR_CLASS
 from backwave_django.store.report.unroutable import (
     decide_unroutable_outcomes,
     wake_pumps_for_unroutable_jobs,
 )
-from backwave_django.store.report.waits import update_snoozed_jobs_from_waits
 from backwave_django.store.sql.faults import database_errors, is_invalid_value_error
 from backwave_django.store.sql.manual_edits import repair_edited_jobs_and_retry
 from backwave_django.store.sql.rows import ANY_LEASE, LOCKED_LEASE, AppliedOutcome, LeaseConditions
@@ -156,7 +157,7 @@ def _record_outcomes_and_follow_ups(
     has_follow_ups = (
         snoozed
         or any(item.holds or item.next_call or item.is_owner_closed for item in outcomes)
-        or may_trigger_observers(session, outcomes)
+        or may_need_follow_ups(session, outcomes)
     )
     if not has_follow_ups:
         return session.database.apply_outcomes(session, outcomes, fence=fence, now=now)
@@ -169,7 +170,7 @@ def _record_outcomes_and_follow_ups(
         ]
         save_holds(session, applied)
         # This comes first, because an observer's event is masked by the job's present payload.
-        enqueue_observers_for_outcomes(session, outcomes, results)
+        follow_up_outcomes(session, outcomes, results)
         save_next_calls(session, applied, now=now)
         stop_jobs(session, [item.job_id for item in applied if item.is_owner_closed], now=now)
         if snoozed:

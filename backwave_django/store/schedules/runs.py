@@ -32,9 +32,9 @@ from backwave_django.core.schedules.schedule import (
 from backwave_django.jobs.schedule_options import recompute_schedule_job_options
 from backwave_django.logs import SafeLogger
 from backwave_django.store.closed_owners import read_closed_owners
+from backwave_django.store.endings.sentry import open_check_ins
 from backwave_django.store.enqueue.enqueue import enqueue
 from backwave_django.store.maintenance.due import query_pending_sweeps
-from backwave_django.store.report.sentry import open_check_ins
 from backwave_django.store.schedules.rows import (
     read_due_schedules,
     read_next_run,

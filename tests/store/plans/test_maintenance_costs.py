@@ -11,7 +11,7 @@ from django.db import connection
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Dependency, Job, Lease, SettleQueue
-from backwave_django.store.report.dependents import settle_dependents
+from backwave_django.store.endings.settling import settle_dependents
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import PUMP, T0, heartbeat_request
 from tests.support.databases import database_server

@@ -5,26 +5,31 @@ from typing import Any
 import pytest
 from django.db import connection
 
+from backwave_django.core.lifecycle.states import Cause
 from backwave_django.store import PumpStore
-from backwave_django.store.maintenance.deadlines import SELECT_AWAITED_PARENTS
-from backwave_django.store.operators.descendants import (
-    SELECT_CANCELLED_DESCENDANTS,
-    SELECT_WAITING_DESCENDANTS,
+from backwave_django.store.endings.failure_groups import (
+    _SELECT_KNOWN_FAILURES,
+    _SELECT_RECENT_SUCCESS,
 )
-from backwave_django.store.report.dependents import (
-    _CANCEL_JOBS,
+from backwave_django.store.endings.finish import (
+    _FINISH_JOBS,
+    _INSERT_OUTCOMES,
+    Ending,
+    _build_parameters,
+)
+from backwave_django.store.endings.settle_queue import _QUEUE_PARENTS_WITH_OPEN_EDGES
+from backwave_django.store.endings.settling import (
     _DECREMENT_PENDING_PARENTS,
-    _INSERT_CANCELLED_OUTCOMES,
     _MARK_EDGES_SETTLED,
-    _QUEUE_PARENTS_WITH_OPEN_EDGES,
     _SCHEDULE_CHILDREN,
     _TRY_LOCK_CHILDREN,
     _TRY_LOCK_PARENTS,
     SELECT_OPEN_EDGES,
 )
-from backwave_django.store.report.failure_groups import (
-    _SELECT_KNOWN_FAILURES,
-    _SELECT_RECENT_SUCCESS,
+from backwave_django.store.endings.sweep import SELECT_AWAITED_PARENTS
+from backwave_django.store.operators.descendants import (
+    SELECT_CANCELLED_DESCENDANTS,
+    SELECT_WAITING_DESCENDANTS,
 )
 from backwave_django.store.report.portable import TRY_LOCK_LEASES_AND_JOBS
 from backwave_django.store.sql.statements import Statement
@@ -32,6 +37,7 @@ from tests.support.builders import T0, uid
 from tests.support.store.plans import kept_plan, sqlite_steps, unbounded
 
 JOBS = [uid(1), uid(2)]
+(CANCELLED,) = _build_parameters(dict.fromkeys(JOBS, Ending.cancellation(Cause.OPERATOR)), now=T0)
 STATEMENTS: dict[str, tuple[Statement[Any], dict[str, object]]] = {
     "edges": (SELECT_OPEN_EDGES, {"parents": JOBS, "limit": 1_001}),
     "children": (_TRY_LOCK_CHILDREN, {"children": JOBS}),
@@ -43,10 +49,10 @@ STATEMENTS: dict[str, tuple[Statement[Any], dict[str, object]]] = {
     "counts": (_DECREMENT_PENDING_PARENTS, {"jobs": JOBS, "settled": 1}),
     "releases": (_SCHEDULE_CHILDREN, {"jobs": JOBS, "due": T0}),
     "queue": (_QUEUE_PARENTS_WITH_OPEN_EDGES, {"parents": JOBS}),
-    "cancels": (_CANCEL_JOBS, {"jobs": JOBS, "cause": "operator", "now": T0}),
+    "cancels": (_FINISH_JOBS, CANCELLED),
     "failures": (_SELECT_KNOWN_FAILURES, {"jobs": JOBS, "fingerprints": ["ab12", "cd34"]}),
     "successes": (_SELECT_RECENT_SUCCESS, {"wire_name": "shop.pack", "last_at": T0}),
-    "history": (_INSERT_CANCELLED_OUTCOMES, {"jobs": JOBS, "cause": "operator", "now": T0}),
+    "history": (_INSERT_OUTCOMES, CANCELLED),
 }
 
 

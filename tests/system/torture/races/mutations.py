@@ -19,7 +19,7 @@ from backwave_django.core.lifecycle.observers import EndedJob
 from backwave_django.jobs.observers import ObserverRegistry
 from backwave_django.store.backends.base import Database
 from backwave_django.store.claim import fast_path
-from backwave_django.store.report import observers
+from backwave_django.store.endings import follow_ups
 from backwave_django.store.sql import statements
 from backwave_django.store.sql.statements import RenderedSql, Statement
 from backwave_django.store.store import DatabaseStore
@@ -131,7 +131,7 @@ def observers_enqueued_twice() -> Iterator[None]:
 @contextmanager
 def observers_enqueued_after_commit() -> Iterator[None]:
     """Insert the jobs of observers when their outcomes are in, in a transaction of their own."""
-    insert, report = observers._enqueue_observer_jobs, DatabaseStore.report
+    insert, report = follow_ups._enqueue_observer_jobs, DatabaseStore.report
     later: list[tuple[Any, Any]] = []
 
     def remember(context: Any, ends: Any) -> None:
@@ -144,7 +144,7 @@ def observers_enqueued_after_commit() -> Iterator[None]:
         return answer
 
     with (
-        patch.object(observers, "_enqueue_observer_jobs", remember),
+        patch.object(follow_ups, "_enqueue_observer_jobs", remember),
         patch.object(DatabaseStore, "report", report_first),
     ):
         yield

@@ -10,7 +10,10 @@ from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.logs import SafeLogger
+from backwave_django.store.endings.finish import Ending, finish_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -34,19 +37,6 @@ ORDER BY d.child_id
 """,
     _DuplicateRow,
 )
-_FINISH_JOB: Final = Statement(
-    """
-UPDATE {job} SET state = 'succeeded', cause = 'succeeded', output = %(output)s,
-  terminal_at = %(now)s, unique_live = NULL
-WHERE id = %(job)s
-"""
-)
-_INSERT_OUTCOME: Final = Statement(
-    """
-INSERT INTO {outcome} (job_id, attempt, kind, state, cause, finished_at)
-VALUES (%(job)s, 1, 'succeeded', 'succeeded', 'succeeded', %(now)s)
-"""
-)
 
 
 def finish_late_duplicates(session: Session, jobs: Sequence[UUID], *, now: datetime) -> list[UUID]:
@@ -54,10 +44,18 @@ def finish_late_duplicates(session: Session, jobs: Sequence[UUID], *, now: datet
 
     Observers are not enqueued, because they have already been told of that success.
     """
-    duplicates = session.executor.fetch(_SELECT_DUPLICATES, {"jobs": list(jobs)}) if jobs else []
+    if not jobs:
+        return []
+    duplicates = session.executor.fetch(_SELECT_DUPLICATES, {"jobs": list(jobs)})
     for job, holder, output in duplicates:
-        session.executor.execute(_FINISH_JOB, {"job": job, "output": output, "now": now})
-        session.executor.execute(_INSERT_OUTCOME, {"job": job, "now": now})
+        ending = Ending(
+            kind=OutcomeKind.SUCCEEDED,
+            state=JobState.SUCCEEDED,
+            cause=Cause.SUCCEEDED,
+            output=output,
+            is_duplicate=True,
+        )
+        finish_jobs(session, {job: ending}, now=now)
         logger.warning(
             "job %s does not run, because job %s with the same unique key succeeded despite being "
             "cancelled; to always run the newer job, use if_duplicate='supersede'",

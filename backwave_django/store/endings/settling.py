@@ -12,7 +12,7 @@ An *edge* is a row of ``Dependency``, and it is *open* until it has been settled
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
@@ -23,20 +23,17 @@ from backwave_django.core.lifecycle.dependencies import (
 )
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, Cause, JobState
+from backwave_django.store.endings.finish import Ending, finish_and_relink_successors, finish_jobs
+from backwave_django.store.endings.late_duplicates import finish_late_duplicates
+from backwave_django.store.endings.lost_dependents import warn_of_lost_dependents
+from backwave_django.store.endings.settle_queue import queue_parents_with_open_edges
+from backwave_django.store.endings.waits import wake_jobs_whose_gather_ended
 from backwave_django.store.hints import announce_due_jobs, request_early_sweep
-from backwave_django.store.line_gaps import close_gaps, lock_predecessors, try_lock_predecessors
-from backwave_django.store.report.late_duplicates import finish_late_duplicates
-from backwave_django.store.report.lost_dependents import warn_of_lost_dependents
-from backwave_django.store.report.observers import enqueue_observers_for_jobs
-from backwave_django.store.report.waits import wake_jobs_whose_gather_ended
-from backwave_django.store.sql.executor import Executor
+from backwave_django.store.line_gaps import try_lock_predecessors
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import (
     chain_statements,
-    chunked_statement,
-    delete_found_ids_sql,
-    lock_by_ids_sql,
 )
 
 
@@ -69,13 +66,6 @@ class _ChildJobRow(NamedTuple):
     priority: int
     run: int
     if_duplicate: str | None
-
-
-class SettleQueueRow(NamedTuple):
-    """A row of ``SettleQueue``: a parent whose children a sweep must update once it has ended."""
-
-    id: int
-    parent_id: UUID
 
 
 # These texts force a lookup of edges by parent, and of jobs by key, whatever the statistics say.
@@ -140,54 +130,24 @@ _SCHEDULE_CHILDREN: Final = Statement(
     " SET state = 'scheduled', pending_parents = 0, due_at = %(due)s, shelf = NULL"
     " WHERE id {any:jobs}"
 )
-# A parent that is already in the settle queue needs no new row, if we can lock the old one until
-# our commit. A row that another transaction has locked may be about to be deleted.
-_QUEUE_PARENTS_SQL: Final = """
-INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}
-WHERE NOT EXISTS (SELECT 1 FROM {settle} s WHERE s.parent_id = o.id {skip_locked:s})
-"""
-_LOCK_QUEUED_PARENTS: Final = chain_statements(
-    "SELECT id FROM {settle} WHERE parent_id {any:parents}",
-    lock_by_ids_sql("settle", columns=", t.parent_id"),
-    rows=SettleQueueRow,
-)
-_INSERT_SETTLE_ROWS_SQL: Final = "INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}"
-_INSERT_SETTLE_ROWS: Final = Statement(_INSERT_SETTLE_ROWS_SQL)
 
 
-def _add_to_settle_queue_stepwise(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
-    already_queued = {row.parent_id for row in _LOCK_QUEUED_PARENTS(executor, parameters)}
-    executor.execute(
-        _INSERT_SETTLE_ROWS,
-        {"parents": [p for p in parameters["parents"] if p not in already_queued]},
-    )
-    return []
+def end_jobs(session: Session, endings: Mapping[UUID, Ending], *, now: datetime) -> None:
+    """End locked jobs that neither run nor wait in line, and settle their children."""
+    finish_jobs(session, endings, now=now)
+    settle_dependents(session, list(endings), now=now)
 
 
-_QUEUE_PARENTS: Final = chunked_statement(
-    _QUEUE_PARENTS_SQL, stepwise=_add_to_settle_queue_stepwise
-)
-# Each gets a new row even if it has an old one, because sweeps find new rows first.
-_QUEUE_PARENTS_WITH_OPEN_EDGES: Final = chunked_statement(
-    _INSERT_SETTLE_ROWS_SQL  # noqa: S608 - constants
-    + """
-WHERE (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT 1) IS NOT NULL
-"""
-)
-_CANCEL_JOBS: Final = chunked_statement(
+def cancel_jobs(
+    session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime, may_wait: bool
+) -> None:
+    """Cancel locked jobs that do not run, but may wait in line, and settle their children.
+
+    Unless it ``may_wait`` for a lock, this raises ``PredecessorsBusy`` before it changes anything.
     """
-UPDATE {job}{index:PRIMARY}
-SET state = 'cancelled', cause = %(cause)s, terminal_at = %(now)s, unique_live = NULL
-WHERE id {any:jobs}
-"""
-)
-_INSERT_CANCELLED_OUTCOMES: Final = chunked_statement(
-    """
-INSERT INTO {outcome} (job_id, attempt, kind, state, cause, finished_at)
-SELECT j.id, j.spent + 1, 'cancelled', 'cancelled', CAST(%(cause)s AS {varchar}), {instant:now}
-FROM {job} j WHERE j.id {any:jobs} ORDER BY j.id
-"""
-)
+    endings = dict.fromkeys(jobs, Ending.cancellation(cause))
+    finish_and_relink_successors(session, endings, now=now, may_wait=may_wait)
+    settle_dependents(session, jobs, now=now)
 
 
 def settle_dependents(
@@ -220,32 +180,9 @@ def settle_dependents(
         if len(available) < len(open_edges):
             # Some parents have more edges than may be settled here, have a locked child, or are
             # being requeued.
-            session.executor.execute(_QUEUE_PARENTS_WITH_OPEN_EDGES, {"parents": generation})
+            queue_parents_with_open_edges(session, generation)
             request_early_sweep(session, is_urgent=bool(available) or not is_retry)
         generation = _schedule_or_cancel_children(session, settled, locked, now=now)
-
-
-# A row that is locked by an open transaction that links a child is left to the sweep.
-_TRY_LOCK_ROWS_SQL: Final = "SELECT s.id FROM {settle} s WHERE s.id {any:rows} {skip_locked:s}"
-_DELETE_SETTLE_ROWS: Final = Statement(
-    # With IN, PostgreSQL may run the subquery again for each row of the table.
-    f"DELETE FROM {{settle}} WHERE id = ANY(ARRAY({_TRY_LOCK_ROWS_SQL}))",  # noqa: S608 - constants
-    without_lateral=f"DELETE FROM {{settle}} WHERE id IN ({_TRY_LOCK_ROWS_SQL})",  # noqa: S608 - constants
-    stepwise=chain_statements(
-        lock_by_ids_sql("settle", among="rows"), delete_found_ids_sql("settle")
-    ),
-)
-
-
-def delete_settle_queue_rows(session: Session, rows: Sequence[int]) -> None:
-    """Delete ``SettleQueue`` rows, in the transaction that updates their parents' children."""
-    session.executor.execute(_DELETE_SETTLE_ROWS, {"rows": list(rows)})
-
-
-def add_to_settle_queue(session: Session, parents: Sequence[UUID]) -> None:
-    """Queue ``parents``, so that a sweep schedules or cancels their children once they end."""
-    if parents:
-        session.executor.execute(_QUEUE_PARENTS, {"parents": list(parents)})
 
 
 def _lock_failed_parents(session: Session, edges: Sequence[_OpenEdgeRow]) -> dict[UUID, _ParentRow]:
@@ -351,11 +288,12 @@ def _schedule_or_cancel_children(
         session, [(child.queue, -child.priority) for child in ready if due[child.id] <= now]
     )
     cancelled = [child.id for child in awaiting if child.id in to_cancel]
+    endings = dict.fromkeys(cancelled, Ending.cancellation(Cause.PARENT))
     # Only a job with a unique key has ``if_duplicate``, and only such a job can be in a line.
     if any(locked[child].if_duplicate for child in cancelled):
-        cancel_and_relink_successors(session, cancelled, cause=Cause.PARENT, now=now, may_wait=True)
+        finish_and_relink_successors(session, endings, now=now, may_wait=True)
     else:
-        cancel_locked_jobs(session, cancelled, cause=Cause.PARENT, now=now)
+        finish_jobs(session, endings, now=now)
     return cancelled + duplicates
 
 
@@ -365,39 +303,3 @@ def _group_job_ids_by_value(name: str, values: Mapping[UUID, object]) -> list[di
     for job, value in values.items():
         jobs.setdefault(value, []).append(job)
     return [{name: value, "jobs": job_ids} for value, job_ids in jobs.items()]
-
-
-def cancel_and_relink_successors(
-    session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime, may_wait: bool
-) -> None:
-    """Cancel locked jobs, and relink their lines, so that no later job starts early.
-
-    Unless it ``may_wait`` for a lock, this raises ``PredecessorsBusy`` before it changes anything.
-    """
-    positions = lock_predecessors(session, jobs, may_wait=may_wait)
-    cancel_locked_jobs(session, jobs, cause=cause, now=now)
-    if positions:
-        add_to_settle_queue(session, close_gaps(session, jobs, positions))
-
-
-def cancel_locked_jobs(
-    session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
-) -> None:
-    """Cancel jobs that this transaction has locked, and that neither run nor wait in line."""
-    if jobs:
-        parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}
-        session.executor.execute(_CANCEL_JOBS, parameters)
-        record_cancelled_outcomes(session, jobs, cause=cause, now=now)
-
-
-def record_cancelled_outcomes(
-    session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
-) -> None:
-    """Write an outcome for each cancelled job that was not running.
-
-    This also enqueues the jobs' observers.
-    """
-    if jobs:
-        enqueue_observers_for_jobs(session, jobs, among=(JobState.CANCELLED,), now=now)
-        parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}
-        session.executor.execute(_INSERT_CANCELLED_OUTCOMES, parameters)

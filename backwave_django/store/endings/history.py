@@ -17,12 +17,6 @@ VALUES (%(job)s, %(run)s, %(attempt)s, %(kind)s, %(state)s, %(cause)s, %(pump)s,
   %(next_due)s)
 """
 )
-MARK_JOB_ENDED: Final = Statement(
-    """
-UPDATE {job} SET state = %(state)s, cause = %(cause)s, terminal_at = %(finished)s,
-  unique_live = NULL WHERE id = %(job)s
-"""
-)
 
 
 def build_outcome_row(
@@ -40,7 +34,7 @@ def build_outcome_row(
     log: str | None = None,
     next_due: datetime | None = None,
 ) -> dict[str, object]:
-    """Return the SQL parameters that insert one outcome row, or mark its job as ended."""
+    """Return the SQL parameters that insert one outcome row."""
     return {
         "job": job,
         "attempt": spent + 1,
@@ -51,10 +45,17 @@ def build_outcome_row(
         "run": run,
         "pump": pump,
         "started": started,
+        **build_failure_columns(failure),
+        "log": log,
+        "next_due": next_due,
+    }
+
+
+def build_failure_columns(failure: Failure | None) -> dict[str, object]:
+    """Return the columns of an outcome that describe its failure."""
+    return {
         "error_class": failure and failure.error_class,
         "message": failure and failure.message,
         "traceback": failure and failure.traceback,
         "fingerprint": failure and failure.fingerprint,
-        "log": log,
-        "next_due": next_due,
     }

@@ -1,6 +1,10 @@
-"""The jobs of observers, inserted in the transaction that records the observed end."""
+"""What is committed together with the end of a job: its observers, and its report to Sentry.
 
-from collections.abc import Collection, Iterable, Sequence
+Reports call ``follow_up_outcomes``, and ``finish`` calls ``follow_up_jobs``. Both lead to
+``_follow_up``. An end costs no query here unless ``_watched_states`` has its state.
+"""
+
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -12,10 +16,10 @@ from backwave_django.core.lifecycle.observers import EndedJob, may_end_in_states
 from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, Outcome
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.store.endings.sentry import report_to_sentry, states_reported_to_sentry
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs
 from backwave_django.store.job_columns import IS_OWNER_CLOSED_SQL
-from backwave_django.store.report.sentry import report_to_sentry, states_reported_to_sentry
 from backwave_django.store.sql.rows import AppliedOutcome
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import fill_sql
@@ -63,16 +67,16 @@ def _watched_states(session: Session, outcomes: Sequence[Outcome] = ()) -> froze
     return session.settings.observers.states | states_reported_to_sentry(outcomes)
 
 
-def may_trigger_observers(session: Session, outcomes: Sequence[Outcome]) -> bool:
-    """Return whether any of ``outcomes`` may end a job in a state that has an observer."""
+def may_need_follow_ups(session: Session, outcomes: Sequence[Outcome]) -> bool:
+    """Return whether any of ``outcomes`` may end a job in a state that has a follow-up."""
     states = _watched_states(session, outcomes)
     return bool(states) and any(may_end_in_states(outcome, states) for outcome in outcomes)
 
 
-def enqueue_observers_for_outcomes(
+def follow_up_outcomes(
     session: Session, outcomes: Sequence[Outcome], results: Sequence[AppliedOutcome]
 ) -> None:
-    """Enqueue the observers of the jobs that these outcomes ended, in the same transaction."""
+    """Follow up the jobs that these outcomes ended, in the same transaction."""
     states = _watched_states(session, outcomes)
     by_job = {
         result.job_id: outcome
@@ -84,24 +88,20 @@ def enqueue_observers_for_outcomes(
             _add_outcome_details(row, by_job[row.id])
             for row in session.executor.fetch(_SELECT_ENDED_JOBS, {"jobs": list(by_job)})
         ]
-        _enqueue_observer_jobs(session, ended_jobs)
+        _follow_up(session, ended_jobs)
 
 
-def enqueue_observers_for_jobs(
-    session: Session, jobs: Iterable[UUID], *, among: Collection[JobState], now: datetime
-) -> None:
-    """Enqueue the observers of jobs that ended without a lease, in the same transaction.
-
-    ``among`` lists the states in which these jobs may have ended.
-    """
-    job_ids = list(jobs)
+def follow_up_jobs(session: Session, ended: Mapping[UUID, JobState], *, now: datetime) -> None:
+    """Follow up the jobs that ended in these states without a lease, in the same transaction."""
+    if not ended:
+        return
     states = _watched_states(session)
-    if job_ids and not states.isdisjoint(among):
-        ended_jobs = (
+    if job_ids := [job_id for job_id, state in ended.items() if state in states]:
+        ended_jobs = [
             replace(_build_ended_job(row, now), run=None, attempt=row.spent + 1)
             for row in session.executor.fetch(_SELECT_ENDED_JOBS, {"jobs": job_ids})
-        )
-        _enqueue_observer_jobs(session, [ended for ended in ended_jobs if ended.state in states])
+        ]
+        _follow_up(session, ended_jobs)
 
 
 def _build_ended_job(row: _EndedJobRow, finished_at: datetime) -> EndedJob:
@@ -143,8 +143,12 @@ def _add_outcome_details(row: _EndedJobRow, outcome: Outcome) -> EndedJob:
     )
 
 
-def _enqueue_observer_jobs(session: Session, ended_jobs: Sequence[EndedJob]) -> None:
+def _follow_up(session: Session, ended_jobs: Sequence[EndedJob]) -> None:
     report_to_sentry(session, ended_jobs)
+    _enqueue_observer_jobs(session, ended_jobs)
+
+
+def _enqueue_observer_jobs(session: Session, ended_jobs: Sequence[EndedJob]) -> None:
     jobs = [job for ended in ended_jobs for job in session.settings.observers.jobs(ended)]
     if jobs:
         insert_simple_jobs(session, jobs)
