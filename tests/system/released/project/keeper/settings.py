@@ -40,6 +40,8 @@ HAS_TYPED_VALUES = HAS_STEPS and os.environ["RELEASE"] not in {"ab0cb6a", "1.0.0
 HAS_MAX_AGE = HAS_TYPED_VALUES and os.environ["RELEASE"] != "1.3.0"
 #: Whether the project is that of 1.5 or a later release.
 HAS_FAILING_GATHERS = HAS_MAX_AGE and os.environ["RELEASE"] != "1.4.0"
+#: Whether the project is that of 2.1 or a later release.
+HAS_OWNERS = HAS_FAILING_GATHERS and not os.environ["RELEASE"].startswith(("1.", "2.0."))
 if os.environ.get("CELERY"):
     CELERY_BROKER_URL = CELERY_RESULT_BACKEND = "backwave://"
     CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}

@@ -14,3 +14,5 @@ if settings.HAS_MAX_AGE:
     import_module("keeper.outage")
 if settings.HAS_FAILING_GATHERS:
     import_module("keeper.parts")
+if settings.HAS_OWNERS:
+    import_module("keeper.stopped")

@@ -118,15 +118,20 @@ def check_unfinished_jobs_end(handles, data):
     typed = settings.HAS_TYPED_VALUES and import_module("keeper.typed")
     outage = settings.HAS_MAX_AGE and import_module("keeper.outage")
     parts = settings.HAS_FAILING_GATHERS and import_module("keeper.parts")
+    stopped = settings.HAS_OWNERS and import_module("keeper.stopped")
     with Harness(now=datetime.fromisoformat(data["at"])) as harness:
         if features:
             features.send_events(handles)
+        if stopped:
+            stopped.check_at_first(harness, handles)
         harness.advance(days=2)
+        if stopped:
+            stopped.check_after_two_days(harness, handles)
         assert handles["paused"].refresh().state == "scheduled"
         call_command("backwave_resume", "mail")
         harness.run_until_idle()
         outputs = {name: handle.refresh().output for name, handle in handles.items()}
-        for program in filter(None, (features, steps, typed, outage, parts)):
+        for program in filter(None, (features, steps, typed, outage, parts, stopped)):
             program.check_results(outputs)
     assert [outputs[name] for name in ("delayed", "awaiting", "paused")] == [VALUE] * 3
     assert outputs["retrying"] == 2
