@@ -86,6 +86,7 @@ class Job(PartiallyIndexedModel):
     #: Until when the purge keeps this job past its retention, because another job needs it.
     kept_until = models.DateTimeField(null=True)
     limit_key = models.CharField(_("limit key"), max_length=200, null=True)  # noqa: DJ001
+    kept_key = models.CharField(max_length=200, null=True)  # noqa: DJ001 - see ``core.limits.kept``
     share = models.CharField(_("share"), max_length=200, default="", db_default="")
     shelf = models.BigIntegerField(null=True)  # see ``core.claim.queues``
     unroutable_since = models.DateTimeField(_("unroutable since"), null=True)
@@ -224,6 +225,12 @@ class Job(PartiallyIndexedModel):
                 name="backwave_job_owner",
                 fields=["owner", "terminal_at", "id"],
                 condition=Q(owner__isnull=False),
+            ),
+            # The holders of a kept limit, and the ended ones whose slots are yet to be announced.
+            models.Index(
+                name="backwave_job_kept",
+                fields=["state", "kept_key"],
+                condition=Q(kept_key__isnull=False),
             ),
             # Only failing jobs are in this index, and they are few. With the state, it covers the
             # query.

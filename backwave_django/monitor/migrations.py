@@ -8,6 +8,8 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 _APP_LABEL = "backwave"
+#: A project's data migration may read jobs before these columns exist.
+RECENT_JOB_COLUMNS = ("owner", "exemption", "kept_key")
 
 
 def find_unapplied(connection: BaseDatabaseWrapper) -> list[str]:

@@ -15,9 +15,8 @@ from backwave_django.models import Job, Schedule
 from backwave_django.models.owner import ClosedOwner
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_instant
+from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS
 
-#: A project's data migration may read jobs before these columns exist.
-OWNER_COLUMNS: Final = ("owner", "exemption")
 _OBSTACLE_TEXTS: Final[dict[str, Promise]] = {
     Obstacle.UNFINISHED_JOB: gettext_lazy(
         "Job %(job)s has not finished. Wait for it, or cancel it."
@@ -85,7 +84,7 @@ def read_owner_status(name: str) -> OwnerStatus:
 
 def explain_closed_owner(job: Job) -> Iterator[Reason]:
     """Yield a reason if the job cannot run, because its owner is closed."""
-    if job.get_deferred_fields().issuperset(OWNER_COLUMNS):
+    if job.get_deferred_fields().issuperset(RECENT_JOB_COLUMNS):
         return
     if job.owner is None or job.exemption is not None:
         return

@@ -49,8 +49,8 @@ from backwave_django.monitor.jobs.checkpoints import get_open_waits, read_positi
 from backwave_django.monitor.jobs.lines import read_line, read_line_labels
 from backwave_django.monitor.jobs.superseded import find_superseded_jobs
 from backwave_django.monitor.labels import describe_how_job_ended, describe_last_error
-from backwave_django.monitor.migrations import find_unapplied
-from backwave_django.monitor.owners import OWNER_COLUMNS, explain_closed_owner
+from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS, find_unapplied
+from backwave_django.monitor.owners import explain_closed_owner
 from backwave_django.monitor.pumps import (
     ENDED_PUMP_STATES,
     PumpView,
@@ -207,7 +207,7 @@ def _read_job_to_explain(job_id: UUID) -> Job | None:
         # This check is slow, and a website's role may not be allowed to read the migrations.
         if not find_unapplied(connection()):
             raise
-    return jobs.defer(*OWNER_COLUMNS).first()  # A project's data migration is asking.
+    return jobs.defer(*RECENT_JOB_COLUMNS).first()  # A project's data migration is asking.
 
 
 def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:

@@ -13,7 +13,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Dependency, Job
-from backwave_django.monitor.owners import OWNER_COLUMNS
+from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS
 from backwave_django.store.reads.job_order import MAY_HAVE_FAILURE
 
 #: How far a line is read to find a job's position.
@@ -40,7 +40,7 @@ def read_line(unique_key: str) -> Line:
     # Coalesce leaves the ID as it is. A sort by the bare ID would tempt the planner to walk the
     # primary key.
     linked = jobs.annotate(previous=previous_in_line()).order_by(Coalesce("pk", "pk"))
-    first = linked.filter(previous=None).defer("payload", "output", *OWNER_COLUMNS).first()
+    first = linked.filter(previous=None).defer("payload", "output", *RECENT_JOB_COLUMNS).first()
     # A requeued job joins the end, so the IDs do not give the order.
     next_by_id = dict(linked.values_list("previous", "pk")[:_MAX_POSITION])
     positions: dict[UUID, int] = {}

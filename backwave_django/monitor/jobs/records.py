@@ -25,7 +25,7 @@ from backwave_django.jobs.records import (
 from backwave_django.jobs.runtime.context import current_context
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.monitor.jobs.checkpoints import read_awaited_events
-from backwave_django.monitor.owners import OWNER_COLUMNS
+from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS
 from backwave_django.store.reads.querysets import ancestor_ids
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
@@ -57,7 +57,7 @@ def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
     ``using`` is the alias of another database connection to read from.
     """
     using = using or get_config().database
-    job = jobs_with_leases(using).defer("payload", *OWNER_COLUMNS).filter(pk=job_id).first()
+    job = jobs_with_leases(using).defer("payload", *RECENT_JOB_COLUMNS).filter(pk=job_id).first()
     if job is None or other_tenants_job_ids(pk=job_id):
         return None
     return to_job_record(
@@ -84,7 +84,7 @@ def read_histories(
 ) -> list[JobHistory]:
     """Return the histories of the jobs that still exist, in order; see ``read_history``."""
     using = using or get_config().database
-    rows = jobs_with_leases(using).defer(*OWNER_COLUMNS)
+    rows = jobs_with_leases(using).defer(*RECENT_JOB_COLUMNS)
     histories = []
     for start in range(0, len(job_ids), _MAX_IDS_PER_QUERY):
         batch = job_ids[start : start + _MAX_IDS_PER_QUERY]
@@ -255,5 +255,5 @@ class DatabaseAncestors:
 
 
 def _ancestor_queryset(job_id: UUID) -> QuerySet[Job]:
-    jobs = Job.objects.using(get_config().database).defer("payload", *OWNER_COLUMNS)
+    jobs = Job.objects.using(get_config().database).defer("payload", *RECENT_JOB_COLUMNS)
     return jobs.filter(pk__in=ancestor_ids(job_id))
