@@ -90,6 +90,10 @@ PRIVATE_NAMES: Final = (
         "multiprocessing.util._run_after_forkers",
     ),
     *_apis_from_paths(
+        "a job's process may leave a temporary folder behind",
+        "multiprocessing.process:BaseProcess._config",
+    ),
+    *_apis_from_paths(
         "an HTTPError may not be saved with a remembered call",
         "tempfile:_TemporaryFileWrapper._closer",
     ),

@@ -20,7 +20,7 @@ lazy from django.db.migrations import Migration
 lazy from django.db.migrations.loader import MigrationLoader
 
 from backwave_django import (
-    checks,  # noqa: F401 - Importing it registers them.
+    checks,
     monitor,
     operations,
 )
@@ -56,6 +56,7 @@ def set_up_backwave(app: AppConfig) -> None:
 
     This links jobs to the store, connects signal receivers, and imports the job modules.
     """
+    checks.register_checks()
     _set_default_sqlite_options()
     ports.swap_ports(_build_ports())
     registry.built_in[REQUEUE_REMAINING_JOB_TYPE.wire_name] = REQUEUE_REMAINING_JOB_TYPE
@@ -193,12 +194,7 @@ def _sync_schedules_after_migrate(
 
 def _uses_backwave_task_backend() -> bool:
     """Return whether an alias in ``TASKS`` is our backend, or one that is built on it."""
-    # Before Django 6, a project may have a setting of this name for something else.
-    tasks = getattr(settings, "TASKS", None)
-    aliases = tasks.values() if isinstance(tasks, dict) else ()
-    paths = [
-        alias["BACKEND"] for alias in aliases if isinstance(alias, dict) and "BACKEND" in alias
-    ]
+    paths = [alias["BACKEND"] for alias in settings.TASKS.values() if "BACKEND" in alias]
     return any(
         _is_backwave_task_backend(path)
         for path in paths

@@ -1,8 +1,4 @@
-"""The form field for each parameter of a job function, and the conversion of JSON arguments.
-
-A *plain* parameter is annotated with a class, but the project's code passes it plain data, such as
-a dictionary. Its value is therefore not converted to that class.
-"""
+"""The form field for each parameter of a job function, and the conversion of its value."""
 
 import inspect
 import json
@@ -11,27 +7,24 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
-from itertools import zip_longest
-from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from types import NoneType
+from typing import Annotated, Any, Final, Literal
 from uuid import UUID
 
 from django import forms
 from django.utils.text import capfirst, normalize_newlines
 from django.utils.translation import gettext as _
 
-from backwave_django.admin.exact_values import FIELD_CLASS_BY_TYPE, InexactValue, convert_exactly
 from backwave_django.core.errors import (
     InvalidOption,
     ValueDoesNotFit,
 )
-from backwave_django.jobs.declare.job_type import JobType
-from backwave_django.jobs.payload.documents import read_json
+from backwave_django.jobs.declare.job_type import JobType, get_typed_arguments
+from backwave_django.jobs.payload.annotations import resolve_annotations
+from backwave_django.jobs.payload.documents import read_json, read_json_arguments
 lazy from backwave_django.jobs.masking.values import mask_call
-lazy from backwave_django.jobs.payload.typed.annotations import describe, resolve_annotations
-lazy from backwave_django.jobs.payload.typed.decimals import resolve_decimals
-lazy from backwave_django.jobs.payload.typed.edits import restore_untouched
-lazy from backwave_django.operations.json_arguments import convert_json_arguments
+lazy from backwave_django.jobs.payload.typed.scalars import FIELD_CLASS_BY_TYPE
+lazy from backwave_django.jobs.payload.typed.type_forms import describe, iter_members, split_generic
 
 Parameter = inspect.Parameter
 
@@ -51,7 +44,7 @@ class JsonField(forms.CharField):
         """Return the value of the JSON, or ``None`` for an empty field."""
         text = super().clean(value)
         try:
-            parsed = read_json(text, option="", keeps_digits=True) if text else None
+            parsed = read_json_arguments(text, option="") if text else None
         except InvalidOption as error:
             raise forms.ValidationError(
                 _("This is %(problem)s.") % {"problem": error.hint}
@@ -107,12 +100,6 @@ class _AllowedValueField(forms.TypedChoiceField):
         return super().to_python(value)
 
 
-#: Only named parameters can have a field.
-VARIADIC_KINDS: Final = frozenset({Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD})
-_FIELD_CLASS_BY_TYPE: Final[Mapping[object, Callable[..., forms.Field]]] = {
-    str: TextField,
-    **FIELD_CLASS_BY_TYPE,
-}
 #: The values that JSON lacks, and that a form therefore shows as strings.
 SHOWN_AS_TEXT: Final = Decimal | UUID | date | time | timedelta
 _EXAMPLE_BY_TYPE: Final[Mapping[object, str]] = {
@@ -128,49 +115,21 @@ def coerce_json_arguments(
     arguments: Any,
     *,
     stored: Any = ((), {}),
-    unchanged: Container[str | int] = (),
-    plain: Mapping[str, str] | None = None,
+    untouched: Container[str | int] = (),
     on_notes: Callable[[list[str]], None] = lambda _notes: None,
 ) -> Any:
     """Convert a JSON list or object of arguments to the types that the job function declares.
 
     Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
-    arguments at all is checked later. If they were edited, ``stored`` has the positional and the
-    named arguments from before, whose classes they keep, and ``unchanged`` has the names or
-    positions of those that were left alone. ``plain`` has the parameters that stay plain data, and
-    ``on_notes`` gets what the operator should know about the conversion.
+    arguments at all is checked later. ``on_notes`` gets what the operator should know about the
+    conversion. See ``load_typed_in`` for ``stored`` and ``untouched``.
     """
-    parameters = job_type.parameters.signature.parameters
-    annotations = resolve_annotations(job_type)
-
-    def convert(name: str, value: object, *, key: str | int) -> object:
-        parameter = parameters.get(name)
-        if parameter is None or parameter.kind in VARIADIC_KINDS:
-            return resolve_decimals(value)
-        if key in unchanged or value is parameter.default:
-            return resolve_decimals(value)
-        annotation = annotations.get(name, Any)
-        value = resolve_decimals(value, Any if name in (plain or {}) else annotation)
-        try:
-            return convert_exactly(value, annotation)
-        except InexactValue:
-            message = _("The argument %(name)s must be of type %(kind)s.")
-            params = {"name": name, "kind": describe(annotation)}
-            raise forms.ValidationError(message, params=params) from None
-
-    given: Any
-    if isinstance(arguments, list):
-        # Surplus arguments get the name "", which no parameter has, so they stay as they are.
-        named = zip_longest(job_type.parameters.ordered[: len(arguments)], arguments, fillvalue="")
-        given = tuple(convert(*pair, key=index) for index, pair in enumerate(named)), {}
-    elif isinstance(arguments, dict):
-        given = (), {name: convert(name, value, key=name) for name, value in arguments.items()}
-    else:
+    if not isinstance(arguments, list | dict):
         return arguments
+    given = (tuple(arguments), {}) if isinstance(arguments, list) else ((), arguments)
+    typed = get_typed_arguments(job_type)
     try:
-        (args, kwargs), notes = convert_json_arguments(
-            job_type, restore_untouched(stored, given), plain=plain or {}, stored=stored
-        )
+        (args, kwargs), notes = typed.load_typed_in(given, stored=stored, untouched=untouched)
     except ValueDoesNotFit as error:
         raise forms.ValidationError(f"{capfirst(error.problem)}.") from None
     on_notes(notes)
@@ -179,29 +138,14 @@ def coerce_json_arguments(
 
 def build_argument_fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]:
     """Return a field for each named parameter. One that shows its default has it as ``initial``."""
-    namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
-    parameters = job_type.parameters.signature.parameters.values()
-    fields = {
-        parameter.name: _build_argument_field(
-            parameter,
-            *_resolve_parameter_type(parameter, namespace),
-            takes_enums=job_type._takes_typed_values,  # noqa: SLF001 - not for users
-        )
-        for parameter in parameters
-        if parameter.kind not in VARIADIC_KINDS
-    }
+    fields = {name: _build_argument_field(job_type, name) for name in job_type.parameters.names}
     for name, field in fields.items():
-        default = field.initial
         # A default that masking would change contains a secret, so the form must not show it.
-        call = {name: default}
-        if (
-            isinstance(default, str)
-            and mask_call(job_type.wire_name, (), {name: default})[1] != call
-        ):
+        call = {name: field.initial}
+        if isinstance(field.initial, str) and mask_call(job_type.wire_name, (), call)[1] != call:
             field.initial = None  # An empty field stands for the default.
-        if isinstance(field, JsonField):
-            field.help_text = _describe_json_parameter(job_type, name)
-        if name in job_type.secret and isinstance(field, TextField):
+        if name in job_type.secret:
+            field.initial = None
             field.widget = forms.PasswordInput(attrs={"autocomplete": "new-password"})
     return fields
 
@@ -225,56 +169,52 @@ def _describe_json_parameter(job_type: JobType[..., Any], name: str) -> str:
     return f"{text} {_('Default: %(default)s') % {'default': shown}}"
 
 
-def _resolve_parameter_type(parameter: Parameter, namespace: dict[str, Any]) -> tuple[object, bool]:
-    """Return the type of an argument, if one is known, and whether it may be ``None``."""
-    # Each annotation is resolved on its own, so that one that fails does not affect the others.
-    holder = SimpleNamespace(__annotations__={"it": parameter.annotation})
-    try:
-        annotation = get_type_hints(holder, globalns=namespace)["it"]
-    except Exception:  # a name that only type checkers know, or something that is not a type
-        return None, False
-    if get_origin(annotation) not in {Union, UnionType}:
-        return annotation, False
-    non_none_types = [member for member in get_args(annotation) if member is not NoneType]
-    may_be_none = len(non_none_types) < len(get_args(annotation))
-    only_type = non_none_types[0] if len(non_none_types) == 1 else None
-    return only_type, may_be_none
+def _list_types(annotation: Any) -> list[Any]:
+    """Return the types that an annotation allows, without their constraints."""
+    types = []
+    for member in iter_members(annotation):
+        origin, parameters = split_generic(member)
+        types += _list_types(parameters[0]) if origin is Annotated else [member]
+    return types
 
 
 def accepts_none(job_type: JobType[..., Any], name: str) -> bool:
     """Return whether the annotation of a job function's parameter allows ``None``."""
-    namespace = getattr(inspect.unwrap(job_type), "__globals__", {})
-    return _resolve_parameter_type(job_type.parameters.signature.parameters[name], namespace)[1]
+    return NoneType in _list_types(resolve_annotations(job_type).get(name, Any))
 
 
 def _list_allowed_values(annotation: object, *, takes_enums: bool) -> list[object]:
     """Return the values of a ``Literal`` or the members of an enum. Other types have none."""
     if takes_enums and isinstance(annotation, type) and issubclass(annotation, Enum):
         return [] if issubclass(annotation, Flag) else list(annotation)
-    return list(get_args(annotation)) if get_origin(annotation) is Literal else []
+    origin, parameters = split_generic(annotation)
+    return list(parameters) if origin is Literal else []
 
 
-def _build_argument_field(
-    parameter: Parameter,
-    annotation: object,
-    may_be_none: bool,  # noqa: FBT001
-    *,
-    takes_enums: bool,
-) -> forms.Field:
-    has_default = parameter.default is not Parameter.empty
+def _build_argument_field(job_type: JobType[..., Any], name: str) -> forms.Field:
+    types = _list_types(resolve_annotations(job_type).get(name, Any))
+    may_be_none = NoneType in types
+    others = [each for each in types if each is not NoneType]
+    only_type = others[0] if len(others) == 1 else Any
+    default = job_type.parameters.signature.parameters[name].default
+    has_default = default is not Parameter.empty
     options: dict[str, Any] = {
-        "label": capfirst(parameter.name.replace("_", " ")),
+        "label": capfirst(name.replace("_", " ")),
         "required": not (has_default or may_be_none),
-        "initial": parameter.default if has_default else None,
+        "initial": default if has_default else None,
     }
-    if allowed := _list_allowed_values(annotation, takes_enums=takes_enums):
-        return _AllowedValueField(allowed, **options)
-    if annotation is bool and not may_be_none:
-        return forms.BooleanField(**{**options, "required": False})
-    if annotation in _EXAMPLE_BY_TYPE:
-        options["help_text"] = _("For example: %(value)s") % {"value": _EXAMPLE_BY_TYPE[annotation]}
-    if annotation in _FIELD_CLASS_BY_TYPE:
-        return _FIELD_CLASS_BY_TYPE[annotation](**options)
-    widget = forms.Textarea(attrs={"rows": 3, "cols": 60})
-    options["initial"] = None
-    return JsonField(widget=widget, **options)
+    if name not in job_type.secret:  # A menu or a checkbox would show what was chosen.
+        takes_enums = job_type._takes_typed_values  # noqa: SLF001 - not for users
+        if allowed := _list_allowed_values(only_type, takes_enums=takes_enums):
+            return _AllowedValueField(allowed, **options)
+        if only_type is bool and not may_be_none:
+            return forms.BooleanField(**{**options, "required": False})
+    cls = split_generic(only_type)[0]
+    if cls is str:
+        return TextField(**options)
+    if cls in _EXAMPLE_BY_TYPE:
+        options["help_text"] = _("For example: %(value)s") % {"value": _EXAMPLE_BY_TYPE[cls]}
+    if cls in FIELD_CLASS_BY_TYPE:
+        return FIELD_CLASS_BY_TYPE[cls](**options)
+    options |= {"initial": None, "help_text": _describe_json_parameter(job_type, name)}
+    return JsonField(widget=forms.Textarea(attrs={"rows": 3, "cols": 60}), **options)

@@ -2,18 +2,14 @@
 
 import inspect
 from collections.abc import Iterator, Mapping
-from enum import Enum
 from typing import Any, Final
 
 from django import forms
-from django.utils.html import format_html
 from django.utils.translation import gettext as _
 
 from backwave_django import monitor
 from backwave_django.admin.argument_fields import (
     JSON_NULL,
-    VARIADIC_KINDS,
-    JsonField,
     TextField,
     accepts_none,
     build_argument_fields,
@@ -22,7 +18,7 @@ from backwave_django.admin.argument_fields import (
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.errors import UnserializableValue, UsageError
 from backwave_django.jobs.declare.job_type import JobType
-lazy from backwave_django.operations.json_arguments import find_plain_parameters
+from backwave_django.jobs.runtime.injection import VARIADIC_KINDS
 
 #: The prefix that separates the fields of arguments from the field of the reason.
 _ARGUMENT_FIELD_PREFIX: Final = "argument-"
@@ -51,10 +47,6 @@ class RunJobForm(ActionForm):
                 for name, field in build_argument_fields(self._job_type).items()
             }
             self.fields["reason"] = reason
-            self._plain = find_plain_parameters(self._job_type)
-            for name, note in self._plain.items():
-                field = self.fields[_ARGUMENT_FIELD_PREFIX + name]
-                field.help_text = format_html("{} {}", field.help_text, note)
 
     def clean(self) -> None:
         """Turn the value of each valid field into the argument that the job gets."""
@@ -67,7 +59,7 @@ class RunJobForm(ActionForm):
 
     def _clean_argument(self, name: str, field: forms.BoundField) -> object:
         value = self.cleaned_data[field.name]
-        if not value and name in self._read_names(_TYPED_SECRETS_FIELD):
+        if not field.data and name in self._read_names(_TYPED_SECRETS_FIELD):
             raise forms.ValidationError(_describe_forgotten_secret())
         has_default = (
             self._job_type.parameters.signature.parameters[name].default
@@ -79,14 +71,8 @@ class RunJobForm(ActionForm):
             return self._clean_empty_argument(name, field)
         if isinstance(field.field, TextField) and value != value.strip():
             self._point_out_whitespace(name)
-        if isinstance(value, Enum) and name in self._plain:
-            self.notes.append(self._plain[name])
-        if isinstance(field.field, JsonField):
-            arguments = {name: None if value is JSON_NULL else value}
-            return coerce_json_arguments(
-                self._job_type, arguments, plain=self._plain, on_notes=self.notes.extend
-            )[name]
-        return value
+        arguments = {name: None if value is JSON_NULL else value}
+        return coerce_json_arguments(self._job_type, arguments, on_notes=self.notes.extend)[name]
 
     def _is_untouched(self, field: forms.BoundField) -> bool:
         if field.field.widget.value_omitted_from_data(self.data, self.files, field.html_name):

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextvars import copy_context
 from datetime import datetime, timedelta
-from inspect import isawaitable, signature
+from inspect import isawaitable
 from typing import Final
 
 from asgiref.sync import async_to_sync
@@ -15,6 +15,7 @@ from django.utils.module_loading import import_string
 from backwave_django.conf import get_alert_recipient
 from backwave_django.conf.config import ADMINS
 from backwave_django.core.incidents import DELIVERY_TIMEOUT, Report
+from backwave_django.jobs.payload.annotations import get_function_parameters
 from backwave_django.jobs.records import Alert
 
 #: A thread cannot be killed. With this many hung calls, further ones are made less often.
@@ -109,6 +110,6 @@ async def _await_fully(result: object) -> None:
 
 def _has_resolved_parameter(function: Callable[..., object]) -> bool:
     try:
-        return "resolved" in signature(function).parameters
+        return any(each.name == "resolved" for each in get_function_parameters(function))
     except ValueError:  # Some compiled functions have no signature.
         return False

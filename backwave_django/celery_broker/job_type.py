@@ -21,8 +21,8 @@ from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.payload.annotations import get_function_parameters
 from backwave_django.jobs.runtime.context import current
-from backwave_django.jobs.runtime.injection import get_function_parameters
 from backwave_django.jobs.runtime.parameters import Call
 
 _SECONDS_PER_DAY: Final = 86_400

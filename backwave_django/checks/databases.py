@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.apps import apps
 from django.core import checks
 from django.db import connections, router
-from django.db.models import ForeignKey
+from django.db.models import DB_CASCADE, DB_SET_DEFAULT, DB_SET_NULL, ForeignKey
 from django.utils.module_loading import import_string
 from django.utils.version import get_version_tuple
 
@@ -20,11 +20,10 @@ lazy from backwave_django.checks.durability import warn_of_risky_settings
 lazy from backwave_django.checks.mysql import check_mysql_server, check_mysql_settings
 
 SUPPORTED_VENDORS: Final = ("postgresql", "mysql", "sqlite")
-#: The first SQLite with RETURNING.
 #: Python's default is 5 s, which a pool full of short transactions already exceeds.
 MIN_SQLITE_TIMEOUT_SECONDS: Final = 20
-#: The first psycopg with raw cursors.
-MIN_PSYCOPG_VERSION = (3, 2)
+#: The version that the extra ``postgres`` requires. Django would also accept psycopg2.
+MIN_PSYCOPG_VERSION = (3, 3)
 
 
 @register_config_check
@@ -207,7 +206,7 @@ def _check_psycopg_version(alias: str, connection: Any) -> CheckMessages:
     if version < MIN_PSYCOPG_VERSION:
         yield checks.Error(
             f'DATABASES["{alias}"] uses psycopg {".".join(map(str, version))}, but pumps need '
-            "psycopg 3.2 or newer.",
+            "psycopg 3.3 or newer.",
             hint="Run: pip install 'backwave-django[postgres]'. Django then uses that version.",
             id="backwave.E060",
         )
@@ -267,9 +266,10 @@ def check_foreign_keys_to_backwave(**_kwargs: object) -> list[checks.CheckMessag
     return [
         checks.Warning(
             f"This field has a database constraint on {field.related_model.__name__}, so Backwave "
-            "cannot delete the rows that it refers to, whatever on_delete says.",
-            hint="Set db_constraint=False and on_delete=models.DO_NOTHING, store the ID in a "
-            "UUIDField, or link the job to your row with about=.",
+            "cannot delete the rows that it refers to.",
+            hint="Set on_delete to models.DB_CASCADE or models.DB_SET_NULL, set "
+            "db_constraint=False with models.DO_NOTHING, or link the job to your row with "
+            "about=.",
             obj=field,
             id="backwave.W081",
         )
@@ -278,6 +278,7 @@ def check_foreign_keys_to_backwave(**_kwargs: object) -> list[checks.CheckMessag
         for field in model._meta.local_fields  # noqa: SLF001 - Django's API
         if isinstance(field, ForeignKey) and field.related_model in backwave_models
         if field.db_constraint  # type: ignore[attr-defined]  # The stubs lack it.
+        if field.remote_field.on_delete not in (DB_CASCADE, DB_SET_NULL, DB_SET_DEFAULT)
     ]
 
 

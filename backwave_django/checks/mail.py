@@ -1,5 +1,6 @@
 """Checks of mail through jobs, and of the recipients of alerts."""
 
+import warnings
 from collections.abc import Iterator
 from typing import Any
 
@@ -90,13 +91,20 @@ def _iter_mail_backend_settings(config: conf.Config) -> Iterator[tuple[str, bool
                 options.get("using", "default") in other_aliases,
                 options.get("queue"),
             )
-    elif getattr(settings, "EMAIL_BACKEND", None) == BACKWAVE_EMAIL_BACKEND:
+    elif _read_deprecated_email_backend() == BACKWAVE_EMAIL_BACKEND:
         backend = config.mail.backend
         yield (
             "EMAIL_BACKEND",
             backend != BACKWAVE_EMAIL_BACKEND and not any(find_import_problems(backend)),
             None,
         )
+
+
+def _read_deprecated_email_backend() -> object:
+    """Return ``EMAIL_BACKEND``. Django has already warned the project if it uses that setting."""
+    with warnings.catch_warnings(action="ignore", category=PendingDeprecationWarning):
+        warnings.simplefilter("ignore", DeprecationWarning)
+        return getattr(settings, "EMAIL_BACKEND", None)
 
 
 @register_config_check

@@ -16,6 +16,7 @@ from backwave_django.core.schedules.schedule import (
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.validators import check_key
+lazy from backwave_django.jobs.enqueue.project_errors import reporting_project_errors
 
 #: An arbitrary start for the timetables that are only built to validate a rule.
 VALIDATION_ANCHOR: Final = datetime(2024, 1, 1, tzinfo=UTC)
@@ -41,8 +42,9 @@ def build_operator_schedule_spec(
     job_type = registry.get_schedulable(wire_name)
     args, kwargs = _split_json_arguments(arguments)
     call: Signature = Signature(job_type.options(queue=queue, priority=priority), args, kwargs)
-    call.check_schedulable()
-    return build_schedule_spec(call, **options)
+    with reporting_project_errors(wire_name):
+        call.check_schedulable()
+        return build_schedule_spec(call, **options)
 
 
 def build_schedule_spec(

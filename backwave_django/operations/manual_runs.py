@@ -17,6 +17,7 @@ from backwave_django.operations.arguments import (
     to_time,
 )
 from backwave_django.store.pooled import releases_pooled_connection
+lazy from backwave_django.jobs.enqueue.project_errors import reporting_project_errors
 
 
 @releases_pooled_connection
@@ -43,11 +44,12 @@ def run_job_type(
 def enqueue_as_operator(
     call: Signature[Any], *, actor: Actor, now: datetime | None = None
 ) -> JobHandle:
-    """Enqueue one job, and name it in the audit log, which tells it from the jobs of the code."""
+    """Enqueue one job, and name it in the audit log."""
     at = to_time(now)
 
     def enqueue_and_log() -> JobHandle:
-        handle = call.enqueue()
+        with reporting_project_errors(call.wire_name):
+            handle = call.enqueue()
         after = {"job": str(handle.id), **({} if handle.created else {"duplicate": True})}
         create_audit_log_entry("run", "job_type", actor, at=at, target=call.wire_name, after=after)
         return handle

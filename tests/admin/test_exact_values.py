@@ -66,7 +66,7 @@ def test_inexact_value_is_refused_and_kept(admin_client, annotation, typed):
     form = open_run_form(admin_client, annotation).send_mistake(
         **{"argument-value": typed}, reason="x"
     )
-    assert "The argument value must be of type" in form.text
+    assert "Argument 'value'" in form.text
     assert (form.values["argument-value"], Job.objects.count()) == ([typed], 0)
 
 
@@ -74,10 +74,10 @@ def test_inexact_value_is_refused_and_kept(admin_client, annotation, typed):
     ("annotation", "typed", "expected"),
     [
         (int | str, '"42"', "42"),
-        (str | float, "5", 5),
+        (str | float, "5", 5.0),
         (list[int] | list[str], '["1"]', ["1"]),
         (set[str], '["a"]', ["a"]),
-        (tuple[int, date], '[1, "2027-03-01"]', [1, date(2027, 3, 1)]),
+        (tuple[int, date], '[1, "2027-03-01"]', (1, date(2027, 3, 1))),
         (dict[str, Decimal], '{"a": 1.10}', {"a": Decimal("1.10")}),
         (list[int] | None, "null", None),
         (Box, '{"size": 1, "more": 2}', {"size": 1, "more": 2}),

@@ -4,6 +4,7 @@ import logging
 from contextlib import suppress
 from datetime import timedelta
 from io import StringIO
+from typing import TYPE_CHECKING
 
 import pytest
 from django.core.checks import run_checks
@@ -23,6 +24,9 @@ from backwave_django.monitor.health.metrics import render_metrics
 from backwave_django.store import default_store
 from tests.support import factories as f
 
+if TYPE_CHECKING:
+    from backwave_django.monitor import Alert
+
 MINUTE = timedelta(minutes=1)
 ONCE = backwave.Retry(max_attempts=1)
 NEW, RESOLVED = "1 new problem", "1 problem resolved"
@@ -35,6 +39,10 @@ def page(alerts, **options):
 
 def page_and_resolve(alerts, resolved):
     page(alerts, resolved=[alert.code for alert in resolved])
+
+
+def page_with_types(alerts: list[Alert], resolved: list[Alert]):
+    page_and_resolve(alerts, resolved)
 
 
 def page_unless_unserved(alerts):
@@ -292,6 +300,7 @@ def test_status_is_printed_while_mail_is_down(shop):
     ("function", "expected"),
     [
         ("page", [(["unserved"], {})]),
+        ("page_with_types", [(["unserved"], {"resolved": []}), ([], {"resolved": ["unserved"]})]),
         ("page_and_resolve", [(["unserved"], {"resolved": []}), ([], {"resolved": ["unserved"]})]),
     ],
 )

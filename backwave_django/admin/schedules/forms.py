@@ -6,6 +6,7 @@ from typing import Any, Final
 from django import forms
 from django.conf import settings
 from django.http import HttpRequest
+from django.utils.timezone import override as override_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -15,14 +16,13 @@ from backwave_django.admin.base.actions import ActionForm
 from backwave_django.admin.base.permissions import can_view_sensitive_data
 from backwave_django.admin.schedules.job_types import schedulable_types
 from backwave_django.core import bounds
-from backwave_django.core.cron import MAX_EXPRESSION_CHARS, load_timezone
+from backwave_django.core.cron import MAX_EXPRESSION_CHARS, load_timezone, normalize_timezone_name
 from backwave_django.core.errors import InvalidOption, UnknownJobType, UsageError
 from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.extended_types import MASK
 lazy from backwave_django.admin.schedules import arguments as saved
 lazy from backwave_django.admin.schedules.arguments import render_masked_arguments
-lazy from backwave_django.operations.json_arguments import find_plain_parameters
 
 #: The form's field for each option that an error can name, where the two names differ.
 _FIELD_BY_OPTION: Final = {"": "arguments", "job": "arguments", "job name": "wire_name"}
@@ -64,8 +64,8 @@ class ScheduleForm(ActionForm):
         label=gettext_lazy("Time zone"),
         max_length=64,
         help_text=gettext_lazy(
-            "The time zone of the cron expression, the start and the end, as an IANA name such as "
-            "Europe/Zurich."
+            "The time zone of the cron expression, the start, the end and any times in the "
+            "arguments, as an IANA name such as Europe/Zurich."
         ),
     )
     start_at = forms.CharField(
@@ -168,35 +168,38 @@ class ScheduleForm(ActionForm):
         option = super().field_name_for_error(error)
         return _FIELD_BY_OPTION.get(option, option)
 
-    def clean_arguments(self) -> object:
+    def _convert_arguments(self) -> object:
         """Return the arguments with their secrets, and with the types that the job declares."""
-        wire_name = self.cleaned_data.get("wire_name", "")
-        job_type = registry.find(wire_name)
+        wire_name = self.cleaned_data["wire_name"]
+        job_type = registry.get(wire_name)
         arguments = self.cleaned_data["arguments"]
-        if wire_name not in schedulable_types():  # The schedule keeps its call; see ``clean``.
-            return arguments
         stored: object = (), {}
-        unchanged: set[str | int] = set()
+        untouched: set[str | int] = set()
         if self._target is not None:
             if job_type is registry.find(self._target.schedule.wire_name):
                 stored = saved.read_stored_call(self._target.schedule)
-                unchanged = saved.find_unchanged_arguments(arguments, self._target.schedule)
+                untouched = saved.find_unchanged_arguments(arguments, self._target.schedule)
             arguments = saved.restore_masked_arguments(arguments, self._target.schedule)
-        if job_type is None:
-            return arguments
-        return coerce_json_arguments(
-            job_type,
-            arguments,
-            stored=stored,
-            unchanged=unchanged,
-            plain=find_plain_parameters(job_type),
-            on_notes=self.notes.extend,
-        )
+        try:
+            zone = load_timezone(normalize_timezone_name(self.cleaned_data.get("timezone", "UTC")))
+        except InvalidOption:
+            zone = None  # Saving the schedule reports this.
+        with override_timezone(zone):
+            return coerce_json_arguments(
+                job_type, arguments, stored=stored, untouched=untouched, on_notes=self.notes.extend
+            )
 
     def clean(self) -> None:
-        """Refuse changes to the job of a schedule whose type is no longer schedulable."""
+        """Convert the arguments. If the type is no longer schedulable, refuse changes to them."""
         wire_name = self.cleaned_data.get("wire_name")
-        if wire_name is None or wire_name in schedulable_types():
+        if wire_name is None:
+            return
+        if wire_name in schedulable_types():
+            if "arguments" in self.cleaned_data:
+                try:
+                    self.cleaned_data["arguments"] = self._convert_arguments()
+                except forms.ValidationError as error:
+                    self.add_error("arguments", error)
             return
         text = _("This job type is no longer schedulable, so you can only change when it runs.")
         for name in {"arguments", "queue", "priority"}.intersection(self.changed_data):

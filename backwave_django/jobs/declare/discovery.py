@@ -1,6 +1,10 @@
 """Finds job types in the ``jobs`` and ``tasks`` modules of a project's apps."""
 
+import re
+import sys
 from importlib import import_module
+from pathlib import Path
+from typing import Final
 
 from django.apps import AppConfig, apps
 from django.utils.module_loading import module_has_submodule
@@ -11,6 +15,12 @@ from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave")
 
+_SKIPPED: Final = "skipped %s, because it imports %s, which is not installed"
+#: Finds ``@job``, ``@backwave.on_outcome``, ``@task``, ``backwave.schedule(`` and the like.
+_DECLARATION: Final = re.compile(
+    rb"^[ \t]*@(\w+\.)*(job|on_outcome|task)\b|\bbackwave\w*\.(job|schedule)\(", re.MULTILINE
+)
+
 
 def import_job_modules(*, excluded_app: AppConfig) -> None:
     """Import the job modules of every installed app.
@@ -20,6 +30,7 @@ def import_job_modules(*, excluded_app: AppConfig) -> None:
     for app in apps.get_app_configs():
         if app is not excluded_app:
             _import_app_job_modules(app)
+    _load_lazy_job_modules()
     # Listing the job types derives and checks the names that had to wait until the apps were
     # loaded.
     registry.all()
@@ -37,5 +48,43 @@ def _import_app_job_modules(app: AppConfig) -> None:
                     raise
                 # Many packages have tasks for another queue, which the project does not use.
                 if error.name != "celery":
-                    message = "skipped %s.tasks, because it imports %s, which is not installed"
-                    logger.warning(message, app.name, error.name)
+                    logger.warning(_SKIPPED, f"{app.name}.tasks", error.name)
+
+
+def _load_lazy_job_modules() -> None:
+    """Load the apps' modules that are imported lazily, if they may declare jobs.
+
+    Nothing may ever use such a name, so its jobs would be unknown, and their schedules retired.
+    """
+    seen: set[str] = set()
+    while names := sys.lazy_modules - seen:  # Each import may add more.
+        seen |= names
+        for name in sorted(names - sys.modules.keys()):
+            if _may_declare_jobs(name):
+                try:
+                    import_module(name)
+                except ModuleNotFoundError as error:
+                    if ".jobs." in name:
+                        raise
+                    logger.warning(_SKIPPED, name, error.name)
+
+
+def _may_declare_jobs(name: str) -> bool:
+    """Return whether a module is in an app's ``jobs`` or ``tasks`` package, or has declarations."""
+    app = apps.get_containing_app_config(name)
+    if app is None or app.label == "backwave":
+        return False
+    parts = name.removeprefix(app.name).split(".")[1:]
+    source = _read_source(Path(app.path, *parts))
+    if source is None:  # It names something inside a module.
+        return False
+    is_in_job_package = len(parts) > 1 and parts[0] in JOB_MODULES
+    return is_in_job_package or _DECLARATION.search(source) is not None
+
+
+def _read_source(path: Path) -> bytes | None:
+    """Return the source of the module or package at a path without a suffix, if there is one."""
+    for file in (path / "__init__.py", path.with_suffix(".py")):
+        if file.is_file():
+            return file.read_bytes()
+    return None

@@ -599,7 +599,8 @@ def get_typed_arguments(job_type: JobType[Any, Any]) -> TypedArguments:
     return TypedArguments(
         job_type,
         wire_name=job_type.wire_name,
-        names=job_type.parameters.ordered,
+        signature=job_type.parameters.signature,
+        names=() if job_type.parameters.has_shifted_arguments else job_type.parameters.ordered,
         uses_annotations=job_type._takes_typed_values,  # noqa: SLF001 - not for users
     )
 

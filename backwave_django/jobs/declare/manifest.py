@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.settings.validators import integer_validator, invalid_value_error
 from backwave_django.jobs.declare.job_type import JobType, get_typed_arguments
+from backwave_django.jobs.payload.annotations import read_annotation
 from backwave_django.jobs.payload.documents import read_json
 
 #: The entry of one job name: queue, version, aliases, parameters and their classes.
@@ -142,7 +143,8 @@ def _format_parameter(parameter: inspect.Parameter) -> str:
     text = _VARIADIC_PREFIXES.get(parameter.kind, "") + parameter.name
     if parameter.annotation is not inspect.Parameter.empty:
         # The address of a validator differs in each process.
-        text += re.sub(r" at 0x\w+", "", f": {inspect.formatannotation(parameter.annotation)}")
+        annotation = inspect.formatannotation(read_annotation(parameter))
+        text += re.sub(r" at 0x\w+", "", f": {annotation}")
     return text if parameter.default is inspect.Parameter.empty else text + _HAS_DEFAULT_SUFFIX
 
 

@@ -2,12 +2,15 @@
 
 import json
 from collections import Counter
+from collections.abc import ValuesView
 from json import detect_encoding
 from math import isfinite
 from typing import Any
 
+from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.strings import strip_invisible
+from backwave_django.jobs.payload.codec import MAX_DEPTH
 
 
 class WrittenFloat(float):
@@ -15,13 +18,46 @@ class WrittenFloat(float):
 
     text: str
 
+    def __str__(self) -> str:
+        # Pydantic and Django's forms read a ``Decimal`` from this.
+        return self.text
+
+
+def drop_digits(value: Any) -> Any:
+    """Return JSON with a plain float in place of each ``WrittenFloat``."""
+    cls = type(value)
+    if cls is list or cls is tuple:
+        return cls(map(drop_digits, value))
+    if cls is dict:
+        return {key: drop_digits(item) for key, item in value.items()}
+    return float(value) if cls is WrittenFloat else value
+
+
+def read_json_arguments(text: str, *, option: str) -> Any:
+    """Return JSON that is yet to be converted to annotations, with a ``WrittenFloat`` per float.
+
+    Raises ``InvalidOption``, also for JSON that no job could hold, because converting is slow.
+    """
+    value = read_json(text, option=option, keeps_digits=True)
+    level = [value]
+    for _depth in range(MAX_DEPTH + 2):
+        containers = (each.values() if type(each) is dict else each for each in level)
+        level = [
+            item for each in containers if isinstance(each, list | ValuesView) for item in each
+        ]
+    if level:
+        raise InvalidOption(option, text[:40], f"nested deeper than {MAX_DEPTH} levels")
+    if len(json.dumps(value, ensure_ascii=False, separators=(",", ":"))) > MAX_PAYLOAD_BYTES:
+        raise InvalidOption(option, text[:40], f"larger than {MAX_PAYLOAD_BYTES:,} bytes")
+    return value
+
 
 def read_json(document: str | bytes, *, option: str, keeps_digits: bool = False) -> Any:
     """Return the value of a JSON text. Bytes are UTF-8, UTF-16 or UTF-32.
 
     Raises ``InvalidOption`` that names the cause, also for input that Python would silently
     misread: a name that an object has twice, and a number that is not finite. With
-    ``keeps_digits``, each float is a ``WrittenFloat``, which ``resolve_decimals`` must replace.
+    ``keeps_digits``, each float is a ``WrittenFloat``.
     """
     try:
         text = document if isinstance(document, str) else document.decode(detect_encoding(document))

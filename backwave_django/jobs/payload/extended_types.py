@@ -44,8 +44,6 @@ PLAIN_INT_BITS: Final = 2048
 
 _EVENT_FIELDS: Final = tuple(field.name for field in fields(OutcomeEvent))
 
-_SUBSECOND_UTC_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
-
 
 #: Gets each value or zone that the codec would simplify or refuse. It may return the value's text.
 type FallbackWriter = Callable[[object], str | None]
@@ -394,18 +392,6 @@ def _read_decimal(content: object) -> Decimal:
     return value
 
 
-def _read_datetime_or_time[DatetimeOrTime: (datetime, time)](
-    cls: type[DatetimeOrTime], content: object
-) -> DatetimeOrTime:
-    value = cls.fromisoformat(text := _require_string(content))
-    # ``fromisoformat`` takes an offset of less than a second for UTC.
-    if (offset_match := _SUBSECOND_UTC_OFFSET.search(text)) is not None:
-        return value.replace(
-            tzinfo=timezone(timedelta(microseconds=int("".join(offset_match.groups()))))
-        )
-    return value
-
-
 def _read_timedelta(content: object) -> timedelta:
     match content:
         case [int(days), int(seconds), int(microseconds)]:
@@ -433,14 +419,14 @@ def _read_tuple(content: object) -> tuple[object, ...]:
 _READERS_BY_TAG: Final[dict[str, Callable[[object], object]]] = {
     "bytes": lambda content: base64.b64decode(_require_string(content), validate=True),
     "date": lambda content: date.fromisoformat(_require_string(content)),
-    "datetime": lambda content: _read_datetime_or_time(datetime, content),
+    "datetime": lambda content: datetime.fromisoformat(_require_string(content)),
     "decimal": _read_decimal,
     "event": _read_event,
     "float": lambda content: parse_finite_float(_require_string(content)),
     "int": lambda content: int(_require_string(content), 16),
     "object": lambda content: _read_object(content).for_display(),
     "secret": lambda content: Secret(_require_string(content)),
-    "time": lambda content: _read_datetime_or_time(time, content),
+    "time": lambda content: time.fromisoformat(_require_string(content)),
     "timedelta": _read_timedelta,
     "tuple": _read_tuple,
     "uuid": lambda content: UUID(_require_string(content)),

@@ -7,11 +7,13 @@ import reprlib
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 lazy from pydantic_core import PydanticCustomError, ValidationError
 
 from backwave_django.jobs.payload.extended_types import StoredObject
+
+type Mode = Literal["python", "json"]
 
 #: httpx2 is a fork with the same API.
 _HTTP_CLASSES: Final = frozenset(
@@ -76,38 +78,39 @@ def dump_validation_error(error: Any, pack: Callable[[object], object]) -> Store
     chars_left = _MAX_INPUT_CHARS
     for line in lines:
         for key in line.keys() & {"input", "ctx"}:
-            value = line[key]
-            try:
-                line[key] = pack(value)
-                # Each missing field repeats the whole input.
-                if (chars_left := chars_left - len(repr(line[key]))) < 0:
-                    raise ValueError  # noqa: TRY301 - as pack does
-            except ValueError:
-                line[key] = ["plain", reprlib.repr(value) if key == "input" else None]
+            packed = None
+            with suppress(ValueError):
+                packed = pack(line[key])
+                chars_left -= len(repr(packed))  # Each missing field repeats the whole input.
+            if packed is None or chars_left < 0:
+                packed = ["plain", reprlib.repr(line[key]) if key == "input" else None]
                 lost.add(f"the {key} of some errors")
+            line[key] = packed
     fields = {"title": error.title, "errors": lines, "hides_input": "input_value" not in str(error)}
     return StoredObject(_VALIDATION_ERROR, fields=fields | {"lost": sorted(lost)})
 
 
 def load_validation_error(fields: dict[str, Any], unpack: Callable[[Any], object]) -> Exception:
     """Return the exception whose ``fields`` were stored by ``dump_validation_error``."""
-    build: Any = ValidationError.from_exception_data
-
-    def has_standard_message(line: dict[str, Any], mode: str) -> bool:
-        try:
-            return bool(build("", [line], mode).errors()[0]["msg"] == line["msg"])
-        except KeyError, TypeError:  # The project has defined this type of error.
-            return False
-
     lines = [
         line | {key: unpack(line[key]) for key in line.keys() & {"input", "ctx"}}
         for line in fields["errors"]
     ]
     # Some messages depend on whether JSON was validated, which the exception does not reveal. So
     # choose the mode that reproduces more of the stored messages.
-    mode = max(("python", "json"), key=lambda m: sum(has_standard_message(x, m) for x in lines))
+    python_count = sum(_has_standard_message(line, "python") for line in lines)
+    json_count = sum(_has_standard_message(line, "json") for line in lines)
+    mode: Mode = "json" if json_count > python_count else "python"
     for line in lines:
-        if not has_standard_message(line, mode):
+        if not _has_standard_message(line, mode):
             line["type"] = PydanticCustomError(line["type"], line["msg"], line.pop("ctx", None))
-    error: Exception = build(fields["title"], lines, mode, fields["hides_input"])
-    return error
+    return ValidationError.from_exception_data(fields["title"], lines, mode, fields["hides_input"])
+
+
+def _has_standard_message(line: Any, mode: Mode) -> bool:
+    """Return whether Pydantic gives an error of this type the message that was stored."""
+    try:
+        rebuilt = ValidationError.from_exception_data("", [line], mode)
+    except KeyError, TypeError:  # The project has defined this type of error.
+        return False
+    return bool(rebuilt.errors()[0]["msg"] == line["msg"])

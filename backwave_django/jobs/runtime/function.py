@@ -8,9 +8,10 @@ from typing import Any, Final, Protocol
 from asgiref.sync import async_to_sync
 
 from backwave_django.core.errors import InvalidDeclaration
+from backwave_django.jobs.payload.annotations import get_function_parameters
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.context import JobContext, current_context
-from backwave_django.jobs.runtime.injection import constructor_injections, get_function_parameters
+from backwave_django.jobs.runtime.injection import constructor_injections
 from backwave_django.jobs.runtime.parameters import JobParameters
 
 #: Makes the first argument of a function out of the attempt and the other arguments.

@@ -1,32 +1,21 @@
 """Parameters of a job function that the attempt fills in, not the caller."""
 
 import inspect
-import types
-import typing
-from annotationlib import Format
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast, overload
 
 from backwave_django.core.errors import InvalidDeclaration
+from backwave_django.jobs.payload.annotations import (
+    get_function_parameters,
+    is_annotated_as,
+    resolve_parameter,
+)
 from backwave_django.jobs.runtime.context import JobContext
 
 Parameter = inspect.Parameter
 
 VARIADIC_KINDS: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
-
-
-def get_function_parameters(
-    function: Callable[..., Any], *, follow_wrapped: bool = True
-) -> list[Parameter]:
-    """Return the parameters of a function.
-
-    This works even if their annotations name undefined types.
-    """
-    signature = inspect.signature(
-        function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
-    )
-    return list(signature.parameters.values())
 
 
 class _ContextDefault:
@@ -152,7 +141,7 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Parameter
     injections: dict[str, ParameterInjector] = {}
     for parameter in get_function_parameters(cls.__init__)[1:]:
         injection = build_injection(parameter, cls.__init__, label=label)
-        if injection is None and is_annotated_as_context(parameter):
+        if injection is None and is_annotated_as(parameter, JobContext):
             injection = ParameterInjector(None)
         is_required = parameter.default is Parameter.empty and parameter.kind not in VARIADIC_KINDS
         if injection is None and is_required:
@@ -164,16 +153,6 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Parameter
     return injections
 
 
-def is_annotated_as_context(parameter: Parameter) -> bool:
-    """Return whether ``parameter`` is annotated as a ``JobContext``."""
-    annotation = parameter.annotation
-    if isinstance(annotation, typing.ForwardRef):
-        annotation = annotation.__forward_arg__
-    if isinstance(annotation, str):
-        return annotation.rpartition(".")[2] == JobContext.__name__
-    return annotation is JobContext
-
-
 def not_injectable_error(label: str, parameter: str, problem: str) -> InvalidDeclaration:
     """Return the error for a parameter that cannot be given a service or the context."""
     return InvalidDeclaration(f"parameter {parameter!r} of {label}: {problem}")
@@ -182,16 +161,12 @@ def not_injectable_error(label: str, parameter: str, problem: str) -> InvalidDec
 def _resolve_annotated_type(
     parameter: Parameter, function: Callable[..., Any], *, label: str
 ) -> Any:
-    annotation = parameter.annotation
-    if annotation is Parameter.empty:
+    if parameter.annotation is Parameter.empty:
         raise not_injectable_error(
             label, parameter.name, "annotate it with the type of the service"
         )
-    # Resolve only this annotation, because another may name a type that only type checkers import.
-    single_annotation = types.SimpleNamespace(__annotations__={parameter.name: annotation})
     try:
-        function_globals = inspect.unwrap(function).__globals__
-        return typing.get_type_hints(single_annotation, globalns=function_globals)[parameter.name]
+        return resolve_parameter(parameter, function)
     except NameError as error:
         raise not_injectable_error(
             label,

@@ -14,12 +14,11 @@ from typing import Any, Final, NamedTuple
 
 from backwave_django.api_suggestions import find_meant_parameters, spell_key_source
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
+from backwave_django.jobs.payload.annotations import get_function_parameters, is_annotated_as
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.injection import (
     VARIADIC_KINDS,
     build_injection,
-    get_function_parameters,
-    is_annotated_as_context,
     not_injectable_error,
 )
 from backwave_django.jobs.runtime.wrappers import (
@@ -185,7 +184,7 @@ class JobParameters:
                 wire_name, f"{min(injected)!r} is filled in when the job runs and cannot be passed"
             )
         try:
-            self._bind_to_signature(args, kwargs)
+            self.signature.bind(*args, **kwargs)
         except TypeError as error:
             raise WrongArguments(wire_name, f"{error}; it takes {self.display_signature}") from None
         # If some arguments go to ``*args``, all stay positional. Otherwise only the positional-only
@@ -195,16 +194,6 @@ class JobParameters:
         )
         by_name = dict(zip(self.ordered[positional_count:], args[positional_count:], strict=False))
         return Call(args[:positional_count], {**by_name, **kwargs})
-
-    def _bind_to_signature(
-        self, args: tuple[Any, ...], kwargs: Mapping[str, Any]
-    ) -> inspect.BoundArguments:
-        if self._has_var_keyword:
-            # Such a name belongs to ``**kwargs``, which ``bind`` of some Pythons denies.
-            kwargs = {
-                name: kwargs[name] for name in kwargs if name not in self._positional_only_names
-            }
-        return self.signature.bind(*args, **kwargs)
 
     def with_positional_arguments(self, call: Call, count: int) -> Call:
         """Return ``call`` with its first ``count`` arguments passed by position."""
@@ -226,7 +215,7 @@ class JobParameters:
         if args and self.has_shifted_arguments:
             return self._resolve_unambiguous_arguments(args, kwargs)
         try:
-            bound = self._bind_to_signature(args, kwargs)
+            bound = self.signature.bind(*args, **kwargs)
         except TypeError:
             return self._resolve_unambiguous_arguments(args, kwargs)
         bound.apply_defaults()
@@ -494,7 +483,7 @@ def _reject_uninjectable_parameters(
         is_positional = parameter.kind is Parameter.POSITIONAL_ONLY or (
             has_var_positional and parameter.kind is Parameter.POSITIONAL_OR_KEYWORD
         )
-        if parameter.name not in injected and is_annotated_as_context(parameter):
+        if parameter.name not in injected and is_annotated_as(parameter, JobContext):
             hint = "use backwave.context() as its default"
             raise not_injectable_error(label, parameter.name, hint)
         if parameter.name in injected and is_positional:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from types import CodeType, FunctionType
 from typing import NamedTuple
 
-from backwave_django.jobs.runtime.injection import get_function_parameters
+from backwave_django.jobs.payload.annotations import get_function_parameters
 
 
 class _ForwardingCall(NamedTuple):

@@ -8,17 +8,13 @@ from django.core.management.base import CommandError
 from backwave_django.core.errors import InvalidOption, UsageError, ValueDoesNotFit
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.strings import strip_invisible
+from backwave_django.jobs.declare.job_type import get_typed_arguments
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.payload.documents import read_json
+from backwave_django.jobs.payload.documents import read_json_arguments
 from backwave_django.management.base import (
     DatabaseCommand,
     actor_from_options,
     parse_duration_argument,
-)
-from backwave_django.operations.json_arguments import (
-    convert_json_arguments,
-    convert_json_scalars,
-    find_plain_parameters,
 )
 from backwave_django.operations.manual_runs import enqueue_as_operator
 
@@ -28,18 +24,18 @@ _ARGUMENTS_FORMAT_HINT = (
 )
 
 
-def parse_json_arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
+def parse_json_arguments(text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Return a JSON list or object as the arguments of a call, for argparse."""
     try:
-        value = read_json(text, option="--args")
+        value = read_json_arguments(text, option="--args")
     except InvalidOption as error:
         raise ArgumentTypeError(
             f"{error.value!r} is {error.hint}{_explain_quoting(text)}: {_ARGUMENTS_FORMAT_HINT}"
         ) from None
     if isinstance(value, list):
-        return value, {}
+        return tuple(value), {}
     if isinstance(value, dict):
-        return [], value
+        return (), value
     raise ArgumentTypeError(f"{text!r} is neither a list nor an object: {_ARGUMENTS_FORMAT_HINT}")
 
 
@@ -99,16 +95,14 @@ class Command(DatabaseCommand):
             job_type = registry.get(registry.stored_name(strip_invisible(options["wire_name"])))
             if "unique" in overrides and job_type.unique is None:
                 overrides["if_duplicate"] = IfDuplicate.ALLOW_AFTER_FAILURE
-            arguments, notes = convert_json_arguments(
-                job_type, options["arguments"], plain=find_plain_parameters(job_type)
-            )
-            (job_args, job_kwargs), scalar_notes = convert_json_scalars(job_type, arguments)
+            typed = get_typed_arguments(job_type)
+            (job_args, job_kwargs), notes = typed.load_typed_in(options["arguments"])
             handle = enqueue_as_operator(
                 job_type.options(**overrides).s(*job_args, **job_kwargs),
                 actor=actor_from_options({"actor": "", "reason": ""}),
             )
         except (UsageError, ValueDoesNotFit) as error:
             raise CommandError(str(error)) from error
-        for note in (*notes, *scalar_notes):
+        for note in notes:
             self.stderr.write(note)
         self.stdout.write(str(handle.id))

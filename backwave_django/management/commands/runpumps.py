@@ -30,7 +30,7 @@ from backwave_django.conf.reference import format_settings_help
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - Preloaded; see above.
+from backwave_django.jobs.runtime.durable import steps
 from backwave_django.logs import FALLBACK_HANDLER, STDERR_FORMATTER, SafeLogger
 from backwave_django.management.worker_checks import (
     check_environment_and_other_pumps,
@@ -169,7 +169,8 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the pumps, and exit with one of the codes in ``EPILOG``."""
-        inspect.getmembers(monitor)  # This resolves its lazy imports; see the module's docstring.
+        for module in (monitor, steps):
+            inspect.getmembers(module)  # This resolves lazy imports; see the module's docstring.
         if (verbosity := options["verbosity"]) != 1 and self._is_run_from_command_line():
             logging.getLogger("backwave").setLevel(logging.DEBUG if verbosity else logging.WARNING)
         if options["forkserver_of"] is not None:

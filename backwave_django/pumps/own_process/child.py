@@ -18,9 +18,12 @@ import os
 import signal
 import socket
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from contextvars import Context
+from multiprocessing import current_process
 from pathlib import Path
+from shutil import rmtree
 from typing import Any, Final, NoReturn
 
 from django.core import checks
@@ -103,7 +106,8 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         while not (messages or channel.closed):
             messages = channel.wait_for_messages()
         if messages and is_same_version(messages[0]):
-            _serve_pump(channel, messages[0], trace=trace)
+            with _removing_temporary_folder():
+                _serve_pump(channel, messages[0], trace=trace)
         logging.shutdown()
         flush_output()
         telemetry.flush()
@@ -111,6 +115,18 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         logger.exception("a job's process failed unexpectedly")
         os._exit(1)
     os._exit(0)
+
+
+@contextmanager
+def _removing_temporary_folder() -> Iterator[None]:
+    """Remove the folder that ``multiprocessing`` makes in the block, as a normal exit would."""
+    settings: Any = getattr(current_process(), "_config", {})
+    inherited = settings.get("tempdir")
+    try:
+        yield
+    finally:
+        if (folder := settings.get("tempdir")) != inherited:
+            rmtree(folder, ignore_errors=True)
 
 
 def _serve_pump(channel: Channel, request: dict[str, Any], *, trace: int) -> None:

@@ -78,7 +78,11 @@ def test_an_empty_list_and_null_are_arguments(admin_client):
 
 @pytest.mark.parametrize(
     ("text", "cause"),
-    [("[" * 100_000, "nested too deeply"), ('["a"]', "of type list[int]"), ("5", "of type list")],
+    [
+        ("[" * 100_000, "nested too deeply"),
+        ('["a"]', "[0]: it must be of type int"),
+        ("5", "of type list"),
+    ],
     ids=["deep", "item", "number"],
 )
 def test_wrong_json_is_an_error_of_its_field(admin_client, text, cause):
@@ -96,7 +100,7 @@ def test_a_schedule_is_stored_in_clean_forms(admin_client):
 
 @pytest.mark.parametrize(
     ("arguments", "cause"),
-    [('{"ids": [], "day": "soon"}', "day must be of type"), ("null", "a JSON list or object")],
+    [('{"ids": [], "day": "soon"}', "it must be of type date"), ("null", "a JSON list or object")],
 )
 def test_a_schedule_with_wrong_arguments_is_refused(admin_client, arguments, cause):
     sent = SCHEDULE | {"arguments": arguments}

@@ -208,3 +208,138 @@ def test_a_late_name_that_cannot_be_derived_ends_the_process_too(project):
     answer = python("-m", "django", "check")
     assert answer.returncode != 0
     assert "outside.refund is not in an installed app" in answer.stderr
+
+
+AUTH = 'INSTALLED_APPS += ["django.contrib.auth", "django.contrib.contenttypes"]'
+
+
+def write_modules(folder, **sources):
+    folder.mkdir()
+    for name, source in sources.items():
+        (folder / f"{name}.py").write_text(source, encoding="utf-8")
+
+
+def test_lazily_imported_jobs_are_found_and_other_modules_stay_unloaded(project, tmp_path):
+    modules = {"services": JOBS.replace("refund", "ship"), "heavy": "raise RuntimeError"}
+    python = project({"orders": modules})
+    init = "lazy from .billing import refund\nlazy from orders import heavy, services"
+    write_modules(tmp_path / "orders" / "jobs", __init__=init, billing=JOBS)
+    answer = python("-c", LIST_JOBS)
+    assert sorted(answer.stdout.split()) == ["orders.refund", "orders.ship"], answer.stderr
+
+
+def test_declaring_a_job_loads_no_name_in_its_annotations(project):
+    jobs = """
+    import functools
+    import backwave_django as backwave
+    lazy from orders.reports import Report
+
+    def logged(function):
+        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+    def key(report: Report): ...
+
+    @backwave.job(unique=key, if_duplicate="allow")
+    @logged
+    def render(report: Report) -> list[Report]: ...
+
+    @backwave.job
+    class Send:
+        def __init__(self, report: Report): ...
+        def run(self, report: Report): ...
+    """
+    python = project({"orders": {"jobs": jobs, "reports": "print('loaded')\nclass Report: ..."}})
+    answer = python("-c", LIST_JOBS)
+    assert (answer.returncode, "loaded" in answer.stdout) == (0, False), answer.stderr
+
+
+def test_moved_class_is_found_through_the_import_in_its_old_module(project):
+    modules = {
+        "new": "import enum\nclass Mode(enum.Enum): FAST = 1",
+        "eager": "from orders.new import (\n    Mode,\n)",
+        "late": "lazy from orders.new import Mode",
+    }
+    script = """
+from backwave_django.jobs.payload.values import decode_value
+for old in ("eager", "late"):
+    text = '{"$object":{"class": "orders.%s:Mode", "member": "FAST", "value": 1}}' % old
+    print(decode_value(text, wire_name=None, where="output"))
+"""
+    answer = project({"orders": modules})("-c", LIST_JOBS + script)
+    assert answer.stdout.split() == ["Mode.FAST"] * 2, answer.stderr
+
+
+def test_tables_checks_and_jobs_are_the_same_if_all_imports_are_lazy(project):
+    python = project({"orders": {"jobs": "from orders import billing", "billing": JOBS}})
+    script = """
+from django.apps import apps
+from django.core.checks.registry import registry as checks
+print(sorted(model.__name__ for model in apps.get_app_config("backwave").get_models()))
+print(sum(check.__module__.startswith("backwave") for check in checks.get_checks(True)))
+"""
+    eager = python("-c", LIST_JOBS + script)
+    lazy = python("-X", "lazy_imports=all", "-c", LIST_JOBS + script)
+    assert "orders.refund" in eager.stdout
+    assert lazy.stdout == eager.stdout, lazy.stderr
+
+
+def test_tasks_may_be_a_frozendict(project):
+    backend = 'frozendict(BACKEND="backwave_django.tasks.BackwaveBackend")'
+    python = project({"orders": {"services": TASK}}, more=f"TASKS = frozendict(default={backend})")
+    answer = python("-c", LIST_JOBS + "print(registry.find('orders.services.refund').wire_name)")
+    assert answer.stdout.split() == ["orders.services.refund"], answer.stderr
+
+
+def test_checks_pass_without_mail_settings_if_warnings_are_errors(project):
+    python = project({"orders": {"jobs": JOBS}}, more=AUTH)
+    answer = python("-W", "error", "-m", "django", "check")
+    assert answer.returncode == 0, answer.stderr
+
+
+def test_foreign_key_that_the_database_clears_gets_no_warning(project):
+    models = """
+    from django.db import models
+
+    class Export(models.Model):
+        job = models.ForeignKey("backwave.Job", models.DB_CASCADE)
+
+    class Report(models.Model):
+        job = models.ForeignKey("backwave.Job", models.CASCADE)
+    """
+    answer = project({"orders": {"models": models}})("-m", "django", "check")
+    assert "orders.Report.job: (backwave.W081)" in answer.stderr
+    assert "orders.Export.job: (backwave.W081)" not in answer.stderr
+
+
+def test_job_uses_a_process_pool_and_leaves_no_folder(project, tmp_path):
+    jobs = """
+    import multiprocessing
+    from concurrent.futures import ProcessPoolExecutor
+    import django
+    import backwave_django as backwave
+    from django.contrib.contenttypes.models import ContentType
+
+    def square(number):
+        return number * number
+
+    @backwave.job(own_process=True)
+    def add_squares():
+        with ProcessPoolExecutor(1, initializer=django.setup) as executor:
+            return sum(executor.map(square, [3, 4]))
+    """
+    temporary = tmp_path / "tmp"
+    temporary.mkdir()
+    more = f"""
+import os
+os.environ["TMPDIR"] = {str(temporary)!r}
+DATABASES["default"]["NAME"] = "jobs.sqlite3"
+{AUTH}
+"""
+    python = project({"orders": {"jobs": jobs}}, more=more)
+    python("-m", "django", "migrate")
+    script = "from orders.jobs import add_squares; print(add_squares.enqueue().id)"
+    job_id = python("-c", LIST_JOBS + script).stdout.split()[-1]
+    worker = python("-m", "django", "runpumps", "--drain")
+    script = f"import backwave_django; print(backwave_django.JobHandle({job_id!r}).wait(1).output)"
+    assert python("-c", LIST_JOBS + script).stdout.split()[-1] == "25", worker.stderr
+    assert not list(temporary.glob("pymp-*"))

@@ -2,12 +2,10 @@
 
 import pytest
 from django.apps import apps
-from django.conf import settings
 from django.core.checks import run_checks
 from django.test import override_settings
 
 from backwave_django.tasks import BackwaveBackend
-from backwave_django.wiring import _uses_backwave_task_backend
 
 PATH = "backwave_django.tasks.BackwaveBackend"
 
@@ -52,12 +50,6 @@ def test_queues_of_all_groups_may_be_used_unless_some_are_named():
     assert BackwaveBackend("default", {"QUEUES": ["mail"]}).queues == {"mail"}
     with override_settings(BACKWAVE={"GROUPS": 5}):
         assert BackwaveBackend("default", {}).queues == set()
-
-
-@pytest.mark.parametrize("tasks", [["clean", "cook"], {"clean": "daily"}, {"clean": {"at": 7}}])
-def test_a_setting_of_the_same_name_is_left_alone(monkeypatch, tasks):
-    monkeypatch.setattr(settings, "TASKS", tasks)
-    assert not _uses_backwave_task_backend()
 
 
 @pytest.mark.parametrize("alias", ["default", "other"])

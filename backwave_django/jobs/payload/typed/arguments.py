@@ -4,29 +4,28 @@ A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, a
 anything else, such as a dict. *Notes* are remarks about a conversion for the person who caused it.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from enum import Enum
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final
+from inspect import Parameter, Signature
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, Unpack
+
+from django.db.models.enums import ChoicesType
 
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
+from backwave_django.jobs.payload.annotations import resolve_annotations, resolve_parameter
 from backwave_django.jobs.payload.codec import UNNAMED_ARGS_KEY, describe_argument
-from backwave_django.jobs.payload.typed.annotations import (
-    describe,
-    iter_classes,
-    resolve_annotations,
-)
-from backwave_django.jobs.payload.typed.classes import is_typed_class
-from backwave_django.jobs.payload.typed.conversion import (
-    Converter,
-    lacks_annotated_class,
-    needs_conversion,
-)
+from backwave_django.jobs.payload.typed.classes import names_typed_class
 from backwave_django.jobs.payload.typed.descriptions import describe_classes
 from backwave_django.jobs.payload.typed.dump import dump
-from backwave_django.jobs.payload.typed.edits import apply_edits, to_plain
+from backwave_django.jobs.payload.typed.edits import apply_edits, restore_untouched, to_plain
 from backwave_django.jobs.payload.typed.json_keys import note_pasted_text
 from backwave_django.jobs.payload.typed.load import load
+from backwave_django.jobs.payload.typed.type_forms import (
+    join_union,
+    simplify,
+    split_generic,
+)
 from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave")
@@ -35,6 +34,7 @@ type Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
 #: How many notes an operator gets about one argument.
 _MAX_NOTES: Final = 5
+_VARIADIC_KINDS: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 class TypedArguments:
@@ -45,11 +45,14 @@ class TypedArguments:
         function: Callable[..., Any],
         *,
         wire_name: str,
+        signature: Signature,
         names: Sequence[str],
         uses_annotations: bool,
     ) -> None:
         self._annotations = resolve_annotations(function) if uses_annotations else {}
+        self._function = function
         self._wire_name = wire_name
+        self._parameters = signature.parameters
         self._names = names
         # The cache drops a warning that repeats an earlier one with the same arguments.
         self._warn_once = lru_cache(logger.warning)
@@ -64,18 +67,14 @@ class TypedArguments:
 
     def load(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
         """Restore the typed values in decoded arguments. Raises ``ValueDoesNotFit``."""
-
-        def load_one(value: object, name: str, where: str) -> Any:
-            annotation = self._annotations.get(name, Any)
-            return load(value, wire_name=self._wire_name, where=where, annotation=annotation)
-
-        return self.map(load_one, args, kwargs)
+        return self.map(self._load, args, kwargs)
 
     def load_upcast(self, stored: Arguments, upcast: Callable[..., Arguments]) -> Arguments:
         """Restore decoded arguments, after ``upcast`` has edited them as plain data."""
 
         def load_one(value: object, name: str, where: str) -> Any:
-            loaded, notes = self._load_with_notes(value, self._annotations.get(name, Any), where)
+            notes: set[str] = set()
+            loaded = self._load(value, name, where, notes=notes)
             for note in sorted(notes)[:_MAX_NOTES]:
                 self._warn_once(
                     "upcast of %s, %s: %s; if that is wrong, return an instance",
@@ -87,72 +86,80 @@ class TypedArguments:
 
         return self.map(load_one, *_apply_edits(stored, upcast(*to_plain(stored))))
 
-    def load_edited(
-        self, stored: Arguments, edited: Arguments, *, plain_names: Collection[str] = ()
+    def load_typed_in(
+        self,
+        given: Arguments,
+        *,
+        stored: Arguments = ((), {}),
+        untouched: Container[str | int] = (),
     ) -> tuple[Arguments, list[str]]:
-        """Convert JSON arguments to the classes in ``stored``, or else to their annotations.
+        """Convert the JSON that an operator has typed to the annotations of the parameters.
 
-        Returns them with notes for the operator. The parameters in ``plain_names`` stay plain, and
-        so do those for which ``stored`` has plain data in place of an annotated class, unless that
-        is an enum.
+        Returns the arguments with notes for the operator. Raises ``ValueDoesNotFit``.
+
+        If they were edited, ``stored`` has the arguments from before, whose objects keep their
+        classes. Those whose names or positions are in ``untouched`` stay as they are.
         """
-        were_plain = (name for name in self.find_plain(*stored) if not self.names_only_enums(name))
-        converted = self.list_converted() - {*plain_names, *were_plain}
         notes: list[str] = []
 
         def load_one(value: object, name: str, where: str) -> Any:
-            annotation = self._annotations[name] if name in converted else Any
-            loaded, found = self._load_with_notes(value, annotation, where)
+            found: set[str] = set()
+            loaded = self._load_typed_in(value, name, where, found)
             found.update(note_pasted_text(loaded))
             notes.extend(f"In {where}, {note}." for note in sorted(found)[:_MAX_NOTES])
             return loaded
 
+        args, kwargs = restore_untouched(stored, given)
+        old_args, old_kwargs = to_plain(stored)
+        edited = (
+            tuple(old_args[n] if n in untouched else value for n, value in enumerate(args)),
+            {key: old_kwargs[key] if key in untouched else value for key, value in kwargs.items()},
+        )
         return self.map(load_one, *_apply_edits(stored, edited)), notes
 
-    def list_converted(self) -> set[str]:
-        """Return the parameters whose annotations ask for JSON to be converted."""
-        names = self._annotations.keys() - {"return"}
-        return {name for name in names if needs_conversion(self._annotations[name])}
-
-    def get_annotation(self, name: str) -> Any:
-        """Return a parameter's annotation, or ``Any`` if it has none."""
-        return self._annotations.get(name, Any)
-
-    def names_only_enums(self, name: str) -> bool:
-        """Return whether all typed classes in a parameter's annotation are enums."""
-        classes = filter(is_typed_class, iter_classes(self.get_annotation(name)))
-        return all(issubclass(cls, Enum) for cls in classes)
-
-    def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """Return those arguments of a call that have a name."""
-        return {**dict(zip(self._names, args, strict=False)), **kwargs}
-
-    def suggest_plain_annotation(self, name: str, value: object) -> str:
-        """Return an annotation with which a parameter keeps this plain value as it is."""
-        return f"{describe(self._annotations[name])} | {type(value).__name__}"
+    def _get_annotation(self, name: str) -> Any:
+        """Return the annotation of an argument, or ``Any``. Those for ``*args`` have no name."""
+        parameter = self._parameters.get(name)
+        if parameter is None or parameter.kind in _VARIADIC_KINDS:
+            kind = Parameter.VAR_KEYWORD if name else Parameter.VAR_POSITIONAL
+            parameter = next((p for p in self._parameters.values() if p.kind is kind), None)
+        annotation = self._annotations.get(parameter.name, Any) if parameter else Any
+        # These describe all of the ``*args`` or ``**kwargs`` together.
+        return Any if split_generic(annotation)[0] is Unpack else annotation
 
     def find_plain(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
         """Return the parameters that are annotated with a class, but get plain data."""
-        return [
-            name
-            for name, value in self.by_name(args, kwargs).items()
-            if lacks_annotated_class(value, self._annotations.get(name, Any))
-        ]
+        by_name = {**dict(zip(self._names, args, strict=False)), **kwargs}
+        return [name for name in by_name if _lacks_class(by_name[name], self._get_annotation(name))]
 
     def describe_classes(self, names: Iterable[str]) -> dict[str, list[str]]:
         """Describe the classes that these parameters name, for the manifest."""
         return describe_classes(self._annotations.get(name, Any) for name in names)
 
-    def _load_with_notes(self, value: object, annotation: Any, where: str) -> tuple[Any, set[str]]:
-        converter = Converter()
-        loaded = load(
+    def _load(self, value: object, name: str, where: str, notes: set[str] | None = None) -> Any:
+        annotation = self._get_annotation(name)
+        return load(
+            value, wire_name=self._wire_name, where=where, annotation=annotation, notes=notes
+        )
+
+    def _load_typed_in(self, value: object, name: str, where: str, notes: set[str]) -> Any:
+        annotation = self._get_annotation(name)
+        parameter = self._parameters.get(name)
+        if parameter and annotation is Any and name in self._annotations:
+            try:
+                resolve_parameter(parameter, self._function)
+            except Exception as error:  # An annotation can be any expression.
+                notes.add(f"the JSON stays as it is, because the annotation fails ({error})")
+        elif parameter and parameter.default is None:  # as in ``note: str = None``
+            annotation = join_union([annotation, None])
+        return load(
             value,
             wire_name=self._wire_name,
             where=where,
             annotation=annotation,
-            converter=converter,
+            notes=notes,
+            is_typed_in=True,
         )
-        return loaded, converter.notes
 
     def map(
         self, change: Callable[[Any, str, str], Any], args: Sequence[Any], kwargs: Mapping[str, Any]
@@ -166,6 +173,25 @@ class TypedArguments:
             ),
             {name: change(value, name, f"argument {name!r}") for name, value in kwargs.items()},
         )
+
+
+def _lacks_class(value: Any, annotation: Any) -> bool:
+    """Return whether a value is plain data, although its annotation allows only typed values."""
+    origin, parameters = split_generic(simplify(annotation))
+    if origin is UnionType:
+        return all(_lacks_class(value, member) for member in parameters if member is not NoneType)
+    if origin is Annotated:
+        return _lacks_class(value, parameters[0])
+    # In a container, look at the items: by position in a tuple of fixed length, and at both the
+    # values and the keys of a dict.
+    if parameters and not names_typed_class(origin) and type(value) in {list, tuple, dict}:
+        if origin is tuple and parameters[-1] is not ...:
+            return any(map(_lacks_class, value, parameters, strict=False))
+        if type(value) is dict and any(_lacks_class(v, parameters[-1]) for v in value.values()):
+            return True
+        return any(_lacks_class(item, parameters[0]) for item in value)
+    is_plain = type(value) in {dict, list, tuple, str, int, float}
+    return is_plain and names_typed_class(origin) and not isinstance(origin, ChoicesType)
 
 
 def _apply_edits(stored: Arguments, edited: Arguments) -> Arguments:

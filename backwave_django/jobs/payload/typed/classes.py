@@ -21,7 +21,7 @@ from importlib.util import find_spec
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from operator import or_
 from pathlib import Path, PurePosixPath, PureWindowsPath
-from types import NoneType, UnionType
+from types import LazyImportType, NoneType, UnionType
 from typing import Any, Final, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -30,21 +30,21 @@ from django.apps import apps
 from django.utils.safestring import SafeString
 
 from backwave_django.conf import get_config
+from backwave_django.jobs.payload.annotations import resolve_annotations
 from backwave_django.jobs.payload.errors import ValueRefused
 from backwave_django.jobs.payload.extended_types import job_functions
-from backwave_django.jobs.payload.typed.annotations import (
+from backwave_django.jobs.payload.typed.layouts import find_layout
+from backwave_django.jobs.payload.typed.type_forms import (
     iter_classes,
-    resolve_annotations,
     split_generic,
 )
-from backwave_django.jobs.payload.typed.layouts import find_layout
 
 #: The values that the codec writes by itself, apart from containers.
 SCALARS: Final = frozenset(
     {NoneType, bool, int, float, str, bytes, datetime, date, time, timedelta, Decimal, UUID}
 )
 COLLECTIONS: Final = frozenset({list, tuple, set, frozenset, deque})
-MAPPINGS: Final = frozenset({dict, OrderedDict, Counter})
+MAPPINGS: Final = frozenset({dict, frozendict, OrderedDict, Counter})
 #: Other classes that fields often have, each with the function that gives its constructor's value.
 _WRAPPERS: Final[dict[type, Callable[[Any], object]]] = {
     **dict.fromkeys((set, frozenset, deque), list),
@@ -90,6 +90,11 @@ def is_typed_class(cls: Any) -> bool:
     if is_ours or issubclass(cls, tuple):
         return False
     return find_layout(cls) is not None
+
+
+def names_typed_class(annotation: Any) -> bool:
+    """Return whether an annotation has a dataclass, an enum, a struct or a model in it."""
+    return any(map(is_typed_class, iter_classes(annotation)))
 
 
 def iter_item_classes(value: Any) -> Iterator[Any]:
@@ -233,12 +238,15 @@ def _import_class(path: str) -> Any:
         return None
     for name in names:
         found = getattr(found, "__dict__", {}).get(name)
+        if type(found) is LazyImportType:
+            with suppress(ImportError):
+                found = found.resolve()
     # The module may merely have imported the class from a package that is not allowed.
     return found if isinstance(found, type | TypeVar) and _is_allowed(get_path(found)) else None
 
 
 def _may_define(module: str, name: str) -> bool:
-    """Return whether a module seems to define ``name``, without importing that module.
+    """Return whether a module seems to define or import ``name``, without running it.
 
     The module's name comes from stored data, and an app may contain scripts that act as soon as
     they are imported. Reading the source first keeps a wrong path from running one of them.
@@ -251,7 +259,8 @@ def _may_define(module: str, name: str) -> bool:
         return True
     class_statement = rf"class +{name}\b"
     assignment = rf"{name} *[:=]"  # as in ``Colour = Enum(...)`` or ``T = TypeVar(...)``
-    definition = rf"^[ \t]*({class_statement}|{assignment})"
+    import_statement = rf"(lazy +)?from +\S+ +import +(\*|(\([^)]*|.*)\b{name}\b)"
+    definition = rf"^[ \t]*({class_statement}|{assignment}|{import_statement})"
     return re.search(definition, source, flags=re.MULTILINE) is not None
 
 

@@ -1,37 +1,41 @@
-"""Converts JSON and the results of upcasts to annotated types, as each class's library would.
+"""Converts a value to its annotation: what an operator has typed, or what an upcast has returned.
 
-Pydantic gets every annotation that names one of its classes. The others are taken apart here,
-because msgspec supports no unions of dataclasses.
+Unions and containers are taken apart here, because msgspec supports no unions of dataclasses. Each
+Pydantic class goes to Pydantic as a whole, and msgspec gets what remains.
 
 A *typed* class is a dataclass, an enum, a msgspec struct or a Pydantic model. Anything else is
 *plain*.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from decimal import Decimal
+from enum import Enum
 from functools import cached_property
-from inspect import signature
+from inspect import Signature
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, NamedTuple, is_typeddict
+from typing import Annotated, Any, Final, Literal, NamedTuple, is_protocol
 
-from django.db.models.enums import ChoicesType
-
+from backwave_django.jobs.payload.annotations import get_function_parameters
+from backwave_django.jobs.payload.documents import WrittenFloat, drop_digits
 from backwave_django.jobs.payload.errors import ValueRefused, at_key
 from backwave_django.jobs.payload.extended_types import CLASS_KEY
-from backwave_django.jobs.payload.typed.annotations import (
-    describe,
-    iter_classes,
-    join_union,
-    resolve_annotations,
-    split_generic,
-    unwrap_alias,
-)
 from backwave_django.jobs.payload.typed.classes import (
+    COLLECTIONS,
+    MAPPINGS,
     SCALARS,
     has_typed_value,
     is_typed_class,
+    names_typed_class,
 )
-from backwave_django.jobs.payload.typed.fitting import fits
+from backwave_django.jobs.payload.typed.fitting import (
+    COLLECTION_CLASSES,
+    MAPPING_CLASSES,
+    fits,
+    map_items,
+    map_typed_dict,
+)
 from backwave_django.jobs.payload.typed.json_keys import (
     check_keys,
     copy_without_class_keys,
@@ -42,70 +46,32 @@ from backwave_django.jobs.payload.typed.json_keys import (
 from backwave_django.jobs.payload.typed.layouts import find_layout, is_pydantic_class
 from backwave_django.jobs.payload.typed.libraries import (
     UnsupportedByPydantic,
+    check_all_constraints,
     check_constraints,
     convert_with_msgspec,
     convert_with_pydantic,
 )
+from backwave_django.jobs.payload.typed.scalars import SPELLED_TYPES, read_scalar
+from backwave_django.jobs.payload.typed.type_forms import (
+    describe,
+    iter_classes,
+    iter_members,
+    join_union,
+    resolve_fields,
+    simplify,
+    split_generic,
+)
 
 _DEFAULT_CONFIG: Final[dict[str, Any]] = {}
-
-
-def names_typed_class(annotation: Any) -> bool:
-    """Return whether an annotation has a dataclass, an enum, a struct or a model in it."""
-    return any(map(is_typed_class, iter_classes(annotation)))
-
-
-def needs_conversion(annotation: Any) -> bool:
-    """Return whether JSON is converted for a parameter with this annotation.
-
-    Django's choices arrive as their values, which JSON can already express, except in a tuple.
-    """
-    classes = set(iter_classes(annotation))
-    return any(
-        tuple in classes or not isinstance(cls, ChoicesType)
-        for cls in filter(is_typed_class, classes)
-    )
-
-
-def lacks_annotated_class(value: Any, annotation: Any) -> bool:
-    """Return whether a value is plain data, although its annotation allows only typed values."""
-    origin, parameters = split_generic(unwrap_alias(annotation))
-    if origin is UnionType:
-        members = (member for member in parameters if member is not NoneType)
-        return all(lacks_annotated_class(value, member) for member in members)
-    if origin is Annotated:
-        return lacks_annotated_class(value, parameters[0])
-    # In a container, look at the items: by position in a tuple of fixed length, and at both the
-    # values and the keys of a dict.
-    if parameters and not names_typed_class(origin) and type(value) in {list, tuple, dict}:
-        if origin is tuple and parameters[-1] is not ...:
-            return any(map(lacks_annotated_class, value, parameters, strict=False))
-        if type(value) is dict and any(
-            lacks_annotated_class(v, parameters[-1]) for v in value.values()
-        ):
-            return True
-        return any(lacks_annotated_class(item, parameters[0]) for item in value)
-    is_plain = type(value) in {dict, list, tuple, str, int, float}
-    return is_plain and names_typed_class(origin) and not isinstance(origin, ChoicesType)
-
-
-def _names_pydantic_class(annotation: Any) -> bool:
-    return any(map(is_pydantic_class, iter_classes(annotation)))
-
-
-def _find_accidental_match(value: Any, chosen: Any) -> ValueRefused | None:
-    """Return a refusal if a union's model has taken none of the keys in ``value``.
-
-    A model whose fields all have defaults would otherwise win whenever the keys are misspelled.
-    """
-    is_empty = getattr(chosen, "model_fields_set", None) == set()
-    return next(map(ValueRefused, check_keys(value, chosen)), None) if is_empty else None
+#: The containers that the codec can store outside the fields of a class.
+_ARGUMENT_CONTAINERS: Final = frozenset({list, tuple, dict, frozendict})
 
 
 class _Attempt(NamedTuple):
-    """The result of trying one member of a union. It keeps its ``inputs``, and their IDs, alive."""
+    """The result of trying one ``member`` of a union. It keeps ``value``, and its ID, alive."""
 
-    inputs: tuple[Any, Any]
+    value: Any
+    member: Any
     result: Any
     notes: set[str]
 
@@ -113,15 +79,20 @@ class _Attempt(NamedTuple):
 class Converter:
     """Converts values. ``notes`` collects what the person who typed them should know.
 
+    By default, the rules are those of the libraries. ``is_typed_in`` is for an argument that a
+    person has typed, and changes two things outside the fields of classes. Spellings such as
+    ``"Yes"`` are accepted. And what no argument can hold, such as a set, is only checked.
+
     A dry run only finds out whether a value has the fields of a dataclass or a struct.
     """
 
-    def __init__(self, *, is_dry_run: bool = False) -> None:
+    def __init__(self, *, is_typed_in: bool = False, is_dry_run: bool = False) -> None:
         self.notes: set[str] = set()
+        self._is_typed_in = is_typed_in
         self._is_dry_run = is_dry_run
-        # The results of ``try_member``, by the IDs of the value and the member. Without this cache,
-        # each level of nested unions would double the work.
-        self._attempts: dict[tuple[int, int], _Attempt] = {}
+        # The results of ``try_member``, by the ID of the value. Without this cache, each level of
+        # nested unions would double the work.
+        self._attempts: defaultdict[int, list[_Attempt]] = defaultdict(list)
 
     @cached_property
     def _dry_run(self) -> Converter:
@@ -129,32 +100,86 @@ class Converter:
 
     def convert(self, value: Any, annotation: Any) -> Any:
         """Return ``value`` as the annotated type. Raises ``ValueRefused``."""
-        annotation = unwrap_alias(annotation)
+        annotation = simplify(annotation)
         origin, parameters = split_generic(annotation)
         if origin is UnionType:
             return self._convert_to_union(value, annotation)
-        if origin is Annotated and names_typed_class(annotation):
+        if origin is Annotated:
             return self._convert_to_annotated(value, annotation)
-        if origin in {list, Sequence} and parameters and type(value) is list:
-            return [at_key(n, self.convert, item, parameters[0]) for n, item in enumerate(value)]
-        if origin in {dict, Mapping} and parameters[:1] == (str,) and type(value) is dict:
-            return {key: at_key(key, self.convert, value[key], parameters[1]) for key in value}
-        if origin in type(value).__mro__ and is_typed_class(origin):
-            return value
+        if origin in COLLECTION_CLASSES and type(value) in COLLECTIONS:
+            items = map_items(self.convert, value, origin, parameters)
+            return self._build_container(COLLECTION_CLASSES[origin], items)
+        if origin in MAPPING_CLASSES and type(value) in MAPPINGS:
+            items_by_key = self._convert_mapping(value, parameters)
+            return self._build_container(MAPPING_CLASSES[origin], items_by_key)
+        if hasattr(origin, "__required_keys__") and type(value) is dict:
+            return map_typed_dict(self.convert, value, annotation)
+        if self._is_typed_in:
+            return self._convert_typed_in(value, annotation)
         return self._convert_whole(value, annotation)
 
+    def _convert_mapping(self, value: Any, parameters: tuple[Any, ...]) -> dict[Any, Any]:
+        key_type, item_type = (*parameters, Any, Any)[:2]
+        keys = [at_key(key, self._convert_key, key, key_type) for key in value]
+        if len(set(keys)) < len(keys):
+            raise ValueRefused(f"two of its keys are the same {describe(key_type)}")
+        is_storable = all(isinstance(key, str) or has_typed_value(key) for key in keys)
+        if self._is_typed_in and not is_storable:
+            keys = list(value)
+        items = [at_key(key, self.convert, value[key], item_type) for key in value]
+        return dict(zip(keys, items, strict=True))
+
+    def _convert_key(self, key: Any, annotation: Any) -> Any:
+        with suppress(ValueRefused):
+            return self.convert(key, annotation)
+        # msgspec converts a string to a number only if it is a key.
+        return next(iter(convert_with_msgspec({key: None}, dict[annotation, Any])))
+
+    def _build_container(self, cls: Any, items: Any) -> Any:
+        if self._is_typed_in and cls not in _ARGUMENT_CONTAINERS:
+            return items
+        try:
+            return cls(items)
+        except TypeError:
+            raise ValueRefused(f"its items cannot be in a {cls.__name__}") from None
+
+    def _convert_typed_in(self, value: Any, annotation: Any) -> Any:
+        """Convert a part of an argument that is neither a union nor a container."""
+        origin, parameters = split_generic(annotation)
+        if origin in SPELLED_TYPES:
+            if (converted := read_scalar(value, origin)) is None:
+                raise _build_type_error(annotation)
+            return converted
+        if origin is Any or is_protocol(origin):
+            return drop_digits(value)
+        if type(value) is str and origin in COLLECTION_CLASSES and isinstance(value, origin):
+            map_items(self.convert, value, origin, parameters)  # It is a ``Sequence[str]``.
+            return value
+        if origin in COLLECTION_CLASSES or origin in MAPPING_CLASSES:
+            raise _build_type_error(annotation)
+        strict = Converter()
+        converted = strict.convert(value, annotation)
+        self.notes |= strict.notes
+        cls: Any = type(converted)
+        is_storable = cls in SCALARS or is_typed_class(cls)
+        return converted if is_storable else drop_digits(value)
+
     def _convert_whole(self, value: Any, annotation: Any) -> Any:
-        if _names_pydantic_class(annotation):
+        origin = split_generic(annotation)[0]
+        if origin is Decimal and type(value) is WrittenFloat:
+            return Decimal(value.text)
+        if origin in type(value).__mro__ and is_typed_class(origin):
+            return value
+        if origin is Literal:
+            return _convert_to_literal(drop_digits(value), annotation)
+        if _names_pydantic_class(annotation) or hasattr(origin, "__get_pydantic_core_schema__"):
             return self._convert_with_pydantic(value, annotation)
-        if isinstance(annotation, type) and find_layout(annotation) and type(value) is dict:
-            return self._build_object(value, annotation)
-        if not names_typed_class(annotation):
-            converted = convert_with_msgspec(value, annotation)
-            # msgspec drops the keys that a TypedDict does not declare.
-            return (
-                {**value, **converted} if is_typeddict(split_generic(annotation)[0]) else converted
-            )
-        return self._call_library(convert_with_msgspec, value, annotation)
+        if isinstance(origin, type) and is_typed_class(origin) and find_layout(origin):
+            if type(value) is dict:
+                return self._build_object(value, annotation)
+            if not hasattr(origin, "__struct_fields__"):  # A struct may be written as an array.
+                raise _build_type_error(annotation)
+        return self._call_library(convert_with_msgspec, drop_digits(value), annotation)
 
     def _convert_to_annotated(self, value: Any, annotation: Any) -> Any:
         inner, *metadata = split_generic(annotation)[1]
@@ -162,12 +187,15 @@ class Converter:
             with suppress(UnsupportedByPydantic):
                 return self._convert_with_pydantic(value, annotation)
         converted = self.convert(value, inner)
-        check_constraints(converted, metadata, pydantic_config=None)
+        if self._is_typed_in:
+            check_all_constraints(converted, metadata)
+        else:
+            check_constraints(converted, metadata, pydantic_config=None)
         return converted
 
     def _convert_with_pydantic(self, value: Any, annotation: Any) -> Any:
         if fits(value, annotation, pydantic_config=_DEFAULT_CONFIG):
-            return value
+            return drop_digits(value)
         return self._call_library(convert_with_pydantic, value, annotation)
 
     def _call_library(self, convert: Callable[[Any, Any], Any], value: Any, annotation: Any) -> Any:
@@ -175,8 +203,9 @@ class Converter:
         self.notes.update(check_keys(value, converted))
         return converted
 
-    def _build_object(self, value: dict[str, Any], cls: Any) -> Any:
-        annotations = resolve_annotations(cls)
+    def _build_object(self, value: dict[str, Any], annotation: Any) -> Any:
+        cls = split_generic(annotation)[0]
+        annotations = resolve_fields(annotation)
         names = map_keys_to_fields(cls)
         data = remove_labels(value, cls)
         if unknown := data.keys() - names.keys():
@@ -187,14 +216,16 @@ class Converter:
         }
         if len(fields) < len(data):
             raise ValueRefused(f"it has a field of {cls.__name__} under two names")
+        build = Signature(get_function_parameters(cls)).bind if self._is_dry_run else cls
         try:
-            return signature(cls).bind(**fields) if self._is_dry_run else cls(**fields)
+            return build(**fields)
         except (TypeError, ValueError) as error:
             raise ValueRefused(str(error)) from None
 
     def _convert_to_union(self, value: Any, union: Any) -> Any:
         """Keep plain data plain if a member allows that. Otherwise choose one of the classes."""
-        members = split_generic(union)[1]
+        # ``None`` is tried last, so that a refusal describes one of the other members.
+        members = sorted(iter_members(union), key=lambda each: each is NoneType)
         typed = list(filter(names_typed_class, members))
         plain = [member for member in members if member not in typed]
         # The admin shows an object with the name of its class. If that name is still there, it
@@ -202,20 +233,40 @@ class Converter:
         label = value.get(CLASS_KEY) if type(value) is dict else None
         if named := [member for member in typed if get_class_name(member) == label]:
             return self._convert_to_first(value, named)
-        if fits(
-            value, union, pydantic_config=_DEFAULT_CONFIG if _names_pydantic_class(union) else None
-        ):
-            return value
-        if len(plain) > 1 and type(value) in SCALARS:
-            with suppress(ValueRefused):
-                return convert_with_msgspec(value, join_union(plain))
+        config = _DEFAULT_CONFIG if _names_pydantic_class(union) else None
+        if fitting := [each for each in members if fits(value, each, pydantic_config=config)]:
+            if not self._is_typed_in:
+                return drop_digits(value)
+            with suppress(ValueRefused):  # It may break a constraint.
+                return self._convert_to_first(value, fitting)
         if not typed:
-            # ``None`` is tried last, so that a refusal describes one of the other members.
-            return self._convert_to_first(value, sorted(plain, key=lambda each: each is NoneType))
-        if plain:
+            return self._convert_to_plain(value, plain)
+        # A class that takes the value as it is written wins over another spelling of a plain type.
+        if exact := [member for member in plain if self._is_exact(value, member)]:
             with suppress(ValueRefused):
-                return self._convert_to_first(value, plain)
-        return self._choose_class(value, union, typed)
+                return self._convert_to_first(value, exact)
+        try:
+            return self._choose_class(value, union, typed)
+        except ValueRefused:
+            if self._is_typed_in and plain:
+                with suppress(ValueRefused):
+                    return self._convert_to_first(value, plain)
+            raise
+
+    def _is_exact(self, value: Any, member: Any) -> bool:
+        """Return whether a member takes a value without counting it as another spelling."""
+        if not self._is_typed_in:
+            return True
+        return not isinstance(self._dry_run.try_member(value, member).result, ValueRefused)
+
+    def _convert_to_plain(self, value: Any, members: list[Any]) -> Any:
+        ranked = sorted(members, key=lambda member: not self._is_exact(value, member))
+        try:
+            return self._convert_to_first(value, ranked)
+        except ValueRefused as refusal:
+            if refusal.steps or len(set(map(id, members)) - {id(NoneType)}) == 1:
+                raise
+        raise _build_type_error(join_union(members))
 
     def _choose_class(self, value: Any, union: Any, typed: list[Any]) -> Any:
         if len(typed) > 1 and (models := list(filter(_names_pydantic_class, typed))):
@@ -236,7 +287,7 @@ class Converter:
     def _convert_to_first(self, value: Any, members: list[Any]) -> Any:
         refusals = []
         for index, member in enumerate(members):
-            _inputs, result, notes = self.try_member(value, member)
+            _value, _member, result, notes = self.try_member(value, member)
             if len(members) > 1:
                 result = _find_accidental_match(value, result) or result
             if not isinstance(result, ValueRefused):
@@ -251,18 +302,47 @@ class Converter:
 
     def try_member(self, value: Any, member: Any) -> _Attempt:
         """Convert a value to one member of a union. The result may be a ``ValueRefused``."""
-        key = id(value), id(member)
-        if key not in self._attempts:
-            outer_notes, self.notes = self.notes, set()
-            try:
-                result = self.convert(value, member)
-            except ValueRefused as refusal:
-                result = refusal.with_traceback(None)
-            self._attempts[key] = _Attempt((value, member), result, self.notes)
-            self.notes = outer_notes
-        return self._attempts[key]
+        attempts = self._attempts[id(value)]
+        for attempt in attempts:
+            if attempt.member == member:
+                return attempt
+        outer_notes, self.notes = self.notes, set()
+        try:
+            result = self.convert(value, member)
+        except ValueRefused as refusal:
+            result = refusal.with_traceback(None)
+        attempts.append(attempt := _Attempt(value, member, result, self.notes))
+        self.notes = outer_notes
+        return attempt
 
-    def _note_alternatives(self, value: Any, chosen: Any, others: list[Any]) -> None:
+    def _note_alternatives(self, value: Any, chosen: Any, others: Iterable[Any]) -> None:
         for other in others:
             if not isinstance(self._dry_run.try_member(value, other).result, ValueRefused):
                 self.notes.add(f"{describe(chosen)} was chosen, but {describe(other)} fits too")
+
+
+def _convert_to_literal(value: Any, annotation: Any) -> Any:
+    """Return the allowed value that equals ``value``, or else the enum member that has it."""
+    if fits(value, annotation):
+        return value
+    for allowed in split_generic(annotation)[1]:
+        if isinstance(allowed, Enum) and fits(value, Literal[allowed.value]):
+            return allowed
+    raise _build_type_error(annotation)
+
+
+def _build_type_error(annotation: Any) -> ValueRefused:
+    return ValueRefused(f"it must be of type {describe(annotation)}")
+
+
+def _names_pydantic_class(annotation: Any) -> bool:
+    return any(map(is_pydantic_class, iter_classes(annotation)))
+
+
+def _find_accidental_match(value: Any, chosen: Any) -> ValueRefused | None:
+    """Return a refusal if a union's model has taken none of the keys in ``value``.
+
+    A model whose fields all have defaults would otherwise win whenever the keys are misspelled.
+    """
+    is_empty = getattr(chosen, "model_fields_set", None) == set()
+    return next(map(ValueRefused, check_keys(value, chosen)), None) if is_empty else None

@@ -9,9 +9,9 @@ from typing import Any
 from django.db.models import Choices
 
 from backwave_django.jobs.payload.errors import ValueRefused
-from backwave_django.jobs.payload.typed.annotations import describe, iter_classes
 from backwave_django.jobs.payload.typed.classes import add_field_classes, get_path, is_typed_class
 from backwave_django.jobs.payload.typed.layouts import find_layout
+from backwave_django.jobs.payload.typed.type_forms import describe, iter_classes
 
 
 def describe_classes(annotations: Iterable[Any]) -> dict[str, list[str]]:
@@ -39,7 +39,8 @@ def _describe_class(cls: Any) -> list[str] | None:
     if layout is None or not (is_typed_class(cls) or issubclass(cls, tuple)):
         return None
     fields = [
-        f"{name}: {describe(field.annotation)}{' = ...' if field.make_default else ''}"
+        f"{name}: {describe(field.annotation, is_stored=True)}"
+        + (" = ..." if field.make_default else "")
         for name, field in layout.fields.items()
     ]
     return [*fields, "**extra"] if layout.allows_extra_fields else fields

@@ -20,6 +20,7 @@ from msgspec import Struct
 from backwave_django.core.errors import PayloadTooLarge
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.jobs.payload.codec import check_depth
+from backwave_django.jobs.payload.documents import WrittenFloat
 from backwave_django.jobs.payload.errors import (
     SizeLimitExceeded,
     ValueRefused,
@@ -73,6 +74,8 @@ class _Dumper:
     def dump(self, value: Any, expected: tuple[type, ...] | None, depth: int) -> Any:
         self._spend(2)
         cls: Any = dict if type(value) is ObjectFields else type(value)
+        if cls is WrittenFloat:  # Pydantic passes it on to a field of any type.
+            return float(value)
         if cls in classes.SCALARS or cls.__module__ == "freezegun.api":
             return value if expected is None else _dump_scalar(value)
         check_depth(depth)
@@ -83,7 +86,9 @@ class _Dumper:
             return {key: at_key(key, self.dump, value[key], expected, depth + 1) for key in value}
         is_plain_choice = issubclass(cls, Choices) and not self._keeps_choices
         # A dict only gets here if the codec cannot take its keys, so it is stored as an object too.
-        is_typed = cls is dict or (classes.is_typed_class(cls) and not is_plain_choice)
+        is_typed = cls in {dict, frozendict} or (
+            classes.is_typed_class(cls) and not is_plain_choice
+        )
         # The codec writes or refuses these values itself. Inside a field, other classes such as
         # sets and paths are stored as objects.
         if not is_typed and (expected is None or cls is OutcomeEvent or _becomes_str(cls)):
@@ -206,7 +211,7 @@ def _name_flags(value: Any) -> str:
 
 def _is_sentinel(value: object) -> bool:
     """Return whether a value is equal only to itself, as ``msgspec.UNSET`` is."""
-    return type(value).__eq__ is object.__eq__
+    return type(value) is sentinel or type(value).__eq__ is object.__eq__
 
 
 def _is_default(value: object, field: Field, state: State) -> bool:
@@ -217,7 +222,8 @@ def _serialize_custom_type(value: Any, field: Field, layout: Layout) -> Any:
     """Return a field as Pydantic serializes it, or ``_NOT_SERIALIZED`` if that loses data."""
     # Inside such JSON, secrets would not be masked, and classes could not change safely.
     is_custom = not any(map(classes.is_typed_class, field.classes)) and Any not in field.classes
-    if (config := layout.pydantic_config) is not None and is_custom:
+    config = layout.pydantic_config
+    if config is not None and is_custom and type(value) is not sentinel:
         with suppress(Exception):  # Serializers and validators are the project's code.
             data = serialize_with_pydantic(value, field.annotation, config=config)
             if _is_same(convert_with_pydantic(data, field.annotation, config=config), value):

@@ -5,29 +5,33 @@ not do so twice. The libraries cannot skip validators, so the annotation is take
 only check its constraints, and convert those parts of the value whose type is no longer allowed.
 """
 
-from collections import abc
+from collections import abc, defaultdict
 from copy import deepcopy
 from datetime import date, datetime
 from decimal import Decimal
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NotRequired, Required
+from typing import Annotated, Any, Final, Literal, NotRequired, ReadOnly, Required
 
 from backwave_django.jobs.payload.errors import ValueRefused, at_key
-from backwave_django.jobs.payload.typed.annotations import (
-    describe,
-    resolve_annotations,
-    split_generic,
-    unwrap_alias,
-)
 from backwave_django.jobs.payload.typed.classes import COLLECTIONS, MAPPINGS
 from backwave_django.jobs.payload.typed.libraries import check_constraints
+from backwave_django.jobs.payload.typed.type_forms import (
+    describe,
+    resolve_fields,
+    simplify,
+    split_generic,
+)
 
 #: The class that a value gets if it is not an instance of the annotated collection.
-_COLLECTION_CLASSES: Final[dict[Any, Any]] = {
+COLLECTION_CLASSES: Final[dict[Any, Any]] = {
     **{cls: cls for cls in COLLECTIONS},
     **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
     abc.Set: frozenset,
     abc.MutableSet: set,
+}
+MAPPING_CLASSES: Final[dict[Any, Any]] = {
+    **{cls: cls for cls in MAPPINGS},
+    **dict.fromkeys((abc.Mapping, abc.MutableMapping, defaultdict), dict),
 }
 _NUMBERS: Final = frozenset({int, float, Decimal})
 _INPUT_VALIDATORS: Final = frozenset({"BeforeValidator", "PlainValidator", "WrapValidator"})
@@ -55,19 +59,18 @@ class Fitter:
 
     def fit(self, value: Any, annotation: Any) -> Any:
         """Return the value with as few changes as possible. Raises ``ValueRefused``."""
-        if (target := unwrap_alias(annotation)) is not annotation:
-            return self.fit(value, target)
-        origin, parameters = split_generic(NoneType if annotation is None else annotation)
-        if origin in {Annotated, Required, NotRequired, Final} and parameters:
+        annotation = simplify(annotation)
+        origin, parameters = split_generic(annotation)
+        if origin is Annotated:
             return self._fit_annotated(value, parameters[0], parameters[1:])
         if origin is UnionType:
             return self._fit_union(value, annotation)
-        if origin in _COLLECTION_CLASSES and type(value) in COLLECTIONS:
+        if origin in COLLECTION_CLASSES and type(value) in COLLECTIONS:
             return self._fit_collection(value, origin, parameters)
-        if origin in {*MAPPINGS, abc.Mapping, abc.MutableMapping} and type(value) in MAPPINGS:
+        if origin in MAPPING_CLASSES and type(value) in MAPPINGS:
             return self._fit_mapping(value, origin, parameters)
         if hasattr(origin, "__required_keys__") and type(value) is dict:
-            return self._fit_typed_dict(value, origin)
+            return map_typed_dict(self.fit, value, annotation)
         if _is_instance(value, origin, parameters):
             return value
         return self._convert_without_loss(value, annotation)
@@ -118,22 +121,15 @@ class Fitter:
         return candidates[0][1]
 
     def _fit_collection(self, value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
-        cls = self._choose_container(value, origin, _COLLECTION_CLASSES[origin])
-        if origin is not tuple or not parameters or parameters[-1] is ...:
-            # All items have one type, except in a tuple of fixed length. Repeat that type for each
-            # item.
-            parameters = (parameters[:1] or (Any,)) * len(value)
-        if len(parameters) != len(value):
-            raise ValueRefused(f"it has {len(value)} items instead of {len(parameters)}")
-        pairs = enumerate(zip(value, parameters, strict=True))
-        items = [at_key(index, self.fit, *pair) for index, pair in pairs]
+        cls = self._choose_container(value, origin, COLLECTION_CLASSES[origin])
+        items = map_items(self.fit, value, origin, parameters)
         try:
             return cls(items)
         except TypeError:
             raise ValueRefused(f"its items cannot be in a {cls.__name__}") from None
 
     def _fit_mapping(self, value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
-        cls = self._choose_container(value, origin, origin)
+        cls = self._choose_container(value, origin, MAPPING_CLASSES[origin])
         # A parameter that the annotation leaves out counts as ``Any``.
         key_type, item_type = (*parameters, Any, Any)[:2]
         fitted = {
@@ -160,13 +156,38 @@ class Fitter:
             raise ValueRefused("it has another type")
         return replacement
 
-    def _fit_typed_dict(self, value: dict[Any, Any], cls: Any) -> Any:
-        types = resolve_annotations(cls)
-        for name in sorted(cls.__required_keys__ - value.keys()):
-            # Python counts a ``NotRequired`` key as required if its annotation is a string.
-            if split_generic(types[name])[0] is not NotRequired:
-                raise ValueRefused(f"{cls.__name__} needs the key {name!r}, which is missing")
-        return {key: at_key(key, self.fit, value[key], types.get(key, Any)) for key in value}
+
+def map_items(
+    change: abc.Callable[[Any, Any], Any], value: Any, origin: Any, parameters: tuple[Any, ...]
+) -> list[Any]:
+    """Return ``change`` of each item of a collection and its type. Raises ``ValueRefused``."""
+    if origin is not tuple or not parameters or parameters[-1] is ...:
+        # All items have one type, except in a tuple of fixed length.
+        parameters = (parameters[:1] or (Any,)) * len(value)
+    if len(parameters) != len(value):
+        raise ValueRefused(f"it has {len(value)} items instead of {len(parameters)}")
+    pairs = enumerate(zip(value, parameters, strict=True))
+    return [at_key(index, change, *pair) for index, pair in pairs]
+
+
+def map_typed_dict(
+    change: abc.Callable[[Any, Any], Any], value: dict[Any, Any], annotation: Any
+) -> dict[Any, Any]:
+    """Return ``change`` of each value of a ``TypedDict`` and its type. Raises ``ValueRefused``."""
+    cls = split_generic(annotation)[0]
+    types = resolve_fields(annotation)
+    for name in sorted(types.keys() - value.keys()):
+        if _is_required(types[name], by_default=name in cls.__required_keys__):
+            raise ValueRefused(f"{cls.__name__} needs the key {name!r}, which is missing")
+    return {key: at_key(key, change, value[key], types.get(key, Any)) for key in value}
+
+
+def _is_required(annotation: Any, *, by_default: bool) -> bool:
+    """Return whether a key is required. Python overlooks a qualifier inside a string."""
+    origin, parameters = split_generic(annotation)
+    if origin in {Annotated, ReadOnly}:
+        return _is_required(parameters[0], by_default=by_default)
+    return origin is Required or (by_default and origin is not NotRequired)
 
 
 def _is_instance(value: Any, origin: Any, parameters: tuple[Any, ...]) -> bool:

@@ -15,12 +15,12 @@ from zlib import crc32
 import msgspec
 lazy from pydantic_core import PydanticUndefined
 
+from backwave_django.jobs.payload.annotations import resolve_annotations
 from backwave_django.jobs.payload.errors import ValueRefused
-from backwave_django.jobs.payload.typed.annotations import (
+from backwave_django.jobs.payload.typed.type_forms import (
     describe,
     iter_classes,
     iter_narrower_types,
-    resolve_annotations,
 )
 
 _ABSENT: Final = sentinel("_ABSENT")
@@ -46,7 +46,7 @@ class Field:
 
 
 def _compute_checksum(name: str, annotation: Any) -> str:
-    return f"{crc32(f'{name}: {describe(annotation)}'.encode()):08x}"[:6]
+    return f"{crc32(f'{name}: {describe(annotation, is_stored=True)}'.encode()):08x}"[:6]
 
 
 class State(NamedTuple):

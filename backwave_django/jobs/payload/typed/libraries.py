@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from inspect import signature
+from importlib.util import find_spec
 from types import GenericAlias
 from typing import Annotated, Any, Final
 
@@ -22,12 +22,14 @@ lazy from pydantic import (
     WrapValidator,
 )
 
+from backwave_django.jobs.payload.annotations import get_function_parameters
 from backwave_django.jobs.payload.errors import ValueRefused, format_path_segment
-from backwave_django.jobs.payload.typed.annotations import describe, iter_constraints
 from backwave_django.jobs.payload.typed.classes import find_unwrapper, is_secret_class
 from backwave_django.jobs.payload.typed.layouts import is_pydantic_class
+from backwave_django.jobs.payload.typed.type_forms import describe, iter_constraints
 
 _MAX_CACHED_VALIDATORS: Final = 1024
+_NO_CONFIG: Final[dict[str, Any]] = {}
 #: The keys are IDs, because ``A | B`` equals ``B | A``. Each entry keeps its objects alive.
 _validators: Final[dict[tuple[int, int], tuple[Callable[..., Any], object, object]]] = {}
 
@@ -103,7 +105,8 @@ def _get_list_validator(annotation: Any, config: Any) -> Callable[..., Any]:
     if (entry := _validators.get(key)) is None:
         validate = _build_list_adapter(annotation, config).validate_python
         # Fields are stored and shown by name. Before 2.11, Pydantic only takes their aliases.
-        options = {"by_name": True} if "by_name" in signature(validate).parameters else {}
+        names = {parameter.name for parameter in get_function_parameters(validate)}
+        options = {"by_name": True} if "by_name" in names else {}
         if len(_validators) >= _MAX_CACHED_VALIDATORS:
             _validators.clear()
         entry = _validators[key] = partial(validate, strict=False, **options), annotation, config
@@ -150,6 +153,13 @@ def check_constraints(value: Any, metadata: Sequence[Any], *, pydantic_config: A
             convert_with_msgspec(value, Annotated[cls, *own])
     elif limits := tuple(iter_constraints(m for m in metadata if not isinstance(m, msgspec.Meta))):
         convert_with_pydantic(value, _constrain(cls, limits), config=pydantic_config)
+
+
+def check_all_constraints(value: Any, metadata: Sequence[Any]) -> None:
+    """Check the constraints of msgspec, and those of Pydantic if it is installed."""
+    check_constraints(value, metadata, pydantic_config=None)
+    if any(iter_constraints(metadata)) and find_spec("pydantic"):
+        check_constraints(value, metadata, pydantic_config=_NO_CONFIG)
 
 
 @lru_cache(maxsize=_MAX_CACHED_VALIDATORS)

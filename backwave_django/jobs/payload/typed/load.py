@@ -19,11 +19,7 @@ from backwave_django.core.errors import ValueDoesNotFit
 from backwave_django.jobs.payload.errors import ValueRefused, at_key
 from backwave_django.jobs.payload.extended_types import ObjectFields, StoredObject
 from backwave_django.jobs.payload.typed import classes
-from backwave_django.jobs.payload.typed.annotations import iter_classes
-from backwave_django.jobs.payload.typed.conversion import (
-    Converter,
-    names_typed_class,
-)
+from backwave_django.jobs.payload.typed.conversion import Converter
 from backwave_django.jobs.payload.typed.edits import Edited, Rebuilt, Replaceable, apply_edit
 from backwave_django.jobs.payload.typed.fitting import Fitter, fits
 from backwave_django.jobs.payload.typed.layouts import Field, Layout, State, find_layout
@@ -34,6 +30,7 @@ from backwave_django.jobs.payload.typed.libraries import (
     has_model_input_validator,
     is_serialized_form,
 )
+from backwave_django.jobs.payload.typed.type_forms import iter_classes
 from backwave_django.jobs.payload.typed.validation import (
     AmbiguousValue,
     check_conversions,
@@ -48,20 +45,29 @@ def load(
     wire_name: str | None,
     where: str,
     annotation: Any = Any,
-    converter: Converter | None = None,
+    notes: set[str] | None = None,
+    is_typed_in: bool = False,
 ) -> Any:
-    """Return a decoded value with its typed values restored. Raises ``ValueDoesNotFit``."""
-    converter = converter or Converter()
+    """Return a decoded value with its typed values restored. Raises ``ValueDoesNotFit``.
+
+    An ``Edited`` value is converted to its annotation if a person has typed it in, or if that
+    names a typed class. Remarks about the conversion are added to ``notes``.
+    """
+    for_fields, for_argument = Converter(), Converter(is_typed_in=is_typed_in)
     try:
-        loaded = _Loader(wire_name, converter).load(value, tuple(iter_classes(annotation)))
-        is_converted = (
-            isinstance(value, Edited) and loaded is not None and names_typed_class(annotation)
-        )
-        return converter.convert(loaded, annotation) if is_converted else loaded
+        loaded = _Loader(wire_name, for_fields).load(value, tuple(iter_classes(annotation)))
+        needs_class = loaded is not None and classes.names_typed_class(annotation)
+        if isinstance(value, Edited) and (is_typed_in or needs_class):
+            loaded = for_argument.convert(loaded, annotation)
     except ValueRefused as error:
         raise ValueDoesNotFit(str(error.error(where))) from None
+    except RecursionError:
+        raise ValueDoesNotFit(f"{where}: it is nested too deeply") from None
     except Exception as error:  # Modules, defaults and validators are the project's code.
         raise ValueDoesNotFit(f"{where}: restoring it raised {type(error).__name__}") from error
+    if notes is not None:
+        notes |= for_fields.notes | for_argument.notes
+    return loaded
 
 
 class _Loader:

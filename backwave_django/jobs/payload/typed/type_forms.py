@@ -1,58 +1,30 @@
-"""Reads the annotations of job functions and classes."""
+"""Takes resolved annotations apart, and describes them."""
 
-import inspect
-import sys
-from annotationlib import Format, get_annotations
 from collections.abc import Iterable, Iterator, Sequence
-from functools import lru_cache
-from types import SimpleNamespace, UnionType
+from dataclasses import InitVar
+from types import NoneType, UnionType
 from typing import (
     Annotated,
     Any,
     Final,
     Literal,
+    LiteralString,
+    NotRequired,
+    ReadOnly,
+    Required,
     TypeVar,
     Union,
     get_args,
     get_origin,
-    get_type_hints,
 )
+
+from backwave_django.jobs.payload.annotations import resolve_annotations
 
 #: The attributes in which Pydantic and msgspec keep the constraints of a field.
 _CONSTRAINTS: Final = (
     *("gt", "ge", "lt", "le", "multiple_of", "max_digits", "decimal_places"),
     *("min_length", "max_length", "pattern", "tz"),
 )
-
-
-@lru_cache(maxsize=4096)
-def resolve_annotations(owner: Any) -> dict[str, Any]:
-    """Return the annotations of a function or a class, including inherited ones.
-
-    An annotation that only type checkers can resolve becomes ``Any``.
-    """
-    if not isinstance(owner, type):
-        function = inspect.unwrap(owner)
-        return _resolve_each(function, getattr(function, "__globals__", {}))
-    annotations: dict[str, Any] = {}
-    for base in reversed(owner.__mro__):
-        module_names = getattr(sys.modules.get(base.__module__), "__dict__", {})
-        annotations |= _resolve_each(base, {**vars(base), base.__name__: base, **module_names})
-    return annotations
-
-
-def _resolve_each(owner: Any, namespace: dict[str, Any]) -> dict[str, Any]:
-    def resolve(annotation: object) -> Any:
-        # ``get_type_hints`` fails as a whole for one bad annotation, so it gets one at a time.
-        holder = SimpleNamespace(__annotations__={"it": annotation})
-        try:
-            # With separate locals, typing does not reuse what a name meant in another module.
-            return get_type_hints(holder, namespace, {}, include_extras=True)["it"]
-        except Exception:  # An annotation can be any expression.
-            return Any
-
-    annotations = get_annotations(owner, format=Format.FORWARDREF)
-    return {name: resolve(annotation) for name, annotation in annotations.items()}
 
 
 def is_union(annotation: Any) -> bool:
@@ -83,9 +55,53 @@ def unwrap_alias(annotation: Any) -> Any:
     if type(annotation).__name__ == "TypeAliasType":  # from typing or typing_extensions
         try:
             return annotation.__value__
-        except NameError:
+        except NameError, ImportError:  # Only type checkers can resolve it.
             return Any
     return getattr(annotation, "__supertype__", annotation)
+
+
+def simplify(annotation: Any) -> Any:
+    """Return what an annotation stands for, without aliases and qualifiers such as ``ReadOnly``."""
+    origin, parameters = split_generic(annotation)
+    if (target := unwrap_alias(origin)) is not origin:
+        return simplify(_substitute(target, origin, parameters))
+    if origin in {Final, NotRequired, ReadOnly, Required}:
+        return simplify(parameters[0]) if parameters else Any
+    if isinstance(annotation, InitVar):
+        return simplify(annotation.type)
+    if annotation is LiteralString:
+        return str
+    return NoneType if annotation is None else annotation
+
+
+def iter_members(annotation: Any) -> Iterator[Any]:
+    """Yield the simplified members of a union, or else the simplified annotation itself."""
+    annotation = simplify(annotation)
+    if not is_union(annotation):
+        yield annotation
+        return
+    for member in get_args(annotation):
+        yield from iter_members(member)
+
+
+def resolve_fields(annotation: Any) -> dict[str, Any]:
+    """Return the annotations in a class, with the types that ``Page[Item]`` gives its variables."""
+    cls, parameters = split_generic(annotation)
+    fields = resolve_annotations(cls)
+    return {name: _substitute(field, cls, parameters) for name, field in fields.items()}
+
+
+def _substitute(annotation: Any, generic: Any, parameters: tuple[Any, ...]) -> Any:
+    """Return an annotation with ``parameters`` in place of the type variables of ``generic``."""
+    if not parameters:
+        return annotation
+    types = dict(zip(generic.__parameters__, parameters, strict=False))
+    if isinstance(annotation, TypeVar):
+        return types.get(annotation, annotation)
+    variables = () if isinstance(annotation, type) else getattr(annotation, "__parameters__", ())
+    if not variables:
+        return annotation
+    return annotation[tuple(types.get(variable, variable) for variable in variables)]
 
 
 def split_generic(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
@@ -113,22 +129,25 @@ def iter_classes(annotation: Any, aliases: tuple[Any, ...] = ()) -> Iterator[typ
         yield from iter_classes(parameter, aliases)
 
 
-def describe(annotation: Any, aliases: tuple[Any, ...] = ()) -> str:
-    """Return an annotation as text that is the same in each process.
+def describe(annotation: Any, aliases: tuple[Any, ...] = (), *, is_stored: bool = False) -> str:
+    """Return an annotation as text, with its constraints but without module names.
 
-    The text has its constraints, but no module names. ``aliases`` are those being expanded.
+    Checksums and manifests depend on the text with ``is_stored``, so that must never change.
+    ``aliases`` are those being expanded.
     """
     if (target := unwrap_alias(annotation)) is not annotation and annotation not in aliases:
-        return describe(target, (*aliases, annotation))
+        return describe(target, (*aliases, annotation), is_stored=is_stored)
+    if annotation in (None, NoneType) and not is_stored:
+        return "None"
     origin, parameters = split_generic(annotation)
     if origin is Annotated:
         limits = (f"{name}={limit}" for name, limit in iter_constraints(parameters[1:]))
-        return " ".join([describe(parameters[0], aliases), *limits])
+        return " ".join([describe(parameters[0], aliases, is_stored=is_stored), *limits])
     if origin is Literal:
         return " | ".join(sorted(map(repr, parameters)))
-    parts = [describe(parameter, aliases) for parameter in parameters]
+    parts = [describe(parameter, aliases, is_stored=is_stored) for parameter in parameters]
     if origin is UnionType:
-        return " | ".join(sorted(parts))
+        return " | ".join(sorted(parts) if is_stored else parts)
     name = getattr(origin, "__name__", "...")
     return f"{name}[{', '.join(parts)}]" if parts else name
 

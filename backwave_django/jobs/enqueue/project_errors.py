@@ -1,0 +1,49 @@
+"""Tells an operator that one of the project's functions has failed on their arguments."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import pairwise
+from sys import stdlib_module_names
+from traceback import walk_tb
+from types import FrameType
+from typing import Final
+
+from django.db import DatabaseError, InterfaceError, OperationalError
+
+from backwave_django.core.errors import BackwaveError, WrongArguments
+
+_LIBRARIES: Final = frozenset(
+    {"backwave_django", "django", "psycopg", "MySQLdb", *stdlib_module_names}
+)
+
+
+@contextmanager
+def reporting_project_errors(wire_name: str) -> Iterator[None]:
+    """Raise ``WrongArguments`` if a function that an enqueue calls, such as ``owner``, raises.
+
+    The message leaves out the text of the exception, which may quote a secret.
+    """
+    try:
+        yield
+    except BackwaveError, InterfaceError, OperationalError:
+        raise  # The callers report these, or try again.
+    except Exception as error:
+        function = _find_project_function(error)
+        if function is None and isinstance(error, DatabaseError):
+            raise
+        culprit = "a function" if function is None else f"the function {function}"
+        problem = f"{culprit} raised {type(error).__qualname__} for these arguments"
+        raise WrongArguments(wire_name, problem) from error
+
+
+def _find_project_function(error: Exception) -> str | None:
+    """Return the name of the first function in a traceback that Backwave's own code has called."""
+    frames = [frame for frame, _line in walk_tb(error.__traceback__)]
+    for caller, frame in pairwise(frames):
+        if _get_package(caller) == "backwave_django" and _get_package(frame) not in _LIBRARIES:
+            return frame.f_code.co_qualname
+    return None
+
+
+def _get_package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
