@@ -71,7 +71,10 @@ def test_all_checks_are_registered():
     # These are loaded only to query a server, and declare no check of their own.
     modules = [sys.modules[name] for name in names if not name.endswith((".mysql", ".durability"))]
     found = {
-        one for each in modules for name, one in vars(each).items() if name.startswith("check_")
+        one
+        for each in modules
+        for name, one in vars(each).items()
+        if name.startswith("check_") and getattr(one, "__module__", None) == each.__name__
     }
     assert check_settings in found
     assert found <= set(registered)
