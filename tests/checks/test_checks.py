@@ -68,8 +68,9 @@ def test_the_project_of_these_tests_is_clean(job_types):
 def test_all_checks_are_registered():
     registered = registry.registry.get_checks(include_deployment_checks=True)
     names = [f"{checks.__name__}.{each.name}" for each in iter_modules(checks.__path__)]
-    # These are loaded only to query a server, and declare no check of their own.
-    modules = [sys.modules[name] for name in names if not name.endswith((".mysql", ".durability"))]
+    # These are loaded only when a check needs them, and declare none of their own.
+    helpers = (".mysql", ".durability", ".resumable")
+    modules = [sys.modules[name] for name in names if not name.endswith(helpers)]
     found = {
         one
         for each in modules

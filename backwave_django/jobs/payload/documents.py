@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter
-from collections.abc import ValuesView
+from collections.abc import Iterable
 from json import detect_encoding
 from math import isfinite
 from typing import Any
@@ -38,18 +38,21 @@ def read_json_arguments(text: str, *, option: str) -> Any:
 
     Raises ``InvalidOption``, also for JSON that no job could hold, because converting is slow.
     """
+    if len("".join(text.split())) > MAX_PAYLOAD_BYTES:
+        raise InvalidOption(option, text[:40], f"larger than {MAX_PAYLOAD_BYTES:,} bytes")
     value = read_json(text, option=option, keeps_digits=True)
     level = [value]
     for _depth in range(MAX_DEPTH + 2):
-        containers = (each.values() if type(each) is dict else each for each in level)
-        level = [
-            item for each in containers if isinstance(each, list | ValuesView) for item in each
-        ]
+        level = [item for each in level for item in _get_items(each)]
     if level:
         raise InvalidOption(option, text[:40], f"nested deeper than {MAX_DEPTH} levels")
-    if len(json.dumps(value, ensure_ascii=False, separators=(",", ":"))) > MAX_PAYLOAD_BYTES:
-        raise InvalidOption(option, text[:40], f"larger than {MAX_PAYLOAD_BYTES:,} bytes")
     return value
+
+
+def _get_items(value: Any) -> Iterable[Any]:
+    if type(value) is dict:
+        return value.values()
+    return value if type(value) is list else ()
 
 
 def read_json(document: str | bytes, *, option: str, keeps_digits: bool = False) -> Any:

@@ -29,6 +29,8 @@ def parse_json_arguments(text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
     try:
         value = read_json_arguments(text, option="--args")
     except InvalidOption as error:
+        if "not valid JSON" not in error.hint:
+            raise ArgumentTypeError(f"it is {error.hint}") from None
         raise ArgumentTypeError(
             f"{error.value!r} is {error.hint}{_explain_quoting(text)}: {_ARGUMENTS_FORMAT_HINT}"
         ) from None

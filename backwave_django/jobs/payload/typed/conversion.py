@@ -226,6 +226,8 @@ class Converter:
         """Keep plain data plain if a member allows that. Otherwise choose one of the classes."""
         # ``None`` is tried last, so that a refusal describes one of the other members.
         members = sorted(iter_members(union), key=lambda each: each is NoneType)
+        if self._is_typed_in and members[1:] == [NoneType]:
+            return None if value is None else self.convert(value, members[0])
         typed = list(filter(names_typed_class, members))
         plain = [member for member in members if member not in typed]
         # The admin shows an object with the name of its class. If that name is still there, it
@@ -264,7 +266,7 @@ class Converter:
         try:
             return self._convert_to_first(value, ranked)
         except ValueRefused as refusal:
-            if refusal.steps or len(set(map(id, members)) - {id(NoneType)}) == 1:
+            if refusal.steps or members[1:] == [NoneType]:
                 raise
         raise _build_type_error(join_union(members))
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import cache
 from typing import Any, Final
 from uuid import UUID
 
@@ -50,7 +51,12 @@ FIELD_CLASS_BY_TYPE: Final[Mapping[object, Callable[..., forms.Field]]] = {
 SPELLED_TYPES: Final = frozenset({str, bool, *FIELD_CLASS_BY_TYPE})
 
 
-def read_scalar(value: Any, cls: type) -> Any:
+@cache
+def _get_field(cls: Any) -> forms.Field:
+    return FIELD_CLASS_BY_TYPE[cls]()
+
+
+def read_scalar(value: Any, cls: Any) -> Any:
     """Return a value as one of ``SPELLED_TYPES``, or ``None`` if it would become another value.
 
     A datetime without an offset is in the current time zone.
@@ -66,7 +72,7 @@ def read_scalar(value: Any, cls: type) -> Any:
     try:
         if cls is bool:
             return validate_bool(str(value), "")
-        converted = FIELD_CLASS_BY_TYPE[cls]().clean(str(value))
+        converted = _get_field(cls).clean(str(value))
     except forms.ValidationError, InvalidOption:
         if cls is time and type(value) is str:  # Django's field takes no offset from UTC.
             with suppress(ValueError):
