@@ -16,11 +16,7 @@ from backwave_django.jobs.runtime.context import JobContext
 Parameter = inspect.Parameter
 
 VARIADIC_KINDS: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
-
-
-class _ContextDefault:
-    def __repr__(self) -> str:
-        return "context()"
+_CONTEXT_DEFAULT: Final = sentinel("context()")
 
 
 class _ServiceDefault:
@@ -45,7 +41,7 @@ def context() -> JobContext:
     >>> count.enqueue().wait(5).output
     1
     """
-    return cast("JobContext", _ContextDefault())
+    return cast("JobContext", _CONTEXT_DEFAULT)
 
 
 @overload
@@ -121,7 +117,7 @@ def build_injection(
     Returns ``None`` if the caller passes it.
     """
     default = parameter.default
-    if isinstance(default, _ContextDefault):
+    if default is _CONTEXT_DEFAULT:
         return ParameterInjector(None)
     if not isinstance(default, _ServiceDefault):
         return None

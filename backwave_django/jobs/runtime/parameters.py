@@ -30,6 +30,7 @@ Parameter = inspect.Parameter
 
 _POSITIONAL_KINDS: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _KEYWORD_KINDS: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+_DEFAULT_PLACEHOLDER: Final = sentinel("...")
 
 
 class Call(NamedTuple):
@@ -465,14 +466,6 @@ def _inspect_callback_parameters(
         [p.name for p in parameters if p.kind is Parameter.KEYWORD_ONLY],
         {p.kind for p in parameters if p.kind in VARIADIC_KINDS},
     )
-
-
-class _DefaultPlaceholder:
-    def __repr__(self) -> str:
-        return "..."
-
-
-_DEFAULT_PLACEHOLDER: Final = _DefaultPlaceholder()
 
 
 def _reject_uninjectable_parameters(

@@ -21,11 +21,7 @@ from backwave_django.jobs.payload.typed.dump import dump
 from backwave_django.jobs.payload.typed.edits import apply_edits, restore_untouched, to_plain
 from backwave_django.jobs.payload.typed.json_keys import note_pasted_text
 from backwave_django.jobs.payload.typed.load import load
-from backwave_django.jobs.payload.typed.type_forms import (
-    join_union,
-    simplify,
-    split_generic,
-)
+from backwave_django.jobs.payload.typed.type_forms import join_union, simplify, split_generic
 from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave")

@@ -34,6 +34,7 @@ from backwave_django.jobs.payload.typed.fitting import (
     MAPPING_CLASSES,
     fits,
     map_items,
+    map_mapping,
     map_typed_dict,
 )
 from backwave_django.jobs.payload.typed.json_keys import (
@@ -119,15 +120,11 @@ class Converter:
         return self._convert_whole(value, annotation)
 
     def _convert_mapping(self, value: Any, parameters: tuple[Any, ...]) -> dict[Any, Any]:
-        key_type, item_type = (*parameters, Any, Any)[:2]
-        keys = [at_key(key, self._convert_key, key, key_type) for key in value]
-        if len(set(keys)) < len(keys):
-            raise ValueRefused(f"two of its keys are the same {describe(key_type)}")
-        is_storable = all(isinstance(key, str) or has_typed_value(key) for key in keys)
+        converted = map_mapping(self._convert_key, self.convert, value, parameters)
+        is_storable = all(isinstance(key, str) or has_typed_value(key) for key in converted)
         if self._is_typed_in and not is_storable:
-            keys = list(value)
-        items = [at_key(key, self.convert, value[key], item_type) for key in value]
-        return dict(zip(keys, items, strict=True))
+            return dict(zip(value, converted.values(), strict=True))
+        return converted
 
     def _convert_key(self, key: Any, annotation: Any) -> Any:
         with suppress(ValueRefused):

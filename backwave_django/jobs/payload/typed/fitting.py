@@ -22,6 +22,9 @@ from backwave_django.jobs.payload.typed.type_forms import (
     split_generic,
 )
 
+#: Takes a value and its annotation.
+type Change = abc.Callable[[Any, Any], Any]
+
 #: The class that a value gets if it is not an instance of the annotated collection.
 COLLECTION_CLASSES: Final[dict[Any, Any]] = {
     **{cls: cls for cls in COLLECTIONS},
@@ -49,9 +52,7 @@ def fits(value: Any, annotation: Any, *, pydantic_config: Any = None) -> bool:
 class Fitter:
     """Fits values to annotations. ``convert`` gets each part of another type, if it is given."""
 
-    def __init__(
-        self, convert: abc.Callable[[Any, Any], Any] | None, *, pydantic_config: Any
-    ) -> None:
+    def __init__(self, convert: Change | None, *, pydantic_config: Any) -> None:
         self._convert = convert
         self._config = pydantic_config
         #: Whether a part of another type has bypassed validators that its input normally gets.
@@ -130,15 +131,7 @@ class Fitter:
 
     def _fit_mapping(self, value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
         cls = self._choose_container(value, origin, MAPPING_CLASSES[origin])
-        # A parameter that the annotation leaves out counts as ``Any``.
-        key_type, item_type = (*parameters, Any, Any)[:2]
-        fitted = {
-            at_key(key, self._fit_key, key, key_type): at_key(key, self.fit, item, item_type)
-            for key, item in value.items()
-        }
-        if len(fitted) < len(value):
-            raise ValueRefused(f"two of its keys are the same {describe(key_type)}")
-        return cls(fitted)
+        return cls(map_mapping(self._fit_key, self.fit, value, parameters))
 
     def _fit_key(self, key: Any, annotation: Any) -> Any:
         try:
@@ -157,9 +150,7 @@ class Fitter:
         return replacement
 
 
-def map_items(
-    change: abc.Callable[[Any, Any], Any], value: Any, origin: Any, parameters: tuple[Any, ...]
-) -> list[Any]:
+def map_items(change: Change, value: Any, origin: Any, parameters: tuple[Any, ...]) -> list[Any]:
     """Return ``change`` of each item of a collection and its type. Raises ``ValueRefused``."""
     if origin is not tuple or not parameters or parameters[-1] is ...:
         # All items have one type, except in a tuple of fixed length.
@@ -170,9 +161,22 @@ def map_items(
     return [at_key(index, change, *pair) for index, pair in pairs]
 
 
-def map_typed_dict(
-    change: abc.Callable[[Any, Any], Any], value: dict[Any, Any], annotation: Any
+def map_mapping(
+    change_key: Change, change: Change, value: Any, parameters: tuple[Any, ...]
 ) -> dict[Any, Any]:
+    """Return a mapping with each key and value changed for its type. Raises ``ValueRefused``."""
+    # A parameter that the annotation leaves out counts as ``Any``.
+    key_type, item_type = (*parameters, Any, Any)[:2]
+    changed = {
+        at_key(key, change_key, key, key_type): at_key(key, change, item, item_type)
+        for key, item in value.items()
+    }
+    if len(changed) < len(value):
+        raise ValueRefused(f"two of its keys are the same {describe(key_type)}")
+    return changed
+
+
+def map_typed_dict(change: Change, value: dict[Any, Any], annotation: Any) -> dict[Any, Any]:
     """Return ``change`` of each value of a ``TypedDict`` and its type. Raises ``ValueRefused``."""
     cls = split_generic(annotation)[0]
     types = resolve_fields(annotation)

@@ -27,11 +27,6 @@ _CONSTRAINTS: Final = (
 )
 
 
-def is_union(annotation: Any) -> bool:
-    """Return whether an annotation is a union, in either spelling."""
-    return get_origin(annotation) in {Union, UnionType}
-
-
 def join_union(members: Sequence[Any]) -> Any:
     """Return the union of these types, or the only one."""
     return Union[*members]
@@ -77,7 +72,7 @@ def simplify(annotation: Any) -> Any:
 def iter_members(annotation: Any) -> Iterator[Any]:
     """Yield the simplified members of a union, or else the simplified annotation itself."""
     annotation = simplify(annotation)
-    if not is_union(annotation):
+    if get_origin(annotation) is not UnionType:
         yield annotation
         return
     for member in get_args(annotation):
@@ -109,8 +104,7 @@ def split_generic(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
     generic = getattr(annotation, "__dict__", {}).get("__pydantic_generic_metadata__")
     if generic and generic["origin"]:
         return generic["origin"], generic["args"]
-    origin = UnionType if is_union(annotation) else get_origin(annotation)
-    return origin or annotation, get_args(annotation)
+    return get_origin(annotation) or annotation, get_args(annotation)
 
 
 def iter_classes(annotation: Any, aliases: tuple[Any, ...] = ()) -> Iterator[type]:
