@@ -13,10 +13,13 @@ others too, such as a replica. That method may itself look connections up, which
 A copy of a job's context can live on, as in a module's ``asyncio.Runner``. So a choice ends with
 its job, and never applies on the thread or the connection of another job. A third thread cannot
 tell whom it works for: there, such a copy keeps the tenant for as long as the job runs.
+
+After that, the copy's queries raise, because they would otherwise go to the public schema.
 """
 
 import threading
-from collections.abc import Iterator
+import traceback
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import copy
@@ -28,6 +31,12 @@ from django.db import connections
 from django.db.utils import ConnectionHandler
 from django.utils.connection import BaseConnectionHandler
 from msgspec import Struct
+lazy from django_tenants.utils import get_public_schema_name
+
+from backwave_django.core.errors import UsageError
+from backwave_django.logs import SafeLogger
+
+logger = SafeLogger("backwave.job")
 
 #: The attribute in which a connection keeps the ``_Choice`` that it has last adopted.
 _ADOPTED: Final = "_backwave_tenant_choice"
@@ -55,12 +64,20 @@ class _Choice(Struct, frozen=True):
         return connection is self.connection and self.tenant is not self.inherited_tenant
 
 
+class _LateSwitch(Struct, frozen=True):
+    """A connection that has switched after its context's job had ended, and its tenant before."""
+
+    connection: Any
+    previous_tenant: Any
+
+
 class _Job:
-    """What the choices of one attempt share. Only the job's own thread writes it."""
+    """What the choices of one attempt share. Other threads write only ``has_logged_late_query``."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self.has_ended = False
+        self.has_logged_late_query = False
         #: The last choice of the job's synchronous code.
         self.latest = _Choice(connection.tenant, connection.include_public_schema, self)
         #: The choice in the job's own context. It falls behind when code switches in a copy.
@@ -108,6 +125,9 @@ class _ThreadState(threading.local):
 
 _this_thread: Final = _ThreadState()
 _choice: Final[ContextVar[_Choice | None]] = ContextVar("backwave_tenant_choice", default=None)
+_late_switch: Final[ContextVar[_LateSwitch | None]] = ContextVar(
+    "backwave_late_switch", default=None
+)
 _context_probe: Final[ContextVar[None]] = ContextVar("backwave_context_probe")
 _is_switching: Final = ContextVar("backwave_is_switching_tenant", default=False)
 _install_lock: Final = threading.Lock()
@@ -150,7 +170,8 @@ def _install_hooks(tenant_alias: str) -> None:
 
     def set_and_share_tenant(self: Any, *args: Any, **kwargs: Any) -> None:
         # A new connection chooses the public schema for itself, which is not the job's choice.
-        is_new = getattr(self, "tenant", None) is None
+        previous_tenant = getattr(self, "tenant", None)
+        is_new = previous_tenant is None
         with _switching():
             set_tenant(self, *args, **kwargs)
         if is_new or _is_switching.get() or self.alias != tenant_alias:
@@ -158,12 +179,25 @@ def _install_hooks(tenant_alias: str) -> None:
         previous = _find_choice(self)
         if previous is not None and self is look_up(connections, tenant_alias):
             _share_choice(self, previous)
+        elif _find_ended_choice(self) is not None and _find_late_switch(self) is None:
+            _late_switch.set(_LateSwitch(self, previous_tenant))
 
     def look_up_with_tenant(self: ConnectionHandler, alias: str) -> Any:
         connection = look_up(self, alias)
         if self is connections and not _is_switching.get():
-            _adopt_choice(connection if alias == tenant_alias else look_up(self, tenant_alias))
+            tenant_connection = connection if alias == tenant_alias else look_up(self, tenant_alias)
+            _adopt_choice(tenant_connection)
+            needs_guard = _find_ended_choice(tenant_connection) and hasattr(
+                connection, "set_tenant"
+            )
+            if needs_guard and guard_query not in connection.execute_wrappers:
+                # An open ``execute_wrapper()`` block will remove the last wrapper.
+                connection.execute_wrappers.insert(0, guard_query)
         return connection
+
+    def guard_query(execute: Callable[..., object], *arguments: object) -> object:
+        _raise_if_tenant_has_ended(look_up(connections, tenant_alias))
+        return execute(*arguments)
 
     connection_class.set_tenant = set_and_share_tenant
     ConnectionHandler.__getitem__ = look_up_with_tenant  # type: ignore[method-assign, assignment]  # the hook
@@ -194,6 +228,38 @@ def _find_choice(connection: Any) -> _Choice | None:
     return choice
 
 
+def _find_ended_choice(connection: Any) -> _Choice | None:
+    """Return the current context's choice if it has ended, and no other applies instead."""
+    choice = _choice.get()
+    if choice is None or not choice.job.has_ended or _find_choice(connection) is not None:
+        return None
+    return choice
+
+
+def _find_late_switch(connection: Any) -> _LateSwitch | None:
+    switch = _late_switch.get()
+    return switch if switch is not None and switch.connection is connection else None
+
+
+def _raise_if_tenant_has_ended(connection: Any) -> None:
+    """Raise ``UsageError`` if code that has outlived its job still relies on the job's tenant."""
+    choice = _find_ended_choice(connection)
+    if choice is None or choice.tenant.schema_name == get_public_schema_name():
+        return
+    switch = _find_late_switch(connection)
+    if switch is not None and connection.tenant is not switch.previous_tenant:
+        return
+    message = (
+        f"a query has outlived its job, and the job's tenant {choice.tenant.schema_name!r}: wait "
+        "for the call before the job ends, or enter the tenant in the call with tenant_context()"
+    )
+    # Nobody may be left to read the exception. A handler's own queries must not log it again.
+    if not choice.job.has_logged_late_query:
+        choice.job.has_logged_late_query = True
+        logger.error("%s", message, stack="".join(traceback.format_stack()))
+    raise UsageError(message)
+
+
 def _share_choice(connection: Any, previous: _Choice) -> None:
     """Pass on the tenant to which a connection has just switched."""
     job = previous.job
@@ -221,7 +287,8 @@ def _adopt_choice(connection: Any) -> None:
     elif choice is None and adopted is not None and adopted.job.connection is not connection:
         # A thread that has worked for a tenant's job is now working for other code.
         setattr(connection, _ADOPTED, None)
-        if (own := vars(connection).pop(_OWN, None)) is None:
-            connection.set_schema_to_public()
-        else:
-            connection.set_tenant(*own)
+        with _switching():
+            if (own := vars(connection).pop(_OWN, None)) is None:
+                connection.set_schema_to_public()
+            else:
+                connection.set_tenant(*own)

@@ -79,13 +79,17 @@ def test_context_that_outlives_a_job_gives_its_tenant_to_no_other_job(child_envi
     assert seen == [
         ["acme", "acme", "acme", "acme"],
         # The last call runs on a thread that has never got this job's context.
-        ["globex", "globex", "globex", "public"],
-        ["public", "public", "public", "public"],
+        ["globex", "globex", "globex", "refused"],
+        ["public", "public", "public", "refused"],
         None,
-        {"inherited": "public", "entered": "acme"},
+        {
+            "inherited": ["refused", "globex", "public", "refused"],
+            "entered": ["acme", "globex", "public", "acme"],
+        },
         "acme",
         ["globex", "globex", "globex"],
     ], log
+    assert "a query has outlived its job" in log
 
 
 @pytest.mark.not_on_pool("starts no worker")

@@ -25,6 +25,13 @@ HAS_NEXT_JOB_BEGUN = threading.Event()
 SEEN_BY_LEFT_THREADS = Queue()
 
 
+def try_query():
+    try:
+        return query_schema()
+    except backwave.UsageError:
+        return "refused"
+
+
 async def look_without_threads():
     return [connection.schema_name, await sync_to_async(query_schema)()]
 
@@ -32,7 +39,7 @@ async def look_without_threads():
 @job
 def use_runner():
     seen = RUNNER.run(look_without_threads())
-    return [*seen, query_schema(), RUNNER.run(asyncio.to_thread(query_schema))]
+    return [*seen, query_schema(), RUNNER.run(asyncio.to_thread(try_query))]
 
 
 @job
@@ -62,7 +69,11 @@ def leave_threads():
         with block:
             have_begun.wait()
             HAS_NEXT_JOB_BEGUN.wait(PATIENCE_SECONDS)
-            SEEN_BY_LEFT_THREADS.put((name, query_schema()))
+            seen = [try_query()]
+            for schema in ("globex", "public"):
+                with schema_context(schema):
+                    seen.append(try_query())
+            SEEN_BY_LEFT_THREADS.put((name, [*seen, try_query()]))
 
     LEFT_THREAD.submit(copy_context().run, outlive_job, "inherited", nullcontext())
     LEFT_THREAD.submit(copy_context().run, outlive_job, "entered", schema_context("acme"))
