@@ -509,7 +509,7 @@ class Store(Protocol):
           job that requeues the rest after a trial requeue (``REQUEUE_REST_JOB_TYPE``).
         - The failed jobs and the dependents in a workflow that is marked as cancelled are
           ``refused``. Requeuing one of its cancelled jobs by name lifts the mark.
-        - A dependent keeps a due time in the future, here and in ``retry_workflow``.
+        - A dependent, or a cancelled job that has never run, keeps a due time in the future.
         """
 
     def rerun(

@@ -76,7 +76,9 @@ def requeue(
     reason: str = "",
     now: datetime | None = None,
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue ended jobs that did not succeed, due now with all attempts available.
+    """Requeue ended jobs that did not succeed, with all attempts available.
+
+    Jobs are due now, but a cancelled job that has never run keeps a due time in the future.
 
     Jobs continue from their saved positions, unless ``from_beginning`` or ``from_step``. Jobs that
     were cancelled because of them wait again: see the ``dependents`` of each result.

@@ -23,11 +23,13 @@ class LockedJob(NamedTuple):
     unique_key: str | None
     cause: Cause | None
     if_duplicate: str | None
+    run: int
 
 
 _LOCK_JOBS: Final = Statement(
     """
-SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause, j.if_duplicate
+SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause, j.if_duplicate,
+  j.run
 FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
 """,
     LockedJob,

@@ -131,7 +131,9 @@ def test_cancellation_with_parts_marks_their_workflow_until_they_are_taken_up_ag
     assert operations.requeue(part.pk, actor="bob")[0].result == "refused"
     flow.handle.retry(with_parts=True, actor="maria")
     harness.run_until_idle()
-    assert sorted(done) == ["charge", "later"]
+    assert done == ["charge"]
+    harness.advance(hours=1)
+    assert done == ["charge", "later"]
 
 
 @pytest.mark.django_db(transaction=True)

@@ -132,7 +132,9 @@ class Requeuer(Struct):
         }
         if failed:
             return ActionResult.REFUSED, failed_parents_message(failed)
-        return self._requeue_if_key_allows(self.jobs[job_id], keeps_due=not is_named)
+        job = self.jobs[job_id]
+        has_never_run = state is JobState.CANCELLED and job.run == 0
+        return self._requeue_if_key_allows(job, keeps_due=has_never_run or not is_named)
 
     def _requeue_if_key_allows(
         self, job: LockedJob, *, keeps_due: bool
@@ -145,7 +147,7 @@ class Requeuer(Struct):
             last = lock_jobs(self.session, [holder]).get(holder)
             holder = self.find_unique_key_holder(job)
             if last is not None and holder == last.id:
-                return self._requeue_behind(job, last)
+                return self._requeue_behind(job, last, keeps_due=keeps_due)
         # A job *repeats* finished work if another job has since succeeded with its unique key.
         should_check_repeats = job.unique_key and not holder and self.may_repeat is not None
         repeats = should_check_repeats and find_jobs_already_done(self.session, [job.id])
@@ -160,12 +162,15 @@ class Requeuer(Struct):
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         return ActionResult.DONE, KEY_SUCCEEDED if repeats else ""
 
-    def _requeue_behind(self, job: LockedJob, last: LockedJob) -> tuple[ActionResult, str]:
+    def _requeue_behind(
+        self, job: LockedJob, last: LockedJob, *, keeps_due: bool
+    ) -> tuple[ActionResult, str]:
         """Requeue ``job`` at the end of the line whose last job is ``last``."""
         is_line = last.if_duplicate == IfDuplicate.WAIT
         if not (is_line and move_to_end_of_line(self.session, job.id, last=last.id)):
             return ActionResult.CONFLICT, f"job {last.id} holds its unique key"
-        row = {"job": job.id, "state": JobState.AWAITING.value, "pending": 1, "due": self.now}
+        due = due_at_after_parents_end(job.due_at, now=self.now) if keeps_due else self.now
+        row = {"job": job.id, "state": JobState.AWAITING.value, "pending": 1, "due": due}
         self.session.executor.execute(_REQUEUE_JOB, row)
         self.states[job.id] = JobState.AWAITING
         self._requeued.append(job.id)

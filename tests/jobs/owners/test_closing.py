@@ -206,3 +206,17 @@ def test_job_that_waits_for_an_event_is_cancelled(harness):
     close()
     harness.run_until_idle()
     assert state_of(handle) == ["cancelled"]
+
+
+@pytest.mark.parametrize("options", [{}, {"unique": "line", "if_duplicate": "wait"}], ids=str)
+def test_requeue_after_a_reopening_keeps_the_due_time(harness, note, ran, options):
+    delayed = note.options(owner="acme", delay="30 days", **options).enqueue("reminder")
+    close()
+    harness.run_until_idle()
+    operations.reopen_owner("acme", actor="ada")
+    note.options(owner="acme", **options).enqueue("now")
+    assert delayed.requeue(actor="ada").result == "done"
+    harness.advance(days=29)
+    assert ran == ["now"]
+    harness.advance(days=1)
+    assert ran == ["now", "reminder"]

@@ -371,10 +371,12 @@ class OperatorActions:
         for edge in edges:
             edge.settled = has_parent_ended(states[edge.parent])
         initial = initial_state_from_parents((edge.mode, states[edge.parent]) for edge in edges)
+        has_never_run = job.state is JobState.CANCELLED and job.run == 0
+        due_at = max(job.due_at, self._now) if has_never_run else self._now
         self._tables.move(job, initial.state, at=self._now)
         job.pending_parents = initial.pending
         job.lost = job.crashed = job.interrupted = job.blamed = 0
-        job.spent, job.due_at, job.deadline, job.unroutable_since = 0, self._now, None, None
+        job.spent, job.due_at, job.deadline, job.unroutable_since = 0, due_at, None, None
         job.output = job.progress = None
         return ActionResult.DONE, ""
 
