@@ -1,11 +1,11 @@
-"""How the runs of a saved schedule follow their job type's queue, priority, limits and share.
+"""How the runs of a saved schedule follow their job type's queue, priority, limits and owner.
 
 A deploy rewrites the schedules that the code declares, but not those from ``save_schedule``. So
 their options are brought up to date when they are read.
 """
 
 import json
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -22,15 +22,22 @@ from backwave_django.jobs.enqueue.limits import (
     join_limit_keys,
     match_stored_keys_to_limits,
 )
+from backwave_django.jobs.enqueue.owners import NOBODY, format_owner, owned_by
 from backwave_django.jobs.enqueue.shares import compute_share
+from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.runtime.carried import apply_carried_values
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import warn_once
 
 _INHERITED_OPTIONS: Final = ("queue", "priority")
+# Further words in the tag. A schedule with none of them keeps the owner and the mark that it has,
+# and gains those that it lacks.
+_FOLLOWS_OWNER: Final = "owner"
+_FOLLOWS_MARK: Final = "even_if_closed"
+_HAS_STATED_MARK: Final = "stated_mark"
 
 
-def mark_inherited_options(spec: ScheduleSpec) -> ScheduleSpec:
+def mark_inherited_options(spec: ScheduleSpec, call: Signature) -> ScheduleSpec:
     """Note in a tag which options are the job type's, so that later runs can follow it."""
     job_type = registry.declared(spec.wire_name)
     inherited = [
@@ -38,13 +45,20 @@ def mark_inherited_options(spec: ScheduleSpec) -> ScheduleSpec:
         for option in _INHERITED_OPTIONS
         if getattr(spec, option) == getattr(job_type, option, None)
     ]
+    if spec.job_owner is not None and not call.caller.states_owner():
+        inherited.append(_FOLLOWS_OWNER)
+    if (mark := call.find_stated_mark(spec.job_owner)) is not None:
+        inherited.append(_HAS_STATED_MARK)
+        spec = replace(spec, even_if_closed=mark)
+    elif spec.job_owner is not None:
+        inherited.append(_FOLLOWS_MARK)
     return replace(
         spec, tags=json.dumps(json.loads(spec.tags) | {INHERITED_OPTIONS_TAG: " ".join(inherited)})
     )
 
 
 def apply_current_job_type_options(row: ScheduleRow) -> ScheduleRow:
-    """Return ``row`` with its job type's current queue, priority and limits.
+    """Return ``row`` with its job type's current queue, priority, limits and mark.
 
     This only affects schedules from ``save_schedule``.
     """
@@ -54,18 +68,27 @@ def apply_current_job_type_options(row: ScheduleRow) -> ScheduleRow:
         return row
     keys = match_stored_keys_to_limits(job_type.limits, spec.limit_key)
     limit_key = join_limit_keys((limit, keys.get(limit.key)) for limit in job_type.limits)
-    _tags, inherited = spec.split_tags_and_followed_options()
-    options = {
+    inherited = _read_followed_options(spec)
+    options: dict[str, Any] = {
         option: getattr(job_type, option) for option in _INHERITED_OPTIONS if option in inherited
     }
+    if _FOLLOWS_MARK in inherited or (
+        job_type.even_if_closed and _HAS_STATED_MARK not in inherited
+    ):
+        options["even_if_closed"] = job_type.even_if_closed
     return replace(row, spec=replace(spec, limit_key=limit_key, **options))
 
 
-def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
-    """Return ``apply_current_job_type_options(row)``, with its limit keys and share recomputed.
+def _read_followed_options(spec: ScheduleSpec) -> list[str]:
+    _tags, followed = spec.split_tags_and_followed_options()
+    return followed.split()
 
-    This calls the job type's ``by`` and ``share``. If that fails, the stored values apply, because
-    one schedule must not stop the runs of the others.
+
+def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
+    """Return ``apply_current_job_type_options(row)``, with what its arguments decide recomputed.
+
+    This calls the job type's ``owner``, ``by`` and ``share``. If that fails, the stored values
+    apply, because one schedule must not stop the runs of the others.
     """
     row = apply_current_job_type_options(row)
     spec = row.spec
@@ -76,11 +99,35 @@ def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
         message = "saved schedules of %s ignore its unique=: remove it, and pass no_overlap=True"
         warn_once(message, spec.wire_name, logger="backwave")
     try:
+        spec = _recompute_owner(spec, job_type)
+    except Exception as error:
+        message = "saved schedules of %s keep their owners: computing them raised %s"
+        warn_once(message, spec.wire_name, type(error).__name__, logger="backwave")
+    try:
         return replace(row, spec=_recompute_limit_key_and_share(spec, job_type))
     except Exception as error:
         message = "saved schedules of %s keep their limit keys and share: computing them raised %s"
         warn_once(message, spec.wire_name, type(error).__name__, logger="backwave")
-        return row
+        return replace(row, spec=spec)
+
+
+def _recompute_owner(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
+    is_stated = spec.job_owner is not None and _FOLLOWS_OWNER not in _read_followed_options(spec)
+    if is_stated or job_type.owner is None:
+        return spec
+    if job_type.owner is NOBODY:
+        return replace(spec, job_owner="")
+    # The function may be ``current_owner``, and the code that triggers a run must not count.
+    with _apply_carried_values_of(spec), owned_by(NOBODY):
+        call = job_type.decode(spec.payload, spec.payload_version)
+        owner = job_type.parameters.evaluate_key_source(job_type.owner, *call)
+        if owner is None:
+            return spec
+        return replace(spec, job_owner="" if owner is NOBODY else format_owner(owner))
+
+
+def _apply_carried_values_of(spec: ScheduleSpec) -> AbstractContextManager[None]:
+    return apply_carried_values(spec.tags) if CARRY_TAG_PREFIX in spec.tags else nullcontext()
 
 
 def _recompute_limit_key_and_share(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
@@ -89,7 +136,7 @@ def _recompute_limit_key_and_share(spec: ScheduleSpec, job_type: JobType[..., An
     parameters = job_type.parameters
     if share is None and not any(limit.by for limit in limits):
         return replace(spec, share="")
-    with apply_carried_values(spec.tags) if CARRY_TAG_PREFIX in spec.tags else nullcontext():
+    with _apply_carried_values_of(spec):
         call = job_type.decode(spec.payload, spec.payload_version)
         return replace(
             spec,

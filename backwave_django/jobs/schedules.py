@@ -252,14 +252,14 @@ def save_schedule(
 
     The arguments are those of ``add_schedule``. The jobs carry the current values of ``CARRY``, and
     each tenant has its own names. Only a new rule, time zone, start or end moves the next run. A
-    paused schedule stays paused. Later runs follow the job type's queue, priority, limits and
-    share.
+    paused schedule stays paused. Later runs follow the job type's queue, priority, limits,
+    share, ``owner`` and ``even_if_closed``, unless ``options`` states them.
 
     The schedule gets its owner as a job does. If it gets none, it keeps the one that it has.
 
-    To apply new ``tags`` or a new ``about``, save the schedule again. Workers call your ``by`` and
-    ``share`` functions for every run, so keep them fast. To run an interval right away, pass
-    ``start_at=timezone.now()``.
+    To apply new ``tags`` or a new ``about``, save the schedule again. Workers call your ``owner``,
+    ``by`` and ``share`` functions for every run, so keep them fast. To run an interval right away,
+    pass ``start_at=timezone.now()``.
 
     Raises the same errors as ``enqueue``, and ``InvalidOption`` if the rule is invalid or the name
     belongs to a schedule that was declared in code or created by an operator. In either case,
@@ -287,7 +287,7 @@ def save_schedule(
     context = copy_context()
     context.run(causing_observers.set, "")
     spec = context.run(declared.spec, include_carried_values=True)
-    spec = mark_inherited_options(spec)
+    spec = mark_inherited_options(spec, declared.call)
     store = get_ports().enqueue_store
     saved = store.save_runtime_schedule(spec, owner=owner, now=store.clock())
     _raise_if_name_is_taken(name, saved)

@@ -29,7 +29,7 @@ MISSED_RUN_THRESHOLD = timedelta(minutes=5)
 UNKNOWN_JOB_TYPE_GRACE = timedelta(minutes=1)
 #: Missed runs of cron rules are counted up to this number. A higher count would add nothing.
 MAX_MISSED_RUNS_COUNTED = 1_000
-#: This tag of a saved schedule names the options that its runs take from their job type.
+#: This tag of a saved schedule says which options its runs take from their job type.
 INHERITED_OPTIONS_TAG = "backwave.follows"
 NO_RUN_LEFT = "no run is left before its end"
 #: How the problem of a schedule begins if no pump can enqueue its job.

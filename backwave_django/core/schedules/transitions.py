@@ -132,7 +132,8 @@ def apply_runtime_save(
     if result.result is ActionResult.REFUSED:
         return None, result
     if row is not None and spec.job_owner is None:
-        spec = replace(spec, job_owner=row.spec.job_owner, even_if_closed=row.spec.even_if_closed)
+        is_marked = spec.even_if_closed or row.spec.even_if_closed
+        spec = replace(spec, job_owner=row.spec.job_owner, even_if_closed=is_marked)
     updated, sync_result = apply_declaration(row, spec, owner=owner, now=now)
     detail = sync_result.detail if row is None else ""
     if updated is not None:

@@ -166,6 +166,14 @@ class BoundOptions[**P, R]:
         """Return the name of a given option that schedules do not support, or ``None``."""
         return "unique" if self._target.unique else self._options.one_off_option()
 
+    def states_owner(self) -> bool:
+        """Return whether these options have an ``owner``."""
+        return self._options.owner is not None
+
+    def get_stated_mark(self) -> bool | None:
+        """Return the ``even_if_closed`` of these options, or ``None`` if they have none."""
+        return self._options.even_if_closed
+
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Enqueue one job with these arguments, and return its handle.
 

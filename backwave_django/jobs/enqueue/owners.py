@@ -188,6 +188,11 @@ def is_in_unmarked_scope_of(owner: str) -> bool:
     return scope.owner == owner and owner not in scope.marked
 
 
+def is_marked_here(owner: str | None) -> bool:
+    """Return whether the caller's scope marks the new work of ``owner``."""
+    return owner in _get_scope().marked
+
+
 def check_mark(even_if_closed: object) -> bool:
     """Return a valid value of ``even_if_closed``. Raises ``InvalidOption``."""
     if not isinstance(even_if_closed, bool):

@@ -10,7 +10,12 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LINE_POLICIES, NewJob
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
-from backwave_django.jobs.enqueue.owners import Scope, get_scope_of_block, resume_block
+from backwave_django.jobs.enqueue.owners import (
+    Scope,
+    get_scope_of_block,
+    is_marked_here,
+    resume_block,
+)
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime.context import is_event_loop_running
@@ -31,6 +36,8 @@ class _JobTypeWithOptions(Protocol):
     def job_type(self) -> object: ...
     def takes(self, parameter: str) -> bool: ...
     def one_off_option(self) -> str | None: ...
+    def states_owner(self) -> bool: ...
+    def get_stated_mark(self) -> bool | None: ...
     def new_job(
         self,
         args: tuple[Any, ...],
@@ -141,6 +148,13 @@ class Signature[R = Any]:
             if option == "unique":
                 hint += ": schedule a small job that enqueues this one"
             raise InvalidOption("job", option, hint)
+
+    def find_stated_mark(self, owner: str | None) -> bool | None:
+        """Return the ``even_if_closed`` that the options or an ``owned_by`` block give ``owner``."""
+        if (mark := self.caller.get_stated_mark()) is not None:
+            return mark
+        with resume_block(self._block):
+            return True if is_marked_here(owner) else None
 
     def schedule_spec(
         self,

@@ -122,7 +122,7 @@ def enqueue_runs(
     specs = {
         due_run.expected_row.spec: recompute_schedule_job_options(due_run.expected_row).spec
         for due_run in decisions
-        if due_run.scheduled_time
+        if due_run.scheduled_time or due_run.skipped
     }
     # A job that a run should wait for may end, and be deleted, before the run's job is inserted.
     results = session.run_transaction_with_retries(
@@ -142,7 +142,9 @@ def _apply_decisions(
     now: datetime,
 ) -> list[ScheduledRunResult]:
     """Lock the schedules, and write their rows and jobs. ``specs`` has their current options."""
-    rows = try_lock_schedules(session, [decision.name for decision in decisions])
+    locked = try_lock_schedules(session, [decision.name for decision in decisions])
+    # A schedule that was saved again meanwhile already has current options.
+    rows = {name: replace(row, spec=specs.get(row.spec, row.spec)) for name, row in locked.items()}
     unfinished_jobs = read_unfinished_jobs(
         session, [name for name, row in rows.items() if row.spec.no_overlap]
     )
@@ -162,8 +164,6 @@ def _apply_decisions(
         )
         job_id = None
         if row is not None and result is ScheduledRunStatus.ENQUEUED:
-            # A schedule that was saved again meanwhile already has current keys.
-            row = replace(row, spec=specs.get(row.spec, row.spec))
             job_id = session.new_id()
             jobs.append(
                 row.job(

@@ -1,0 +1,62 @@
+"""The owner and the mark of a saved schedule."""
+
+import pytest
+
+import backwave_django as backwave
+from backwave_django import NOBODY, operations, owned_by
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.models import Schedule
+
+
+@pytest.fixture
+def deploy(harness, ran):
+    """Return a function that declares the job type anew, as the next release would."""
+
+    def declare(**options):
+        def sync(name):
+            ran.append(name)
+
+        registry._by_name.pop("owners.sync", None)
+        return backwave.job("owners.sync", **options)(sync)
+
+    return declare
+
+
+def save(name, job_type, **options):
+    backwave.save_schedule(name, job=job_type.options(**options).s(name), every="1 hour")
+
+
+def test_schedule_follows_an_owner_that_the_code_adds(harness, deploy, ran):
+    sync = deploy()
+    save("plain", sync)
+    save("stated", sync, owner="globex")
+    save("shared", sync, owner=NOBODY)
+    with owned_by("globex"):
+        save("inherited", sync)
+    deploy(owner=lambda: "acme")
+    operations.erase_owner("acme", actor="ada")
+    harness.advance(hours=1)
+    assert sorted(ran) == ["shared", "stated"]
+    harness.run_until_idle()
+    assert sorted(Schedule.objects.values_list("name", flat=True)) == ["shared", "stated"]
+
+
+def test_schedule_follows_a_mark_that_the_code_adds_or_removes(harness, deploy, ran):
+    sync = deploy()
+    save("plain", sync, owner="acme")
+    save("unmarked", sync, owner="acme", even_if_closed=False)
+    save("marked", sync, owner="acme", even_if_closed=True)
+    operations.close_owner("acme", actor="ada")
+    deploy(even_if_closed=True)
+    harness.advance(hours=1)
+    assert sorted(ran) == ["marked", "plain"]
+    deploy()
+    harness.advance(hours=1)
+    assert ran[2:] == ["marked"]
+
+
+def test_manual_run_takes_no_owner_from_the_code_that_triggers_it(deploy):
+    save("team", deploy(owner=backwave.current_owner))
+    with owned_by("acme"):
+        operations.trigger_schedule("team", actor="ada")
+    assert (len(backwave.find_jobs()), backwave.find_jobs(owner="acme")) == (1, [])
