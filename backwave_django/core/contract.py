@@ -103,7 +103,7 @@ class Store(Protocol):
 
         - The store raises ``KeyOfOtherOwner``, and inserts nothing, if an unfinished holder has an
           owner that the new job does not have. So it does for a blocking holder that has ended
-          without success.
+          without success. A job that only waits in line may have any owner.
         - An unfinished holder gets the mark of a duplicate with the same owner. A job that replaces
           or supersedes a marked holder gets that one's mark.
 

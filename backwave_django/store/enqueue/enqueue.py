@@ -12,7 +12,7 @@ from backwave_django.core.lifecycle.job import LINE_POLICIES, EnqueueResult, IfD
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import SafeLogger
 from backwave_django.store.enqueue.dependencies import enqueue_with_keys_and_parents
-from backwave_django.store.enqueue.fallback_keys import with_fallback_key
+from backwave_django.store.enqueue.fallback_keys import replaces_holder, with_fallback_key
 from backwave_django.store.enqueue.lines import join_lines, read_last_jobs
 from backwave_django.store.enqueue.owned_keys import mark_holders
 from backwave_django.store.enqueue.supersede import enqueue_and_supersede
@@ -56,7 +56,9 @@ def _enqueue_after_commit(session: Session, job: NewJob) -> Results:
     """Insert ``job``, under its fallback key if its own key is refused."""
     try:
         return enqueue_in_transaction(session, [job])
-    except KeyOfOtherJobType, KeyOfOtherOwner:
+    except (KeyOfOtherJobType, KeyOfOtherOwner) as error:
+        if isinstance(error, KeyOfOtherOwner) and not replaces_holder(job):
+            raise
         message = "%s cannot have its unique key, so it is deduplicated under a key of its own"
         logger.exception(message, job.wire_name)
     if holder := find_ended_holder_of_same_type(session, job):

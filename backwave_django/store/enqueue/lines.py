@@ -28,6 +28,7 @@ from backwave_django.core.lifecycle.job import (
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.endings.settle_queue import add_to_settle_queue
+from backwave_django.store.enqueue.fallback_keys import replaces_holder
 from backwave_django.store.enqueue.owned_keys import check_holders_owner, take_over_mark
 from backwave_django.store.enqueue.unique_keys import (
     RELEASE_UNIQUE_KEYS,
@@ -114,7 +115,8 @@ class _SameKeyEnqueuePlan(Struct):
         key = job.unique_key
         assert key is None or job.if_duplicate in LINE_POLICIES, "a batch has one policy"
         last = None if key is None else self.lasts.get(key)
-        if last is not None:
+        # A job that only waits for its turn loses nothing if the one ahead is cancelled.
+        if last is not None and replaces_holder(job):
             check_holders_owner(job, owner=last.owner, state=last.state)
             if job.if_duplicate is IfDuplicate.SUPERSEDE:
                 job = take_over_mark(job, exemption=last.exemption)

@@ -132,6 +132,9 @@ def read_states(handles):
     return [Job.objects.get(pk=handle.id).state for handle in handles]
 
 
+WITH_FALLBACK_KEY = [*(("types", policy) for policy in BLOCKING), ("owners", "replace")]
+
+
 def declare_rivals(rivalry, policy):
     """Return two ways to enqueue a job, which build the same key but may not share it."""
     ship = declare("ship", unique=by_order, if_duplicate=policy)
@@ -141,8 +144,7 @@ def declare_rivals(rivalry, policy):
 
 
 @pytest.mark.parametrize("pk", [1, "9" * 249])
-@pytest.mark.parametrize("rivalry", ["types", "owners"])
-@pytest.mark.parametrize("policy", BLOCKING)
+@pytest.mark.parametrize(("rivalry", "policy"), WITH_FALLBACK_KEY)
 def test_on_commit_logs_the_refusal_and_runs_the_job(after_commit, caplog, rivalry, policy, pk):
     handles = [after_commit(job, pk) for job in declare_rivals(rivalry, policy)]
     (record,) = caplog.records
@@ -153,8 +155,7 @@ def test_on_commit_logs_the_refusal_and_runs_the_job(after_commit, caplog, rival
 
 
 @pytest.mark.parametrize("is_key_free", [False, True])
-@pytest.mark.parametrize("rivalry", ["types", "owners"])
-@pytest.mark.parametrize("policy", BLOCKING)
+@pytest.mark.parametrize(("rivalry", "policy"), WITH_FALLBACK_KEY)
 def test_later_enqueues_find_the_job_whose_key_was_refused(
     after_commit, rivalry, policy, is_key_free
 ):

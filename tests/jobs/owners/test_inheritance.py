@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group, User
-from django.db import models
+from django.db import models, transaction
 from django.test.utils import isolate_apps
 
 import backwave_django as backwave
@@ -310,7 +310,7 @@ def declare_keyed(ran, policy):
 
 
 @pytest.mark.database(each=True)
-@pytest.mark.parametrize("policy", POLICIES, ids=str)
+@pytest.mark.parametrize("policy", [p for p in POLICIES if "wait" not in p.values()], ids=str)
 @pytest.mark.parametrize("other", ["globex", NOBODY])
 def test_key_of_another_owner_is_refused(harness, ran, policy, other):
     keyed = declare_keyed(ran, policy)
@@ -330,3 +330,27 @@ def test_marked_work_survives_its_merger_with_a_duplicate(harness, ran, policy, 
     operations.close_owner("acme", actor="ada")
     harness.advance(minutes=1)
     assert ran == ["keyed"]
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(
+    "policy", ["allow", "allow_after_failure", "reject", "reject_after_failure"]
+)
+def test_second_owner_cannot_repeat_the_work_of_a_key_on_commit(harness, ran, policy):
+    pay = declare_keyed(ran, {"if_duplicate": policy})
+    pay.options(owner="ada").on_commit()
+    with pytest.raises(backwave.InvalidOption, match="another owner"), transaction.atomic():
+        pay.options(owner="bob").on_commit()
+    harness.run_until_idle()
+    assert ran == ["keyed"]
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("method", ["enqueue", "on_commit"])
+def test_line_may_have_several_owners(harness, note, ran, method):
+    for owner, delay in (("acme", 60), ("globex", 0), ("initech", 0)):
+        in_line = note.options(owner=owner, unique="line", if_duplicate="wait", delay=delay)
+        getattr(in_line, method)(owner)
+    operations.close_owner("globex", actor="ada")
+    harness.advance(minutes=1)
+    assert ran == ["acme", "initech"]

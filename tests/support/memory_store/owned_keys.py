@@ -18,11 +18,13 @@ def check_owners(tables, jobs, find_blocking_ended_job):
             tables.live_keys.get(job.unique_key)
             or find_blocking_ended_job(tables, job.unique_key, job.if_duplicate)
         )
-        if holder is None:
+        if holder is None or job.unique_key in earlier:
             owner = earlier.setdefault(job.unique_key, job.owner)
         else:
             owner = None if holder.state is JobState.SUCCEEDED else holder.new.owner
-        if owner not in {None, job.owner}:
+        if job.if_duplicate is IfDuplicate.WAIT and not job.debounce:
+            earlier[job.unique_key] = job.owner
+        elif owner not in {None, job.owner}:
             raise KeyOfOtherOwner("unique", job.unique_key, "a job of another owner has this key")
 
 
