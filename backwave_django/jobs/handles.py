@@ -331,7 +331,7 @@ class JobHandle[R = Any]:
         *,
         from_beginning: bool = False,
         from_step: str | None = None,
-        repeat_succeeded: bool | None = None,
+        repeat_succeeded: bool = False,
         drop_events: bool = False,
         with_parts: bool = False,
         actor: str,
@@ -351,9 +351,9 @@ class JobHandle[R = Any]:
         job stays cancelled if an operator cancelled it, if another of its parents has failed, or if
         an unfinished job has its unique key.
 
-        If another job with the same unique key has succeeded since, this logs a warning. With
-        ``repeat_succeeded=False``, the result is ``conflict`` instead. A dependent job whose key
-        has succeeded is requeued only with ``repeat_succeeded=True``.
+        If another job with the same unique key has succeeded since, or has failed with newer
+        arguments, the result is ``conflict``, unless you pass ``repeat_succeeded=True``. The same
+        goes for dependent jobs.
         """
         resume_options = {"from_beginning": from_beginning, "from_step": from_step}
         resume_options |= {"drop_events": drop_events, "with_parts": with_parts}

@@ -69,7 +69,7 @@ def requeue(
     *,
     from_beginning: bool = False,
     from_step: str | None = None,
-    repeat_succeeded: bool | None = None,
+    repeat_succeeded: bool = False,
     drop_events: bool = False,
     with_parts: bool = False,
     actor: Actor | str,
@@ -86,11 +86,10 @@ def requeue(
 
     A failed step of a cancelled workflow is ``refused``, until the workflow is retried.
 
-    A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
-    default, a single job is requeued with a warning, but its dependents are not.
+    A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``.
 
     With ``debounce``, ``"replace"`` or ``"supersede"``, only a key's newest failed job is requeued.
-    An older one runs, with a warning, if you requeue it alone, unless ``repeat_succeeded=False``.
+    An older one runs, with a warning, if you requeue it alone with ``repeat_succeeded=True``.
     ``detail`` also warns if jobs of a schedule with ``no_overlap`` may now run at the same time,
     and if a job has ``at_most_once``, because its work may already be done.
 

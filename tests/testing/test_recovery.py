@@ -200,16 +200,17 @@ def test_ordered_key_leaves_no_job_out(harness, how):
     assert charged == [2, 1]
 
 
-def test_single_job_is_requeued_with_a_warning_but_not_its_dependent(harness, caplog):
+def test_single_job_repeats_its_key_only_on_request(harness, caplog):
     first = failed(harness, charge.enqueue, 1)
     charge.options(after=first).enqueue(2)
     for order in (1, 2):
         charge.enqueue(order).wait(5)
-    answer = first.requeue(actor="ada")
-    assert (answer.result, answer.dependents[0].result) == ("done", "conflict")
-    assert f"job {first.id} was requeued, although" in caplog.text
+    assert first.requeue(actor="ada").result == "conflict"
+    answer = first.requeue(repeat_succeeded=True, actor="ada")
+    assert (answer.result, answer.dependents[0].result) == ("done", "done")
+    assert f"job {first.id} was not requeued, because" in caplog.text
     harness.run_until_idle()
-    assert charged == [1, 2, 1]
+    assert charged == [1, 2, 1, 2]
 
 
 @pytest.mark.parametrize(
@@ -334,7 +335,7 @@ def test_older_debounced_job_runs_with_a_warning_if_it_is_requeued_alone(harness
     older, _newer = failed_versions(harness, 2)
     page = admin_client.get(f"/admin/backwave/job/{older}/requeue/")
     assert "has newer arguments" in page.text
-    assert "has newer arguments" in command(str(older))
+    assert "has newer arguments" in command(str(older), "--repeat-succeeded")
     harness.run_until_idle()
     assert charged == [1]
 

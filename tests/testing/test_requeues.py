@@ -81,3 +81,28 @@ def test_failure_after_a_cancellation_is_not_retried_and_a_requeue_is_not_cancel
     assert (harness.advance(hours=1), handle.refresh().state) == (1, "cancelled")
     requeue(harness, handle)
     assert (harness.run_until_idle(), handle.refresh().state) == (1, "succeeded")
+
+
+@pytest.mark.parametrize(
+    "requeue",
+    [
+        lambda handle: handle.requeue(actor="ada"),
+        lambda handle: backwave.operations.requeue([handle], actor="ada")[0],
+    ],
+)
+def test_single_requeue_does_not_repeat_a_key_that_has_succeeded(db, requeue):
+    charges = []
+
+    @backwave.job("requeues.charge", unique="order:1", if_duplicate="allow_after_failure")
+    def charge(*, fails):
+        if fails:
+            raise backwave.GiveUp
+        charges.append(1)
+
+    with Harness(raises=False) as harness:
+        failed = charge.enqueue(fails=True)
+        harness.run_until_idle()
+        charge.enqueue(fails=False)
+        harness.run_until_idle()
+        assert (requeue(failed).result, charges) == ("conflict", [1])
+        assert failed.requeue(repeat_succeeded=True, actor="ada").result == "done"

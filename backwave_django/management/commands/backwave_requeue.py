@@ -33,7 +33,6 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--repeat-succeeded",
             action="store_true",
-            default=None,
             help="Requeue a job even if another job with its unique key has succeeded since.",
         )
         parser.add_argument(
