@@ -10,6 +10,7 @@ from django.db.transaction import TransactionManagementError
 lazy from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.commit_callbacks import Callback, OpenContext, bind_callback
 from backwave_django.jobs.runtime.calls import current_remembered_call, is_in_atomic_step
 from backwave_django.jobs.runtime.context import JobContext, current, set_current_context
 
@@ -38,6 +39,12 @@ class _RunOnceCallback:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.function, name)
+
+
+@bind_callback.register
+def _bind_run_once_callback(callback: _RunOnceCallback, open_context: OpenContext) -> Callback:
+    callback.function = bind_callback(callback.function, open_context)
+    return callback
 
 
 class CallbackError(NamedTuple):

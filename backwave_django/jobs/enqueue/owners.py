@@ -1,7 +1,15 @@
 """The ``owner`` option: how owners are spelt, and which owner a new job gets.
 
 Code runs in a *scope*, which has the owner that its jobs inherit. A running job opens one, and so
-does ``owned_by``.
+does ``owned_by``. Every way to start work obeys these rules:
+
+- Work gets its owner when it is built: from ``options``, or else the job type's function, or else
+  the scope. It gets its mark from the same three, in the same order.
+- What a block puts off stays in the block's scope: a signature, and a commit callback.
+- Work that others may share inherits no owner: a job with a unique key, and a stored schedule.
+- An observer and a rerun get the owner and the mark of their job.
+- A saved schedule outlasts the code that saved it. So it follows its job type unless ``options``
+  states otherwise, and takes no mark from a running job.
 """
 
 import re
@@ -25,6 +33,7 @@ from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.enqueue.about import format_row, unwrap_enum_member
 from backwave_django.jobs.runtime.carried import current_tenant_schema, import_tenants_module
 from backwave_django.jobs.validators import check_key
+lazy from backwave_django.jobs.enqueue.commit_callbacks import bind_new_callbacks
 
 
 class Nobody(Enum):
@@ -69,13 +78,15 @@ class Scope(NamedTuple):
     A job's scope ends with its ``attempt``, because a copy of its context can outlive it, as in an
     event loop that a module keeps. Later jobs must not work for that owner there.
 
-    The scope of an ``owned_by`` block has the ``outer`` one in which the block began.
+    The scope of an ``owned_by`` block has the ``outer`` one in which the block began. In a
+    callback that the block has left behind, it ``is_after_commit``, where an error would lose work.
     """
 
     owner: str | None = None
     marked: frozenset[str] = frozenset()
     attempt: _Attempt | None = None
     outer: Scope | None = None
+    is_after_commit: bool = False
 
     def __deepcopy__(self, _memo: object) -> Scope:
         """Return the scope itself, because scopes are told apart by their identity."""
@@ -118,7 +129,8 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     """Make ``owner`` the owner of the work that the block starts, unless that work names its own.
 
     ``owner`` is a model instance, a string or ``NOBODY``. With ``None``, the owner stays as it is.
-    With ``even_if_closed=True``, the owner's new work runs even if the owner is closed.
+    With ``even_if_closed=True``, the owner's new work runs even if the owner is closed. Both also
+    apply in the ``on_commit`` callbacks that the block registers.
 
     Raises ``InvalidOption``.
 
@@ -128,7 +140,7 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     True
     """
     scope = _get_scope()
-    scope = scope._replace(outer=scope)
+    scope = scope._replace(outer=scope, is_after_commit=False)
     if owner is NOBODY:
         scope = scope._replace(owner=None)
     elif owner is not None:
@@ -138,7 +150,8 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     previous = owner_scope.get()
     owner_scope.set(scope)
     try:
-        yield
+        with bind_new_callbacks(lambda: owner_scope.set(scope._replace(is_after_commit=True))):
+            yield
     finally:
         # A token would not do. Under ASGI, each hook of a middleware runs in its own context. And a
         # generator may end after the block around it, whose owner must not come back.
@@ -185,7 +198,7 @@ def current_owner() -> str | None:
 def is_in_unmarked_scope_of(owner: str) -> bool:
     """Return whether closing ``owner`` would cancel the work that the caller starts."""
     scope = _get_scope()
-    return scope.owner == owner and owner not in scope.marked
+    return scope.owner == owner and owner not in scope.marked and not scope.is_after_commit
 
 
 def is_marked_here(owner: str | None) -> bool:
@@ -329,6 +342,8 @@ def add_owner(
     if owner is None:
         return job
     if stated is None and job.unique_key is not None:
+        if scope.is_after_commit:
+            return job
         hint = (
             f"{job.wire_name} has a unique key, so its job may serve several owners, and inherits "
             "none: pass owner=backwave.current_owner to inherit it anyway, or owner=backwave.NOBODY"

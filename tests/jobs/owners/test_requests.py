@@ -1,13 +1,18 @@
 """``owned_by`` in views and middleware."""
 
+from contextlib import suppress
+from functools import partial
+
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
+from django.db import transaction
 from django.http import HttpResponse
 from django.utils.deprecation import MiddlewareMixin
 from django.utils.functional import SimpleLazyObject
 
 from backwave_django import current_owner, operations, owned_by
+from backwave_django.models import Job
 from tests.jobs.owners.conftest import owner_of, state_of
 
 
@@ -56,3 +61,27 @@ def test_stream_that_ends_after_its_request_leaves_no_owner_to_the_next_one(fini
         assert current_owner() == "next request"
         finish(chunks)
         assert current_owner() == "next request"
+
+
+@pytest.mark.parametrize(
+    "is_real", [False, pytest.param(True, marks=pytest.mark.django_db(transaction=True))]
+)
+def test_commit_callback_runs_in_its_block_and_no_other_does(harness, note, ran, is_real):
+    def put_off(text, job_type=note):
+        transaction.on_commit(partial(job_type.enqueue, text))
+
+    with transaction.atomic():
+        put_off("before")
+        with owned_by("acme", even_if_closed=True):
+            with suppress(KeyError), transaction.atomic():
+                raise KeyError
+            put_off("farewell")
+            put_off("keyed", note.options(unique="key", if_duplicate="reject"))
+            with owned_by("globex"):
+                put_off("inner")
+            operations.close_owner("acme", actor="ada")
+        put_off("after")
+    harness.run_until_idle()
+    assert ran == ["before", "farewell", "keyed", "inner", "after"]
+    owners = Job.objects.order_by("pk").values_list("owner", flat=True)
+    assert list(owners) == [None, "acme", None, "globex", None]
