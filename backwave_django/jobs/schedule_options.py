@@ -52,6 +52,8 @@ def mark_inherited_options(spec: ScheduleSpec, call: Signature) -> ScheduleSpec:
         spec = replace(spec, even_if_closed=mark)
     elif spec.job_owner is not None:
         inherited.append(_FOLLOWS_MARK)
+        # This drops the mark of a running job, with which no closing would ever stop the schedule.
+        spec = replace(spec, even_if_closed=job_type is not None and job_type.even_if_closed)
     return replace(
         spec, tags=json.dumps(json.loads(spec.tags) | {INHERITED_OPTIONS_TAG: " ".join(inherited)})
     )

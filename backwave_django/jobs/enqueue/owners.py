@@ -86,6 +86,8 @@ class Scope(NamedTuple):
     marked: frozenset[str] = frozenset()
     attempt: _Attempt | None = None
     outer: Scope | None = None
+    #: Those of the ``marked`` owners whose mark comes from a block, and not from the running job.
+    marked_by_block: frozenset[str] = frozenset()
     is_after_commit: bool = False
 
     def __deepcopy__(self, _memo: object) -> Scope:
@@ -146,7 +148,10 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     elif owner is not None:
         scope = scope._replace(owner=format_owner(owner))
     if check_mark(even_if_closed) and scope.owner is not None:
-        scope = scope._replace(marked=scope.marked | {scope.owner})
+        scope = scope._replace(
+            marked=scope.marked | {scope.owner},
+            marked_by_block=scope.marked_by_block | {scope.owner},
+        )
     previous = owner_scope.get()
     owner_scope.set(scope)
     try:
@@ -201,9 +206,9 @@ def is_in_unmarked_scope_of(owner: str) -> bool:
     return scope.owner == owner and owner not in scope.marked and not scope.is_after_commit
 
 
-def is_marked_here(owner: str | None) -> bool:
-    """Return whether the caller's scope marks the new work of ``owner``."""
-    return owner in _get_scope().marked
+def is_marked_by_block(owner: str | None) -> bool:
+    """Return whether an ``owned_by`` block around the caller marks the new work of ``owner``."""
+    return owner in _get_scope().marked_by_block
 
 
 def check_mark(even_if_closed: object) -> bool:

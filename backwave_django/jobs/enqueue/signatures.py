@@ -13,7 +13,7 @@ from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.enqueue.owners import (
     Scope,
     get_scope_of_block,
-    is_marked_here,
+    is_marked_by_block,
     resume_block,
 )
 from backwave_django.jobs.handles import JobHandle
@@ -150,11 +150,11 @@ class Signature[R = Any]:
             raise InvalidOption("job", option, hint)
 
     def find_stated_mark(self, owner: str | None) -> bool | None:
-        """Return the ``even_if_closed`` that the options or an ``owned_by`` block give ``owner``."""
+        """Return the mark that the options or an ``owned_by`` block give ``owner``."""
         if (mark := self.caller.get_stated_mark()) is not None:
             return mark
         with resume_block(self._block):
-            return True if is_marked_here(owner) else None
+            return True if is_marked_by_block(owner) else None
 
     def schedule_spec(
         self,

@@ -60,3 +60,17 @@ def test_manual_run_takes_no_owner_from_the_code_that_triggers_it(deploy):
     with owned_by("acme"):
         operations.trigger_schedule("team", actor="ada")
     assert (len(backwave.find_jobs()), backwave.find_jobs(owner="acme")) == (1, [])
+
+
+def test_schedule_takes_the_mark_of_a_block_but_not_of_a_running_job(harness, note, ran):
+    @backwave.job("owners.bill", even_if_closed=True)
+    def bill():
+        save("sync", note)
+        with owned_by("acme", even_if_closed=True):
+            save("invoice", note)
+
+    bill.options(owner="acme").enqueue()
+    harness.run_until_idle()
+    operations.close_owner("acme", actor="ada")
+    harness.advance(hours=1)
+    assert ran == ["invoice"]
