@@ -687,14 +687,15 @@ class Store(Protocol):
         """
 
     def save_runtime_schedule(
-        self, spec: ScheduleSpec, *, owner: str, now: datetime
+        self, spec: ScheduleSpec, *, owner: str, is_job_owner_inherited: bool = False, now: datetime
     ) -> ScheduleActionResult:
         """Create or change a schedule that code saves at run time.
 
         Saving the same values again changes nothing. Only a new rule changes the next run, and a
         paused schedule stays paused. A schedule of another owner is ``refused``. Concurrent calls
         for one name wait for each other, and none fails. Without a ``job_owner``, the schedule
-        keeps the one that it has, with its mark.
+        keeps the one that it has, with its mark. An inherited ``job_owner`` that differs from the
+        stored one is a ``conflict``.
         """
 
     def delete_runtime_schedule(self, name: str, *, owner: str) -> ScheduleActionResult:

@@ -50,7 +50,7 @@ class EnqueueStore(Protocol):
         """Insert a workflow with its jobs, in the caller's transaction."""
 
     def save_runtime_schedule(
-        self, spec: ScheduleSpec, *, owner: str, now: datetime
+        self, spec: ScheduleSpec, *, owner: str, is_job_owner_inherited: bool = False, now: datetime
     ) -> ScheduleActionResult:
         """Create or change a schedule, in the caller's transaction."""
 

@@ -255,7 +255,8 @@ def save_schedule(
     paused schedule stays paused. Later runs follow the job type's queue, priority, limits,
     share, ``owner`` and ``even_if_closed``, unless ``options`` states them.
 
-    The schedule gets its owner as a job does. If it gets none, it keeps the one that it has.
+    The schedule gets its owner as a job does. If it gets none, it keeps the one that it has. An
+    inherited owner that differs from the stored one raises ``InvalidOption``.
 
     To apply new ``tags`` or a new ``about``, save the schedule again. Workers call your ``owner``,
     ``by`` and ``share`` functions for every run, so keep them fast. To run an interval right away,
@@ -289,8 +290,17 @@ def save_schedule(
     spec = context.run(declared.spec, include_carried_values=True)
     spec = mark_inherited_options(spec, declared.call)
     store = get_ports().enqueue_store
-    saved = store.save_runtime_schedule(spec, owner=owner, now=store.clock())
+    is_inherited = bool(spec.job_owner) and declared.call.inherits_owner()
+    saved = store.save_runtime_schedule(
+        spec, owner=owner, is_job_owner_inherited=is_inherited, now=store.clock()
+    )
     _raise_if_name_is_taken(name, saved)
+    if saved.result is ActionResult.CONFLICT:
+        hint = (
+            f"is inherited, but is not the owner of the stored schedule {name!r}: state its job's "
+            "owner, as in options(owner=backwave.current_owner) or options(owner=backwave.NOBODY)"
+        )
+        raise InvalidOption("owner", spec.job_owner, hint)
     if saved.detail == NO_RUN_LEFT:
         logger.warning("schedule %r was saved, but %s", name, NO_RUN_LEFT)
 

@@ -121,7 +121,12 @@ def apply_declaration(
 
 
 def apply_runtime_save(
-    row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
+    row: ScheduleRow | None,
+    spec: ScheduleSpec,
+    *,
+    owner: str,
+    is_job_owner_inherited: bool = False,
+    now: datetime,
 ) -> tuple[ScheduleRow | None, ScheduleActionResult]:
     """Apply a save at run time to a schedule, and return the new row and the result.
 
@@ -131,6 +136,8 @@ def apply_runtime_save(
     result = ownership_check_result(row, spec.name, owner=owner)
     if result.result is ActionResult.REFUSED:
         return None, result
+    if row is not None and is_job_owner_inherited and spec.job_owner != row.spec.job_owner:
+        return None, replace(result, result=ActionResult.CONFLICT)
     if row is not None and spec.job_owner is None:
         is_marked = spec.even_if_closed or row.spec.even_if_closed
         spec = replace(spec, job_owner=row.spec.job_owner, even_if_closed=is_marked)

@@ -170,6 +170,10 @@ class BoundOptions[**P, R]:
         """Return whether these options have an ``owner``."""
         return self._options.owner is not None
 
+    def inherits_owner(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
+        """Return whether neither these options nor the job type give a call an owner."""
+        return _compute_stated_owner(self._target, self._options, args, kwargs) is None
+
     def get_stated_mark(self) -> bool | None:
         """Return the ``even_if_closed`` of these options, or ``None`` if they have none."""
         return self._options.even_if_closed

@@ -37,6 +37,7 @@ class _JobTypeWithOptions(Protocol):
     def takes(self, parameter: str) -> bool: ...
     def one_off_option(self) -> str | None: ...
     def states_owner(self) -> bool: ...
+    def inherits_owner(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool: ...
     def get_stated_mark(self) -> bool | None: ...
     def new_job(
         self,
@@ -148,6 +149,11 @@ class Signature[R = Any]:
             if option == "unique":
                 hint += ": schedule a small job that enqueues this one"
             raise InvalidOption("job", option, hint)
+
+    def inherits_owner(self) -> bool:
+        """Return whether neither the options nor the job type give this call an owner."""
+        with resume_block(self._block):
+            return self.caller.inherits_owner(self.args, self.kwargs)
 
     def find_stated_mark(self, owner: str | None) -> bool | None:
         """Return the mark that the options or an ``owned_by`` block give ``owner``."""

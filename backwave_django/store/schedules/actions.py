@@ -57,18 +57,25 @@ def declare_schedules(
 
 
 def save_runtime_schedule(
-    session: Session, spec: ScheduleSpec, *, owner: str, now: datetime
+    session: Session,
+    spec: ScheduleSpec,
+    *,
+    owner: str,
+    is_job_owner_inherited: bool = False,
+    now: datetime,
 ) -> ScheduleActionResult:
     """Store a schedule that code saves at run time; see ``Store.save_runtime_schedule``."""
     new, creation = transitions.apply_runtime_save(None, spec, owner=owner, now=now)
     assert new is not None
     with session.executor.transaction():
         row = lock_or_insert_schedule(session, new)
-        updated, result = transitions.apply_runtime_save(row, spec, owner=owner, now=now)
+        updated, result = transitions.apply_runtime_save(
+            row, spec, owner=owner, is_job_owner_inherited=is_job_owner_inherited, now=now
+        )
         if updated is not None:
             _save_changes_and_log_skips(session, [(row, updated)])
     # If the row was inserted just now, it already matches ``spec``, and so needed no update.
-    is_new = updated is None and row.owner == owner and row.created_at == now
+    is_new = updated is None and result.result is ActionResult.DONE and row.created_at == now
     return creation if is_new else result
 
 

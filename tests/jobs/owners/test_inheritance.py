@@ -185,7 +185,7 @@ def test_saving_a_schedule_without_an_owner_keeps_the_old_one(note):
             backwave.save_schedule("report", job=note.s(), every=every)
         return Schedule.objects.get(name="report").job_owner
 
-    assert [save("acme", 60), save(None, 120), save("globex", 120)] == ["acme", "acme", "globex"]
+    assert [save("acme", 60), save(None, 120), save("acme", 180)] == ["acme"] * 3
     backwave.save_schedule("report", job=note.options(owner=NOBODY).s(), every=120)
     assert not Schedule.objects.get(name="report").job_owner
 

@@ -5,7 +5,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django import NOBODY, operations, owned_by
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.models import Schedule
+from backwave_django.models import Job, Schedule
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def test_manual_run_takes_no_owner_from_the_code_that_triggers_it(deploy):
     save("team", deploy(owner=backwave.current_owner))
     with owned_by("acme"):
         operations.trigger_schedule("team", actor="ada")
-    assert (len(backwave.find_jobs()), backwave.find_jobs(owner="acme")) == (1, [])
+    assert Job.objects.get().owner is None
 
 
 def test_schedule_takes_the_mark_of_a_block_but_not_of_a_running_job(harness, note, ran):
@@ -74,3 +74,16 @@ def test_schedule_takes_the_mark_of_a_block_but_not_of_a_running_job(harness, no
     operations.close_owner("acme", actor="ada")
     harness.advance(hours=1)
     assert ran == ["invoice"]
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("stored", [None, NOBODY, "team"])
+def test_inherited_owner_does_not_take_a_schedule_over(note, stored):
+    save("report", note, owner=stored)
+    before = list(Schedule.objects.values())
+    with owned_by("ada"):
+        with pytest.raises(backwave.InvalidOption, match=r"owner=backwave\.current_owner"):
+            backwave.save_schedule("report", job=note.s(), every="2 hours")
+        assert list(Schedule.objects.values()) == before
+        save("report", note, owner=backwave.current_owner)
+    assert Schedule.objects.get().job_owner == "ada"

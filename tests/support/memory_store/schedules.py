@@ -59,11 +59,20 @@ def load_due_schedules(tables: Tables, query: DueSchedulesQuery, *, now: datetim
 
 
 def save_runtime_schedule(
-    tables: Tables, spec: ScheduleSpec, *, owner: str, now: datetime
+    tables: Tables,
+    spec: ScheduleSpec,
+    *,
+    owner: str,
+    is_job_owner_inherited: bool = False,
+    now: datetime,
 ) -> ScheduleActionResult:
     """Save a schedule that code creates at run time; see the contract."""
     updated, result = rows.apply_runtime_save(
-        tables.schedules.get(spec.name), spec, owner=owner, now=now
+        tables.schedules.get(spec.name),
+        spec,
+        owner=owner,
+        is_job_owner_inherited=is_job_owner_inherited,
+        now=now,
     )
     if updated is not None:
         tables.schedules[spec.name] = updated

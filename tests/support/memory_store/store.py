@@ -390,10 +390,12 @@ class MemoryStore:
         return schedules.load_due_schedules(self.tables, query, now=now)
 
     def save_runtime_schedule(
-        self, spec: ScheduleSpec, *, owner: str, now: datetime
+        self, spec: ScheduleSpec, *, owner: str, is_job_owner_inherited: bool = False, now: datetime
     ) -> ScheduleActionResult:
         """See ``Store.save_runtime_schedule``."""
-        return schedules.save_runtime_schedule(self.tables, spec, owner=owner, now=now)
+        return schedules.save_runtime_schedule(
+            self.tables, spec, owner=owner, is_job_owner_inherited=is_job_owner_inherited, now=now
+        )
 
     def delete_runtime_schedule(self, name: str, *, owner: str) -> ScheduleActionResult:
         """See ``Store.delete_runtime_schedule``."""
