@@ -8,7 +8,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.owners import Obstacle
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.owners import Exemption, Obstacle
 from backwave_django.jobs.enqueue.owners import UnknownOwnerModel, format_owner
 from backwave_django.jobs.records import OwnerStatus, Reason
 from backwave_django.models import Job, Schedule
@@ -78,8 +79,28 @@ def read_owner_status(name: str) -> OwnerStatus:
         closed_at=row.closed_at,
         erase_at=row.erase_at,
         erased_at=row.erased_at if is_erased else None,
-        obstacle=describe_obstacle(row),
+        obstacle="" if is_erased else describe_obstacle(row) or _describe_retained_job(row),
     )
+
+
+def _describe_retained_job(row: ClosedOwner) -> str:
+    """Return why a finished erasure has left a job to its retention, or an empty string."""
+    if row.erased_at is None:
+        return ""
+    retained = Job.objects.using(get_config().database).filter(
+        owner=row.name,
+        terminal_at__isnull=False,
+        exemption=Exemption.MARKED.value,
+        if_duplicate__in=[IfDuplicate.REJECT.value, IfDuplicate.ALLOW_AFTER_FAILURE.value],
+    )
+    job_id = retained.order_by("terminal_at").values_list("pk", flat=True).first()
+    if job_id is None:
+        return ""
+    text = _(
+        "Job %(job)s is marked even_if_closed, and its unique key keeps its work from being done "
+        "again. Wait for the end of its retention, or delete it."
+    )
+    return text % {"job": job_id}
 
 
 def explain_closed_owner(job: Job) -> Iterator[Reason]:

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.lifecycle import owners
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.owners import ClosedOwner, Exemption, Obstacle
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
@@ -32,6 +33,16 @@ class _EndedJobRow(NamedTuple):
     terminal_at: datetime | None
     state: JobState
     exemption: Exemption | None
+    if_duplicate: str | None
+
+    @property
+    def is_left_to_retention(self) -> bool:
+        """Whether this is marked work that would be done again if its unique key were deleted."""
+        if self.exemption is not Exemption.MARKED or self.terminal_at is None:
+            return False
+        if self.if_duplicate == IfDuplicate.ALLOW_AFTER_FAILURE:
+            return self.state is JobState.SUCCEEDED
+        return self.if_duplicate == IfDuplicate.REJECT and self.state not in FAILED_STATES
 
     @property
     def is_failed_marked_job(self) -> bool:
@@ -41,7 +52,7 @@ class _EndedJobRow(NamedTuple):
 
 SELECT_ENDED_JOBS: Final = Statement(
     """
-SELECT j.id, j.terminal_at, j.state, j.exemption
+SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate
 FROM {job} j{index:backwave_job_owner} {in_index_order}
 WHERE j.owner = %(owner)s AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)
 ORDER BY j.terminal_at, j.id LIMIT %(limit)s
@@ -49,7 +60,7 @@ ORDER BY j.terminal_at, j.id LIMIT %(limit)s
     _EndedJobRow,
 )
 _SELECT_JOBS_BY_ID: Final = Statement(
-    "SELECT j.id, j.terminal_at, j.state, j.exemption FROM {job} j{index:PRIMARY}"
+    "SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate FROM {job} j{index:PRIMARY}"
     " WHERE j.id {any:jobs}",
     _EndedJobRow,
 )
@@ -133,8 +144,11 @@ def delete_page_of_jobs(
 
     # Before we locked them, jobs may have been requeued, and may even have failed again.
     for job in session.executor.fetch(_SELECT_JOBS_BY_ID, {"jobs": sorted(locked)}):
-        obstacles[job.id] = _find_obstacle_if_undeletable(job)
-    candidates = [job_id for job_id in locked if obstacles[job_id] is Obstacle.SHARED_WORK]
+        if job.is_left_to_retention:  # It will go by itself, so it is no obstacle.
+            del obstacles[job.id]
+        else:
+            obstacles[job.id] = _find_obstacle_if_undeletable(job)
+    candidates = [job_id for job_id in locked if obstacles.get(job_id) is Obstacle.SHARED_WORK]
     deletable = find_deletable_jobs(session, candidates)
     batch.tried = [job.id for job in deletable]
     for job_id in batch.tried:

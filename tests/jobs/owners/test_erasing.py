@@ -176,3 +176,23 @@ def test_foreign_key_keeps_only_its_own_job(harness, note):
         assert f"foreign key of your project refers to job {handles[4].id}" in status().obstacle
     harness.run_until_idle()
     assert status() == "erased"
+
+
+@pytest.mark.parametrize("policy", ["reject", "allow_after_failure"])
+def test_key_of_marked_work_blocks_until_its_retention_ends(harness, note, ran, policy):
+    def receive_webhook():
+        with owned_by("acme", even_if_closed=True):
+            note.enqueue("farewell")
+            handle = note.options(owner="acme", unique="refund", if_duplicate=policy).enqueue(
+                "refund"
+            )
+            erase()
+        harness.run_until_idle()
+        return handle
+
+    refund = receive_webhook()
+    receive_webhook()
+    assert (ran.count("refund"), Job.objects.get().id, status()) == (1, refund.id, "erasing")
+    assert f"{refund.id} is marked even_if_closed, and its unique key" in status().obstacle
+    operations.delete([refund], actor="ada")
+    assert status() == "erased"

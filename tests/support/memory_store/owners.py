@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from backwave_django.core.lifecycle import owners
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.owners import ClosedOwner, Exemption, Obstacle, VisitStage
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
@@ -82,11 +83,22 @@ def _pass_stage(tables, owner, *, now):
                 if job.new.exemption is Exemption.MARKED and job.state in FAILED_STATES:
                     yield Obstacle.FAILED_JOB, job.id
         case VisitStage.DELETE_JOBS:
+            jobs = [job for job in jobs if not _is_left_to_retention(job)]
             obstacles = {job.id: _find_obstacle(tables, job) for job in jobs}
             sweeps.delete_jobs(tables, [job.id for job in jobs if not obstacles[job.id]])
             yield from ((obstacles[job.id], job.id) for job in jobs if obstacles[job.id])
         case VisitStage.DELETE_REST:
             _delete_schedules(tables, owner.name)
+
+
+def _is_left_to_retention(job):
+    if job.new.exemption is not Exemption.MARKED or job.new.unique_key is None:
+        return False
+    blocking_states = {
+        IfDuplicate.REJECT: {JobState.SUCCEEDED, JobState.CANCELLED},
+        IfDuplicate.ALLOW_AFTER_FAILURE: {JobState.SUCCEEDED},
+    }
+    return job.state in blocking_states.get(job.new.if_duplicate, ())
 
 
 def _delete_schedules(tables, owner):
