@@ -1,6 +1,7 @@
 """Erasing an owner: what goes, what stays, and what holds it up."""
 
 import logging
+from datetime import timedelta
 
 import pytest
 from django.core.mail import send_mail
@@ -9,6 +10,7 @@ from django.db import connection
 import backwave_django as backwave
 from backwave_django import monitor, operations, owned_by
 from backwave_django.models import Job, OperatorAction, Schedule, Workflow
+from backwave_django.store import default_store
 from tests.jobs.owners.conftest import state_of
 from tests.mail.conftest import send_through_jobs
 from tests.support.tables import find_columns_with, temporary_schema_change
@@ -196,3 +198,12 @@ def test_key_of_marked_work_blocks_until_its_retention_ends(harness, note, ran, 
     assert f"{refund.id} is marked even_if_closed, and its unique key" in status().obstacle
     operations.delete([refund], actor="ada")
     assert status() == "erased"
+
+
+def test_cancelled_jobs_outlast_their_retention_until_the_erasure(harness, note):
+    kept, _purged = (note.options(owner=owner).enqueue() for owner in ("acme", "globex"))
+    erase(after="300 days")
+    operations.close_owner("globex", actor="ada")
+    harness.run_until_idle()
+    default_store().purge(limit=100, now=harness.now + timedelta(days=299))
+    assert list(Job.objects.values_list("id", flat=True)) == [kept.id]

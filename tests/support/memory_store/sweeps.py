@@ -203,6 +203,9 @@ def _find_jobs_still_needed(tables: Tables, *, now: datetime) -> set[UUID]:
     def may_run(job: JobRow) -> bool:
         if job.terminal_at is None or job.state is JobState.SUCCEEDED:
             return job.terminal_at is None
+        owner = tables.closed_owners.get(job.new.owner)
+        if job.state is JobState.CANCELLED and owner and owner.erase_at and owner.erase_at > now:
+            return True
         horizon = tables.settings.retention.purge_cutoff(job.state, queue=job.new.queue, now=now)
         return horizon is None or job.terminal_at >= horizon
 

@@ -9,7 +9,7 @@ from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.store.job_deletion import EndedJob
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import IdRow, Statement
 
 
 class _KeepReasonRow(NamedTuple):
@@ -77,6 +77,15 @@ _SELECT_HANDLE_REFERENCES: Final = _build_keep_reasons_query(
     column="c.name",
     index="backwave_checkpoint_by_name",
 )
+# Until its erasure, an owner may be reopened, and its cancelled jobs may then be requeued.
+_SELECT_JOBS_AWAITING_ERASURE: Final = Statement(
+    """
+SELECT j.id FROM {job} j{index:PRIMARY}
+WHERE j.id {any:ids} AND (j.state = 'cancelled') IS TRUE
+  AND (SELECT c.erase_at FROM {closed_owner} c WHERE c.name = j.owner) > %(now)s
+""",
+    IdRow,
+)
 #: Without this bound, an endless chain would keep all its jobs.
 MAX_DEPENDENCY_DEPTH: Final = 100
 
@@ -103,6 +112,10 @@ def find_jobs_still_needed(
         frontier -= cached
         if not frontier:
             break
+        parameters = {"ids": sorted(frontier), "now": now}
+        needed |= {
+            job.id for job in session.executor.fetch(_SELECT_JOBS_AWAITING_ERASURE, parameters)
+        }
         reasons = _read_keep_reasons(session, frontier)
         rows += reasons
         needed |= {row.id for row in reasons if _may_still_run(row, retention, now=now)}
