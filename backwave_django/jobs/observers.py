@@ -310,7 +310,8 @@ def _build_job(observer: DeclaredObserver, ended: EndedJob, event: OutcomeEvent)
     job = replace(job, tags=merged_tags, about=ended.about, trace=ended.trace)
     if ended.owner is None or job.is_shared:
         return job
-    exemption = Exemption.MARKED if job_type.even_if_closed else Exemption.CLEANUP
+    is_marked = job_type.even_if_closed or ended.is_marked
+    exemption = Exemption.MARKED if is_marked else Exemption.CLEANUP
     return replace(job, owner=ended.owner, exemption=exemption)
 
 

@@ -70,6 +70,7 @@ class EndedJob(Struct, frozen=True):
     is_interrupted_too_often: bool = False
     owner: str | None = None
     is_owner_closed: bool = False
+    is_marked: bool = False
 
 
 class Observers(Protocol):

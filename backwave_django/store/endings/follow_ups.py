@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from backwave_django.core.lifecycle.interruptions import was_interrupted_too_often
 from backwave_django.core.lifecycle.observers import EndedJob, may_end_in_states
 from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, Outcome
+from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.store.endings.sentry import report_to_sentry, states_reported_to_sentry
@@ -44,6 +45,7 @@ class _EndedJobRow(NamedTuple):
     blamed: int | None
     owner: str | None
     is_owner_closed: bool
+    exemption: Exemption | None
     #: Empty for a success, which has no error that could quote a secret.
     payload: str
 
@@ -53,7 +55,7 @@ _SELECT_ENDED_JOBS: Final = chunked_statement(
         """
 SELECT j.id, j.wire_name, j.queue, j.state, j.cause, j.spent, j.run, {text:j.tags} AS tags,
   j.about, j.trace, j.schedule, j.scheduled_for, j.at_most_once, j.interrupted, j.blamed,
-  j.owner, {is_owner_closed} AS is_owner_closed,
+  j.owner, {is_owner_closed} AS is_owner_closed, j.exemption,
   CASE WHEN j.state = 'succeeded' THEN '' ELSE j.payload END AS payload
 FROM {job} j WHERE j.id {any:jobs}
 """,
@@ -122,6 +124,7 @@ def _build_ended_job(row: _EndedJobRow, finished_at: datetime) -> EndedJob:
         scheduled_for=row.scheduled_for,
         owner=row.owner,
         is_owner_closed=row.is_owner_closed,
+        is_marked=row.exemption is Exemption.MARKED,
         is_interrupted_too_often=was_interrupted_too_often(
             cause=row.cause,
             at_most_once=row.at_most_once,

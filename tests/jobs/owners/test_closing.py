@@ -220,3 +220,15 @@ def test_requeue_after_a_reopening_keeps_the_due_time(harness, note, ran, option
     assert ran == ["now"]
     harness.advance(days=1)
     assert ran == ["now", "reminder"]
+
+
+def test_observer_of_a_marked_job_is_marked(harness, note, ran):
+    @backwave.on_outcome("dead_lettered", jobs=note)
+    @backwave.job("owners.tell_support")
+    def tell_support(event):
+        note.enqueue("mail")
+
+    note.options(owner="acme", even_if_closed=True).enqueue("refund", fails=True)
+    close()
+    harness.run_until_idle()
+    assert ran == ["refund", "mail"]

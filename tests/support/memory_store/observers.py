@@ -40,6 +40,7 @@ def _build_ended_job(tables: Tables, row: OutcomeRow) -> EndedJob:
         about=job.new.about,
         trace=job.new.trace,
         owner=job.new.owner,
+        is_marked=job.new.exemption == "marked",
         is_owner_closed=tables.is_owner_closed(job),
         is_interrupted_too_often=was_interrupted_too_often(
             cause=row.cause,
