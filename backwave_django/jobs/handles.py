@@ -632,7 +632,7 @@ class WorkflowHandle:
     ) -> WorkflowAnswer:
         """Run the failed jobs again, and the jobs that were cancelled because of them.
 
-        In a cancelled workflow, all cancelled jobs run too, and keep their delays.
+        In a cancelled workflow, the jobs that this has ended run too, and keep their delays.
         With ``scope="failed_and_below"``, all jobs that depend on the failed jobs run again too,
         from their beginning and without their saved steps. A job whose unique key has succeeded
         since is skipped along with its dependents, unless you pass ``repeat_succeeded=True``. For

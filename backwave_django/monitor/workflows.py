@@ -211,10 +211,13 @@ def read_workflow_job_ids(workflow_id: UUID) -> list[UUID]:
 
 
 def read_cancelled_step_names(record: WorkflowRecord, *, count: int) -> list[str]:
-    """Return the names of a workflow's first cancelled jobs, except superseded ones."""
+    """Return the names of a workflow's first cancelled jobs that a retry would run."""
     # With the plain column, a planner may read all cancelled jobs instead.
     jobs = Job.objects.using(get_config().database).alias(state_name=Lower("state"))
     cancelled = jobs.filter(workflow=record.id, state_name=JobState.CANCELLED.value)
+    if record.cancelled_at is not None:
+        is_cancelled_alone = Q(terminal_at__lt=record.cancelled_at) & ~Q(cause=Cause.PARENT.value)
+        cancelled = cancelled.exclude(is_cancelled_alone)
     rows = cancelled.exclude(cause=Cause.SUPERSEDED.value).order_by("id")[:count]
     steps = {job_id: name for name, job_id in record.steps.items()}
     return [

@@ -24,12 +24,13 @@ class LockedJob(NamedTuple):
     cause: Cause | None
     if_duplicate: str | None
     run: int
+    terminal_at: datetime | None
 
 
 _LOCK_JOBS: Final = Statement(
     """
 SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause, j.if_duplicate,
-  j.run
+  j.run, j.terminal_at
 FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
 """,
     LockedJob,

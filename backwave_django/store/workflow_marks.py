@@ -49,13 +49,15 @@ _MARK_RESTARTED: Final = Statement(
 _LINK_TO_ORIGINAL: Final = Statement(
     "UPDATE {workflow} SET restart_of = %(flow)s WHERE id = %(copy)s"
 )
+# If several pumps stop the jobs of a closed owner, the mark must be as early as the first of them.
 _MARK_CANCELLED: Final = Statement(
     "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = %(now)s"
-    " WHERE id {any:flows} AND cancelled_at IS NULL"
+    " WHERE id {any:flows} AND (cancelled_at IS NULL OR cancelled_at > %(now)s)"
 )
 _SELECT_UNMARKED_WORKFLOWS_OF_OWNER: Final = Statement(
     """
-SELECT w.id FROM {workflow} w WHERE w.id {any:flows} AND w.cancelled_at IS NULL
+SELECT w.id FROM {workflow} w WHERE w.id {any:flows}
+  AND (w.cancelled_at IS NULL OR w.cancelled_at > %(now)s)
   AND (SELECT 1 FROM {job} j{index:backwave_job_workflow}
     WHERE j.workflow = w.id AND COALESCE(j.owner, '') <> %(owner)s LIMIT 1) IS NULL
 """,
@@ -106,7 +108,7 @@ def mark_cancelled_if_wholly_owned(
 
     This needs no lock on their failed jobs, because the closing also stops a requeued job.
     """
-    parameters = {"flows": sorted(workflow_ids), "owner": owner}
+    parameters = {"flows": sorted(workflow_ids), "owner": owner, "now": now}
     rows = session.executor.fetch(_SELECT_UNMARKED_WORKFLOWS_OF_OWNER, parameters)
     mark_cancelled(session, [row.id for row in rows], now=now)
 

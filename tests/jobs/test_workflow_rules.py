@@ -155,3 +155,22 @@ def test_failed_part_of_a_restarted_workflow_is_not_requeued(harness):
     )
     harness.run_until_idle()
     assert done == ["charge"]
+
+
+@pytest.mark.parametrize("stop", ["cancel", "close"])
+def test_retry_leaves_out_a_step_that_was_cancelled_by_itself(harness, stop):
+    with backwave.owned_by("acme"), backwave.workflow("order") as flow:
+        gift = flow.add(work.s("gift"))
+        flow.add(work.s("wrap"), after=gift)
+        flow.add(work.options(delay=60).s("ship"))
+    gift.cancel(actor="ada")
+    if stop == "cancel":
+        flow.handle.cancel(actor="bob")
+    else:
+        harness.advance(seconds=1)
+        operations.close_owner("acme", actor="bob")
+        harness.run_until_idle()
+        operations.reopen_owner("acme", actor="bob")
+    flow.handle.retry(actor="bob")
+    harness.advance(minutes=1)
+    assert done == ["ship"]

@@ -14,9 +14,13 @@ restarted             refused             refused                      refused
 
 A cancelled workflow is *still stopping* while one of its steps runs. A retry would then lift the
 mark, only for that step to stop and cancel the later ones again.
+
+A step that had been cancelled before the mark was not meant to come back with the workflow, so a
+retry leaves it alone. The times tell the two kinds apart.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from datetime import datetime, timedelta
 from typing import Final
 from uuid import UUID
 
@@ -44,6 +48,11 @@ class WorkflowMark(Struct, frozen=True):
         if self.restarted_as is None:
             return WORKFLOW_CANCELLED
         return f"{WORKFLOW_RESTARTED}, as workflow {self.restarted_as}"
+
+
+def choose_time_of_mark(cancelled_at: Iterable[datetime], *, now: datetime) -> datetime:
+    """Return a time after those at which steps were cancelled, even if the clock stands still."""
+    return max([now, *(at + timedelta(microseconds=1) for at in cancelled_at)])
 
 
 def find_retry_refusal(mark: WorkflowMark | None, states: Collection[JobState]) -> str | None:

@@ -83,7 +83,7 @@ class RetryScope(StrEnum):
 
     ``FAILED``: the failed jobs, and those that were cancelled because of them.
     ``FAILED_AND_BELOW``: also all jobs after them, including successful ones.
-    In a cancelled workflow, both also include the cancelled jobs.
+    In a cancelled workflow, both also include the jobs that this cancellation has ended.
 
     >>> flow = backwave.chain(divide.s(1, 0), add.s(3, 4)).enqueue()
     >>> attempts = harness.run_until_idle()
@@ -96,10 +96,14 @@ class RetryScope(StrEnum):
 
 
 class StateAndCause(Struct, frozen=True):
-    """The state of a workflow's job, and its cause if the job has ended."""
+    """The state of a workflow's job, and its cause if the job has ended.
+
+    A job that ``ended_before_mark`` was not ended by the cancellation of its workflow.
+    """
 
     state: JobState
     cause: Cause | None
+    ended_before_mark: bool = False
 
 
 def is_retryable(member: StateAndCause) -> bool:
@@ -127,7 +131,7 @@ def select_jobs_to_retry(
 
     ``outside`` holds the states of parents outside the workflow. A job that was cancelled by a
     failed parent is requeued only if all the failed parents that it needs are requeued. If the
-    workflow ``is_cancelled``, its cancelled jobs are requeued too.
+    workflow ``is_cancelled``, the jobs that this has ended are requeued too.
     """
     edges_by_child: dict[UUID, list[Edge]] = {}
     for edge in edges:
@@ -162,7 +166,7 @@ def select_jobs_to_retry(
 
 def _is_due_for_retry(member: StateAndCause, *, is_cancelled: bool) -> bool:
     """Return whether a retry of either scope wants a job back, if its parents allow that."""
-    if is_cancelled and member.state is JobState.CANCELLED:
+    if is_cancelled and member.state is JobState.CANCELLED and not member.ended_before_mark:
         return member.cause is not Cause.SUPERSEDED
     return is_retryable(member)
 

@@ -24,7 +24,11 @@ from backwave_django.core.lifecycle.states import (
     Cause,
     JobState,
 )
-from backwave_django.core.lifecycle.workflow_marks import find_restart_refusal, find_retry_refusal
+from backwave_django.core.lifecycle.workflow_marks import (
+    choose_time_of_mark,
+    find_restart_refusal,
+    find_retry_refusal,
+)
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     PARENT_DELETED,
@@ -85,6 +89,7 @@ class _WorkflowJobRow(NamedTuple):
     id: UUID
     state: JobState
     cause: Cause | None
+    ended_before_mark: bool | None
 
 
 _SELECT_WORKFLOW: Final = Statement(
@@ -92,7 +97,12 @@ _SELECT_WORKFLOW: Final = Statement(
     _WorkflowRow,
 )
 _SELECT_WORKFLOW_JOBS: Final = Statement(
-    "SELECT id, state, cause FROM {job} WHERE workflow = %(id)s ORDER BY id", _WorkflowJobRow
+    """
+SELECT j.id, j.state, j.cause,
+  j.terminal_at < (SELECT w.cancelled_at FROM {workflow} w WHERE w.id = %(id)s) AS ended_before_mark
+FROM {job} j WHERE j.workflow = %(id)s ORDER BY j.id
+""",
+    _WorkflowJobRow,
 )
 _SELECT_JOBS_TO_COPY: Final = chunked_statement(
     f"SELECT {COPIED_COLUMNS_SQL} FROM {{job}} j WHERE j.id {{any:jobs}}",  # noqa: S608 - names of columns
@@ -243,7 +253,10 @@ class _WorkflowAction(Struct):
     def read_job_states(self) -> dict[UUID, StateAndCause]:
         """Return the state and cause of each job of the workflow."""
         members = self.session.executor.fetch(_SELECT_WORKFLOW_JOBS, {"id": self.workflow_id})
-        return {member.id: StateAndCause(member.state, member.cause) for member in members}
+        return {
+            member.id: StateAndCause(member.state, member.cause, bool(member.ended_before_mark))
+            for member in members
+        }
 
     def build_result(
         self, result: ActionResult, detail: str = "", *, jobs: Sequence[UUID] = (), **fields: Any
@@ -282,13 +295,15 @@ def _state_counts_for_audit(members: Mapping[UUID, StateAndCause]) -> dict[str, 
 
 def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     session = action.session
-    now = action.now
     members = action.read_job_states()
     retryable = [job_id for job_id, member in members.items() if is_retryable(member)]
     unsuccessful = [job_id for job_id, job in members.items() if job.state in REQUEUEABLE_STATES]
     # A requeue may have come just before these locks, and its jobs must then be cancelled too.
     states = {job_id: member.state for job_id, member in members.items()}
-    states |= {job.id: job.state for job in lock_jobs(session, unsuccessful).values()}
+    locked = lock_jobs(session, unsuccessful).values()
+    states |= {job.id: job.state for job in locked}
+    earlier = [job.terminal_at for job in locked if job.cause is Cause.OPERATOR and job.terminal_at]
+    now = choose_time_of_mark(earlier, now=action.now)
     unfinished = [job_id for job_id, state in states.items() if state not in TERMINAL_JOB_STATES]
     before, requested = cancel_and_settle(session, unfinished, now=now)
     cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE_STATES)

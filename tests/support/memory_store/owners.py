@@ -39,7 +39,8 @@ def stop_jobs(tables, job_ids, *, now):
     for flow, owner in {(job.new.workflow, job.new.owner) for job in jobs if job.new.workflow}:
         members = [job for job in tables.jobs.values() if job.new.workflow == flow]
         is_whole = all(job.new.owner == owner for job in members)
-        if is_whole and tables.workflows[flow].cancelled_at is None:
+        marked_at = tables.workflows[flow].cancelled_at
+        if is_whole and (marked_at is None or marked_at > now):
             tables.change_workflow(flow, cancelled_at=now)
     return skipped
 

@@ -14,7 +14,11 @@ from backwave_django.core.lifecycle.states import (
     Cause,
     JobState,
 )
-from backwave_django.core.lifecycle.workflow_marks import find_restart_refusal, find_retry_refusal
+from backwave_django.core.lifecycle.workflow_marks import (
+    choose_time_of_mark,
+    find_restart_refusal,
+    find_retry_refusal,
+)
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     PARENT_DELETED,
@@ -95,17 +99,19 @@ class WorkflowActions:
         tables = self._tables
         waiting = [job for job in self._members if job.state in CANCELLABLE_STATES]
         running = [lease for job in self._members if (lease := tables.lease_of.get(job.id))]
-        cancel_and_relink(tables, waiting, cause=Cause.OPERATOR, at=self._now)
+        earlier = [job.terminal_at for job in self._members if job.cause is Cause.OPERATOR]
+        now = choose_time_of_mark(earlier, now=self._now)
+        cancel_and_relink(tables, waiting, cause=Cause.OPERATOR, at=now)
         for lease in running:
             lease.cancel_requested = True
-        settle_dependents(tables, [job.id for job in waiting], now=self._now)
+        settle_dependents(tables, [job.id for job in waiting], now=now)
         affected = [*(job.id for job in waiting), *(lease.job_id for lease in running)]
         is_marked = tables.workflows[self._id].cancelled_at is not None
         may_come_back = any(map(is_retryable, self._states().values()))
         if not affected and (is_marked or not may_come_back):
             return self._build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
-        if not is_marked:
-            tables.change_workflow(self._id, cancelled_at=self._now)
+        if not is_marked or tables.workflows[self._id].cancelled_at > now:
+            tables.change_workflow(self._id, cancelled_at=now)
         result = ActionResult.REQUESTED if running and not waiting else ActionResult.DONE
         return self._build_result(result, jobs=sorted(affected))
 
@@ -203,7 +209,15 @@ class WorkflowActions:
         )
 
     def _states(self) -> dict[UUID, StateAndCause]:
-        return {job.id: StateAndCause(_require_state(job), job.cause) for job in self._members}
+        row = self._tables.workflows[self._id]
+
+        def ended_before_mark(job):
+            return bool(row.cancelled_at and job.terminal_at and job.terminal_at < row.cancelled_at)
+
+        return {
+            job.id: StateAndCause(_require_state(job), job.cause, ended_before_mark(job))
+            for job in self._members
+        }
 
     def _edges(self) -> list[Edge]:
         return [
