@@ -597,7 +597,7 @@ class Store(Protocol):
     def restart_workflow(
         self, workflow_id: UUID, *, new_id: Callable[[], UUID], actor: Actor, now: datetime
     ) -> WorkflowAnswer:
-        """Insert a copy of an ended workflow, with new IDs and all jobs due now. Audited.
+        """Insert a copy of an ended workflow, with new IDs and the same delays. Audited.
 
         The result is ``refused`` if one of its jobs is unfinished or was purged. It is ``conflict``
         if an unfinished job holds the unique key of one of them.

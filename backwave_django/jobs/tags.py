@@ -27,6 +27,8 @@ CARRY_TAG_PREFIX: Final = "backwave.carry."
 OBSERVED_JOB_TAG: Final = "backwave.observes"
 #: The tag on a rerun, which holds the ID of the job that it repeats.
 RERUN_OF_TAG: Final = "backwave.rerun_of"
+#: The tag on a delayed step of a workflow, which holds its delay in seconds for a restart.
+STEP_DELAY_TAG: Final = "backwave.delay"
 #: The tag that names the observers that led to a job; see ``observer_chains``.
 CAUSING_OBSERVERS_TAG: Final = "backwave.observers"
 #: The common prefix of ``OBSERVED_JOB_TAG`` and ``CAUSING_OBSERVERS_TAG``.

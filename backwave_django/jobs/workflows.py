@@ -38,7 +38,7 @@ from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime.context import note_enqueue
-from backwave_django.jobs.tags import TagValue, carry_hooks, encode_tags
+from backwave_django.jobs.tags import STEP_DELAY_TAG, TagValue, carry_hooks, encode_tags
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_enum_member, check_key
 
@@ -221,6 +221,9 @@ class Workflow:
             self._check_and_count_name(name)
         parents = tuple((parent, mode) for parent in parse_parent_job_ids(after))
         job = call.new_step()
+        if delay := call.caller.get_delay():
+            tags = json.loads(job.tags) | {STEP_DELAY_TAG: delay.total_seconds()}
+            job = replace(job, tags=encode_tags(tags))
         job = exempt_if_cleanup(replace(job, workflow=self.id, parents=(*parents, *job.parents)))
         handle: JobHandle[R] = JobHandle(job.id)
         self._jobs.append(job)

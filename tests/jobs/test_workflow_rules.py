@@ -174,3 +174,21 @@ def test_retry_leaves_out_a_step_that_was_cancelled_by_itself(harness, stop):
     flow.handle.retry(actor="bob")
     harness.advance(minutes=1)
     assert done == ["ship"]
+
+
+@pytest.mark.parametrize("days_before", [3, 20])
+def test_restart_keeps_the_delay_of_each_step(harness, days_before):
+    late = work.options(due_at=harness.now + timedelta(days=100)).s("late")
+    order = backwave.chain(
+        work.s("ship"), work.options(delay="14 days").s("remind"), late
+    ).enqueue()
+    harness.advance(days=days_before)
+    order.cancel(actor="ada")
+    done.clear()
+    order.restart(actor="ada")
+    harness.advance(days=13)
+    assert done == ["ship"]
+    harness.advance(days=1)
+    assert done == ["ship", "remind"]
+    harness.advance(days=86 - days_before)
+    assert done == ["ship", "remind", "late"]

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cache
 from typing import Any, Final, Protocol, Unpack
 
@@ -165,6 +165,10 @@ class BoundOptions[**P, R]:
     def one_off_option(self) -> str | None:
         """Return the name of a given option that schedules do not support, or ``None``."""
         return "unique" if self._target.unique else self._options.one_off_option()
+
+    def get_delay(self) -> timedelta | None:
+        """Return the ``delay`` of these options, or ``None`` if they have none."""
+        return self._options.due if isinstance(self._options.due, timedelta) else None
 
     def states_owner(self) -> bool:
         """Return whether these options have an ``owner``."""

@@ -6,12 +6,13 @@ The *members* are the workflow's jobs, and an *edge* is a row of ``Dependency``.
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import UnknownParent
@@ -45,6 +46,8 @@ from backwave_django.core.lifecycle.workflows import (
     select_jobs_to_retry,
     unique_key_conflict_message,
 )
+from backwave_django.core.strings import dict_or_empty
+from backwave_django.jobs.tags import STEP_DELAY_TAG
 from backwave_django.store.enqueue.cancellation import cancel_and_settle
 from backwave_django.store.enqueue.enqueue import enqueue, enqueue_in_transaction
 from backwave_django.store.hints import announce_due_jobs
@@ -413,7 +416,11 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     )
     new_workflow_id = new_id()
     ids = {job_id: new_id() for job_id in sorted(to_copy)}
-    jobs = build_job_copies(session, ids, workflow=new_workflow_id, now=action.now)
+    copies = build_job_copies(session, ids, workflow=new_workflow_id, now=action.now)
+    jobs = [
+        _keep_delay(copy, locked[job_id], now=action.now)
+        for job_id, copy in zip(ids, copies, strict=True)
+    ]
     try:
         results = enqueue(session, jobs)
     except UnknownParent:
@@ -431,6 +438,15 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     return action.build_result(
         ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id
     )
+
+
+def _keep_delay(copy: NewJob, original: LockedJob, *, now: datetime) -> NewJob:
+    """Return the copy of a step with the step's delay, or else with a due time that is to come."""
+    if STEP_DELAY_TAG in copy.tags:
+        seconds = dict_or_empty(json.loads(copy.tags)).get(STEP_DELAY_TAG)
+        if isinstance(seconds, int | float):
+            return replace(copy, due_at=now + timedelta(seconds=seconds))
+    return replace(copy, due_at=max(original.due_at, now)) if original.run == 0 else copy
 
 
 def copy_workflow_row(

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from copy import replace
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
@@ -33,6 +35,7 @@ from backwave_django.core.lifecycle.workflows import (
     select_jobs_to_retry,
     unique_key_conflict_message,
 )
+from backwave_django.jobs.tags import STEP_DELAY_TAG
 from tests.support.memory_store.enqueueing import enqueue
 from tests.support.memory_store.lease_endings import settle_dependents
 from tests.support.memory_store.lines import cancel_and_relink
@@ -189,7 +192,10 @@ class WorkflowActions:
             return self._build_result(ActionResult.CONFLICT, unique_key_conflict_message(*conflict))
         new_workflow_id = new_id()
         ids = {job.id: new_id() for job in to_copy}
-        copies = [copy_job(tables, job, ids, new_workflow_id, now=self._now) for job in to_copy]
+        copies = [
+            copy_job(tables, job, ids, new_workflow_id, now=self._find_due_time_of_copy(job))
+            for job in to_copy
+        ]
         try:
             enqueue(tables, copies)
         except UnknownParent:
@@ -207,6 +213,11 @@ class WorkflowActions:
         return self._build_result(
             ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id
         )
+
+    def _find_due_time_of_copy(self, job: JobRow) -> datetime:
+        if seconds := json.loads(job.tags).get(STEP_DELAY_TAG):
+            return self._now + timedelta(seconds=seconds)
+        return max(job.due_at, self._now) if job.run == 0 else self._now
 
     def _states(self) -> dict[UUID, StateAndCause]:
         row = self._tables.workflows[self._id]
