@@ -53,6 +53,11 @@ def group_parts(action: str, job_ids: Iterable[UUID]) -> dict[UUID, list[Part]]:
     return grouped
 
 
+def find_current_parts(job_ids: Sequence[UUID]) -> list[Part]:
+    """Return the parts, at any depth, whose success these jobs would still wait for."""
+    return _select_current_parts(default_store().find_parts(job_ids))
+
+
 def _select_current_parts(parts: Sequence[Part]) -> list[Part]:
     """Leave out the parts of discarded gathers, and those of parts that have succeeded."""
     current = monitor.read_current_part_ids({part.gatherer for part in parts})

@@ -26,6 +26,7 @@ from backwave_django.operations.requeues import keep_or_drop_events
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 lazy from backwave_django.operations.cancellations import count_waiting_dependents
+lazy from backwave_django.operations.parts import find_current_parts
 
 logger = SafeLogger("backwave.job")
 
@@ -56,7 +57,8 @@ def cancel_workflow(
     if dependents and answer.jobs:
         detail = f"jobs outside the workflow that are cancelled with it: {dependents:,}"
         answer = replace(answer, detail=detail)
-    if with_parts:
+    if with_parts or answer.result.changed:
+        # A part that goes on may fail later, and no requeue must then run it again.
         parts = store.find_parts(member_ids)
         unsuccessful = [part for part in parts if part.state is not JobState.SUCCEEDED]
         store.mark_workflows_of_parts(unsuccessful, now=now)
@@ -94,6 +96,7 @@ def retry_workflow(
         if repeats_steps:
             kept = keep_or_drop_events(answer.jobs, drop=drop_events, actor=actor, now=now)
             answer = replace(answer, kept_events=tuple(sorted(set().union(*kept.values()))))
+        default_store().lift_marks_of_parts(find_current_parts(answer.jobs))
         parts = find_parts(answer.jobs, action="requeue")
         return _add_parts(
             answer, "requeue", parts, with_parts=with_parts, lifts_marks=True, **options

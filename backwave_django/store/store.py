@@ -104,6 +104,7 @@ class DatabaseStore(Session):
     count_dependents = translate_errors(requeue.count_dependents)
     find_waiting_dependents = translate_errors(requeue.find_waiting_dependents)
     read_marks_by_job = translate_errors(workflow_marks.read_marks_by_job)
+    lift_marks_of_parts = translate_errors(workflows.lift_marks_of_parts)
     mark_workflows_of_parts = translate_errors(workflows.mark_workflows_of_parts)
     warn_of_unknown_queue = translate_errors(unknown_targets.warn_of_unknown_queue)
     warn_of_unknown_limit_key = translate_errors(unknown_targets.warn_of_unknown_limit_key)

@@ -192,3 +192,36 @@ def test_restart_keeps_the_delay_of_each_step(harness, days_before):
     assert done == ["ship", "remind"]
     harness.advance(days=86 - days_before)
     assert done == ["ship", "remind", "late"]
+
+
+@backwave.job("rules.gather_later")
+def gather_later():
+    backwave.current().gather("parts", [work.options(delay=60).s("charge")], raises=True)
+
+
+def cancel_order_whose_part_waits(harness):
+    order = backwave.chain(gather_later.s()).enqueue()
+    harness.run_until_idle()
+    order.cancel(actor="ada")
+    return order
+
+
+def test_restart_waits_for_unfinished_parts(harness):
+    order = cancel_order_whose_part_waits(harness)
+    assert order.restart(actor="ada").result == "refused"
+    harness.advance(minutes=2)
+    assert done == ["charge"]
+    assert order.restart(actor="ada").result == "done"
+
+
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_part_of_a_cancelled_workflow_is_requeued_only_after_a_retry(harness, is_retried):
+    order = cancel_order_whose_part_waits(harness)
+    broken.add("charge")
+    harness.advance(minutes=1)
+    broken.clear()
+    if is_retried:
+        order.retry(actor="ada")
+    operations.requeue(backwave.find_jobs(state="dead_lettered"), actor="bob")
+    harness.run_until_idle()
+    assert done == (["charge"] if is_retried else [])

@@ -34,6 +34,7 @@ WORKFLOW_CANCELLED: Final = "its workflow was cancelled, so only a retry of the 
 WORKFLOW_RESTARTED: Final = "its workflow was restarted"
 STILL_STOPPING: Final = "the workflow is being cancelled: wait until its running jobs have stopped"
 WORKFLOW_NOT_ENDED: Final = "the workflow has not finished: cancel its remaining jobs first"
+PARTS_NOT_ENDED: Final = "parts of its jobs have not finished: wait for them, or cancel them"
 
 
 class WorkflowMark(Struct, frozen=True):

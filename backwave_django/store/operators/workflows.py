@@ -26,6 +26,7 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.workflow_marks import (
+    PARTS_NOT_ENDED,
     choose_time_of_mark,
     find_restart_refusal,
     find_retry_refusal,
@@ -56,7 +57,7 @@ from backwave_django.store.job_locks import LockedJob, lock_jobs, take_write_loc
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
 from backwave_django.store.operators.steps import delete_all_checkpoints
-from backwave_django.store.parts import Part
+from backwave_django.store.parts import Part, find_parts
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
@@ -189,6 +190,11 @@ def mark_workflows_of_parts(session: Session, parts: Sequence[Part], *, now: dat
         mark_cancelled(session, {part.workflow for part in parts if part.workflow}, now=now)
 
 
+def lift_marks_of_parts(session: Session, parts: Sequence[Part]) -> None:
+    """Undo ``mark_workflows_of_parts``, without requeuing any job."""
+    lift_marks(session, {part.workflow for part in parts if part.workflow})
+
+
 @retry_after_deadlock
 def retry_workflow(
     session: Session, /, workflow_id: UUID, *, scope: RetryScope, **options: Any
@@ -277,6 +283,11 @@ class _WorkflowAction(Struct):
         ids = set() if self.repeat_succeeded else find_jobs_already_done(self.session, job_ids)
         jobs = "1 job" if len(ids) == 1 else f"{len(ids):,} jobs"
         return ids, f"skipped {jobs} whose unique key has succeeded since" if ids else ""
+
+    def raise_if_parts_are_unfinished(self, job_ids: Sequence[UUID]) -> None:
+        """Refuse to start jobs afresh while their parts may still do the same work."""
+        if any(part.state not in TERMINAL_JOB_STATES for part in find_parts(self.session, job_ids)):
+            raise _WorkflowActionRefused(self.build_result(ActionResult.REFUSED, PARTS_NOT_ENDED))
 
     def raise_if_unique_key_shared(self, keys: Iterable[tuple[UUID, str | None]]) -> None:
         """Raise a conflict if two jobs share a unique key, as only one may be unfinished."""
@@ -405,6 +416,7 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     mark = read_mark(session, action.workflow_id)
     if detail := find_restart_refusal(mark, {member.state for member in members.values()}):
         return action.build_result(ActionResult.REFUSED, detail)
+    action.raise_if_parts_are_unfinished(list(members))
     if len(members) < size:
         return action.build_result(
             ActionResult.REFUSED, partly_purged_message(size - len(members), size)
