@@ -104,17 +104,29 @@ class RetryWorkflowForm(RestartWorkflowForm, WorkflowPartsForm):
         widget=forms.RadioSelect,
         initial=RetryScope.FAILED.value,
     )
+    from_beginning = forms.BooleanField(
+        label=gettext_lazy("Start from the beginning"),
+        required=False,
+        help_text=gettext_lazy(
+            "Discards the progress that the jobs have saved, so that they repeat all their steps. "
+            "Otherwise, the jobs resume where they left off."
+        ),
+    )
     drop_events = forms.BooleanField(
         label=gettext_lazy("Drop events"),
         required=False,
-        help_text=gettext_lazy("If successful jobs run again, they wait for new events."),
+        help_text=gettext_lazy("If jobs repeat their steps, they wait for new events."),
     )
 
     def clean_drop_events(self) -> bool:
         """Raise ``ValidationError`` if events are dropped although no job would wait for them."""
         drop_events: bool = self.cleaned_data["drop_events"]
-        if drop_events and self.cleaned_data.get("scope") is RetryScope.FAILED:
-            text = _("To drop events, choose “failed jobs and all jobs after them”.")
+        is_resuming = not self.cleaned_data.get("from_beginning")
+        if drop_events and is_resuming and self.cleaned_data.get("scope") is RetryScope.FAILED:
+            text = _(
+                "To drop events, choose “failed jobs and all jobs after them”, "
+                "or start from the beginning."
+            )
             raise forms.ValidationError(text)
         return drop_events
 

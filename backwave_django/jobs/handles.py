@@ -624,6 +624,7 @@ class WorkflowHandle:
         self,
         scope: RetryScope | str = RetryScope.FAILED,
         *,
+        from_beginning: bool = False,
         repeat_succeeded: bool = False,
         drop_events: bool = False,
         with_parts: bool = False,
@@ -636,7 +637,8 @@ class WorkflowHandle:
         With ``scope="failed_and_below"``, all jobs that depend on the failed jobs run again too,
         from their beginning and without their saved steps. A job whose unique key has succeeded
         since is skipped along with its dependents, unless you pass ``repeat_succeeded=True``. For
-        the other options, see ``JobHandle.requeue``.
+        the other options, see ``JobHandle.requeue``. ``from_beginning`` is refused while a part of
+        the jobs is unfinished.
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
@@ -644,6 +646,7 @@ class WorkflowHandle:
         audit_actor = build_actor(actor, reason)
         options: dict[str, Any] = {"scope": RetryScope(scope), "repeat_succeeded": repeat_succeeded}
         options |= {"drop_events": drop_events, "with_parts": with_parts}
+        options["from_beginning"] = from_beginning
         return app_ports.operations.retry_workflow(
             self.id, actor=audit_actor, now=app_ports.now(), **options
         )

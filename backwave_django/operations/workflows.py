@@ -71,6 +71,7 @@ def retry_workflow(
     workflow_id: UUID,
     *,
     scope: RetryScope,
+    from_beginning: bool = False,
     repeat_succeeded: bool = False,
     drop_events: bool = False,
     with_parts: bool = False,
@@ -81,16 +82,21 @@ def retry_workflow(
     """Requeue the failed jobs of a workflow, or resume a cancelled one; see ``RetryScope``."""
     actor = to_actor(actor, reason)
     now = to_time(now)
-    # With this scope, jobs repeat their saved steps, and so may wait for their events again.
-    repeats_steps = scope == RetryScope.FAILED_AND_BELOW
+    # Jobs that repeat their saved steps may wait for their events again.
+    repeats_steps = from_beginning or scope == RetryScope.FAILED_AND_BELOW
     if drop_events and not repeats_steps:
-        raise InvalidOption("drop_events", drop_events, "needs the scope 'failed_and_below'")
+        hint = "needs the scope 'failed_and_below', or from_beginning"
+        raise InvalidOption("drop_events", drop_events, hint)
     options: dict[str, Any] = {"repeat_succeeded": repeat_succeeded, "actor": actor, "now": now}
 
     def retry() -> WorkflowAnswer:
         started = monitor.find_started_at_most_once_members(workflow_id)
         answer = _apply_to_current_tenant_workflow(
-            default_store().retry_workflow, workflow_id, scope=scope, **options
+            default_store().retry_workflow,
+            workflow_id,
+            scope=scope,
+            from_beginning=from_beginning,
+            **options,
         )
         answer = _warn_of_second_starts(answer, len(started & {*answer.jobs}), actor=actor)
         if repeats_steps:

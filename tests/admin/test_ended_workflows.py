@@ -234,7 +234,7 @@ def test_page_and_retry_form_use_words_that_need_no_explanation(admin_client, ha
     flow = fail_at_charge(harness)
     assert "33% (1/3 succeeded)" in checked_html(admin_client.get(url("change", flow)))
     form = Form(admin_client, url("retry", flow)).send_mistake(drop_events="on", reason="x")
-    assert "To drop events, choose “failed jobs and all jobs after them”." in form.text
+    assert "To drop events, choose “failed jobs and all jobs after them”, or" in form.text
     form.send(drop_events="")
     assert "<div>Waits for charge</div>" in checked_html(admin_client.get(url("change", flow)))
 

@@ -225,3 +225,21 @@ def test_part_of_a_cancelled_workflow_is_requeued_only_after_a_retry(harness, is
     operations.requeue(backwave.find_jobs(state="dead_lettered"), actor="bob")
     harness.run_until_idle()
     assert done == (["charge"] if is_retried else [])
+
+
+def test_retry_from_the_beginning_repeats_what_a_cleanup_has_undone(harness):
+    @backwave.job("rules.assemble")
+    def assemble(ctx=backwave.context()):
+        afterwards = work.options(after=ctx.job_id, after_mode="on_any")
+        ctx.remember("cleanup", afterwards.enqueue, "release")
+        ctx.remember("reserve", done.append, "reserve")
+        ctx.snooze("dry", 60)
+        done.append("assemble")
+
+    order = backwave.chain(assemble.s()).enqueue()
+    harness.run_until_idle()
+    order.cancel(actor="ada")
+    harness.run_until_idle()
+    assert order.retry(from_beginning=True, actor="ada").result == "done"
+    harness.advance(minutes=2)
+    assert done == ["reserve", "release", "reserve", "assemble", "release"]

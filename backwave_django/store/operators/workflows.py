@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import UnknownParent
+from backwave_django.core.lifecycle.checkpoints import requeue_start_audit_fields
 from backwave_django.core.lifecycle.dependencies import sort_parents_first
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import (
@@ -197,14 +198,23 @@ def lift_marks_of_parts(session: Session, parts: Sequence[Part]) -> None:
 
 @retry_after_deadlock
 def retry_workflow(
-    session: Session, /, workflow_id: UUID, *, scope: RetryScope, **options: Any
+    session: Session,
+    /,
+    workflow_id: UUID,
+    *,
+    scope: RetryScope,
+    from_beginning: bool = False,
+    **options: Any,
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow; see ``Store.retry_workflow``."""
     action = _WorkflowAction(session, workflow_id, **options)
     return action.run(
         "retry",
-        lambda running_action: _requeue_failed_jobs(running_action, scope),
+        lambda running_action: _requeue_failed_jobs(
+            running_action, scope, from_beginning=from_beginning
+        ),
         scope=scope.value,
+        **requeue_start_audit_fields(from_beginning=from_beginning, from_step=None),
     )
 
 
@@ -289,6 +299,12 @@ class _WorkflowAction(Struct):
         if any(part.state not in TERMINAL_JOB_STATES for part in find_parts(self.session, job_ids)):
             raise _WorkflowActionRefused(self.build_result(ActionResult.REFUSED, PARTS_NOT_ENDED))
 
+    def raise_if_key_has_succeeded(self, job_ids: Sequence[UUID]) -> None:
+        """Raise a conflict if one of these jobs would have to be skipped after all."""
+        repeats, _detail = self.find_jobs_to_skip(job_ids)
+        if repeats:
+            raise self.conflict_error(min(repeats), "that has just succeeded")
+
     def raise_if_unique_key_shared(self, keys: Iterable[tuple[UUID, str | None]]) -> None:
         """Raise a conflict if two jobs share a unique key, as only one may be unfinished."""
         shared = find_duplicate_unique_key(keys)
@@ -333,7 +349,9 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     return action.build_result(result, jobs=sorted({*cancelled, *requested}))
 
 
-def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> WorkflowAnswer:
+def _requeue_failed_jobs(
+    action: _WorkflowAction, scope: RetryScope, *, from_beginning: bool
+) -> WorkflowAnswer:
     session = action.session
     member_ids = list(action.read_job_states())
     edges = read_parent_edges(session, member_ids)
@@ -357,16 +375,16 @@ def _requeue_failed_jobs(action: _WorkflowAction, scope: RetryScope) -> Workflow
         detail = detail or nothing_to_retry_message(members.values(), is_cancelled=is_cancelled)
         return action.build_result(ActionResult.REFUSED, detail)
     action.raise_if_unique_key_shared((job_id, jobs[job_id].unique_key) for job_id in chosen)
+    if from_beginning:
+        action.raise_if_parts_are_unfinished(chosen)
     states = _reschedule_all(action, chosen, jobs, edges)
     lift_marks(session, [action.workflow_id])
     # Only now that the jobs hold their keys can no other job succeed with one.
-    unsuccessful = [job_id for job_id in chosen if jobs[job_id].cause is not Cause.SUCCEEDED]
-    late_repeats, _detail = action.find_jobs_to_skip(unsuccessful)
-    if late_repeats:
-        raise action.conflict_error(min(late_repeats), "that has just succeeded")
-    delete_all_checkpoints(
-        session, select_jobs_losing_checkpoints(chosen, members, all_edges, scope=scope)
+    action.raise_if_key_has_succeeded(
+        [job_id for job_id in chosen if jobs[job_id].cause is not Cause.SUCCEEDED]
     )
+    afresh = select_jobs_losing_checkpoints(chosen, members, all_edges, scope=scope)
+    delete_all_checkpoints(session, sorted(chosen) if from_beginning else afresh)
     due = (jobs[job_id] for job_id in chosen if states[job_id] is JobState.SCHEDULED)
     announce_due_jobs(session, [(job.queue, -job.priority) for job in due])
     return action.build_result(ActionResult.DONE, detail, jobs=sorted(chosen))
