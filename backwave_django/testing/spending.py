@@ -84,7 +84,11 @@ class DeferredSpender(TokenSpender):
     def _answer(self, request: RateRequest, *, now: datetime) -> Clearance | None:
         stored = read_rates(default_store(), [request])
         answers, changed = answer_requests(
-            [request], stored.buckets | self._unsaved, chosen=stored.chosen, now=now
+            [request],
+            stored.buckets | self._unsaved,
+            chosen=stored.chosen,
+            holds=stored.holds,
+            now=now,
         )
         self._unsaved |= changed
         answer = answers[request]

@@ -25,6 +25,8 @@ from backwave_django.core.limits.throttling import CallRequest, Clearance, RateR
 
 #: A waiting job asks again after this long, in case an operator has changed the rate.
 RECHECK_EVERY: Final = timedelta(seconds=30)
+#: After a longer sleep for its tokens, a job asks again, in case its key was put on hold meanwhile.
+_MAX_SLEEP_WITHOUT_RECHECK: Final = timedelta(seconds=1)
 #: A job that takes longer to get its tokens has waited for them even if it has not slept: behind
 #: another of its threads or tasks, or for the database.
 MAX_TIME_WITHOUT_WAIT: Final = timedelta(milliseconds=100)
@@ -80,8 +82,10 @@ class ThrottleWait(ABC):
         if clearance is None or self._is_recheck_due:
             return self._build_request(now)
         if now < clearance.ready_at:
-            self._is_recheck_due = clearance.ready_at - now > RECHECK_EVERY
-            return min(clearance.ready_at - now, RECHECK_EVERY)
+            remaining = clearance.ready_at - now
+            longest = _MAX_SLEEP_WITHOUT_RECHECK if clearance.permit is None else RECHECK_EVERY
+            self._is_recheck_due = remaining > longest
+            return min(remaining, RECHECK_EVERY)
         has_expired = clearance.permit is not None and now > clearance.permit.window.valid_until
         if has_expired or not clearance.is_counted:
             return self._build_request(now)

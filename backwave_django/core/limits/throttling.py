@@ -5,6 +5,8 @@ a job; see ``permits``. Under an average rate, it sends a ``TokenRequest``. That
 once, even into debt, and the job waits until the debt up to its own tokens is repaid. So the jobs
 go in the order in which they have asked, without a queue in the database.
 
+While the key is on hold, nothing is counted, and the job asks again when the hold ends.
+
 ``throttle_waits`` has the job's side.
 """
 
@@ -92,11 +94,12 @@ def answer_requests(
     stored: Mapping[str, RateBucket],
     *,
     chosen: LimitTable,
+    holds: Mapping[str, datetime] = frozendict(),
     now: datetime,
 ) -> tuple[dict[RateRequest, RateAnswer], dict[str, RateBucket]]:
     """Answer requests in order, by the ``stored`` buckets. Also return the changed ones.
 
-    ``chosen`` are the operators' limits.
+    ``chosen`` are the operators' limits. ``holds`` has the end of each key's last hold.
     """
     answers: dict[RateRequest, RateAnswer] = {}
     changed: dict[str, RateBucket] = {}
@@ -104,7 +107,9 @@ def answer_requests(
         key = request.bucket_key
         before = changed.get(key) or stored.get(key)
         try:
-            answers[request], after = _answer(request, before, chosen=chosen, now=now)
+            answers[request], after = _answer(
+                request, before, chosen=chosen, held_until=holds.get(request.key, now), now=now
+            )
         except InvalidOption as error:
             answers[request] = error
             continue
@@ -114,7 +119,12 @@ def answer_requests(
 
 
 def _answer(
-    request: RateRequest, bucket: RateBucket | None, *, chosen: LimitTable, now: datetime
+    request: RateRequest,
+    bucket: RateBucket | None,
+    *,
+    chosen: LimitTable,
+    held_until: datetime,
+    now: datetime,
 ) -> tuple[Clearance | None, RateBucket | None]:
     """Return the answer to a request, and the bucket if it has changed."""
     if not isinstance(request, CallRequest | TokenRequest):
@@ -122,6 +132,8 @@ def _answer(
     effective = resolve_readable_limit(request.key, chosen=chosen, declared=request.declared)
     rate = effective.limit.rate
     assert isinstance(rate, Rate), "the job has checked that its code declares a rate"
+    if held_until > now:
+        return _wait_for_hold(request, rate, until=held_until, now=now), None
     if isinstance(request, CallRequest):
         return _permit_call(request, rate, bucket, now=now)
     adapted, is_unsaved = buckets.adapt_bucket_to_rate(
@@ -142,6 +154,15 @@ def _answer(
         after = buckets.keep_turn_of_starts(rate, adapted, after, now=now)
     repaid_at = buckets.debt_repaid_at(rate, after or adapted, now=now)
     return Clearance(now, rate, repaid_at, is_counted=True), after or unsaved
+
+
+def _wait_for_hold(
+    request: CallRequest | TokenRequest, rate: Rate, *, until: datetime, now: datetime
+) -> Clearance:
+    """Return the answer under a hold. Tokens that are counted already stay so."""
+    if isinstance(request, TokenRequest) and (counted := request.counted) is not None:
+        return counted._replace(clock=now, ready_at=max(counted.ready_at, until))
+    return Clearance(now, rate, until, is_counted=False)
 
 
 def _permit_call(

@@ -32,7 +32,7 @@ type _Answers = dict[RateRequest, RateAnswer]
 
 
 class _RateRow(NamedTuple):
-    """A ``bucket`` that is full ``at`` a time, an operator's ``limit``, or the ``clock``."""
+    """A ``bucket`` that is full ``at`` a time, a ``hold``, an operator's ``limit`` or the clock."""
 
     kind: str
     key: str
@@ -55,6 +55,8 @@ UNION ALL
 SELECT 'limit', c.key, NULL, c.rate, NULL, NULL, NULL, NULL FROM {limit} c
 WHERE c.source = 'pattern'
 UNION ALL
+SELECT 'hold', h.key, h.until, NULL, NULL, NULL, NULL, NULL FROM {hold} h WHERE h.key {any:keys}
+UNION ALL
 SELECT 'clock', '', {clock}, NULL, NULL, NULL, NULL, NULL
 """
 _SELECT_RATES: Final = Statement(
@@ -65,10 +67,11 @@ _SELECT_RATES: Final = Statement(
 
 
 class StoredRates(NamedTuple):
-    """The buckets of some requests, and the rates that operators have ``chosen``, at ``clock``."""
+    """The buckets and holds of some requests, and the operators' ``chosen`` rates, at ``clock``."""
 
     buckets: dict[str, RateBucket]
     chosen: LimitTable
+    holds: dict[str, datetime]
     clock: datetime
 
 
@@ -80,6 +83,7 @@ def read_rates(session: Session, requests: Collection[RateRequest]) -> StoredRat
     }
     buckets = {}
     chosen = {}
+    holds = {}
     clock = None
     for row in session.executor.fetch(_SELECT_RATES, parameters):
         if row.at is None:
@@ -89,10 +93,12 @@ def read_rates(session: Session, requests: Collection[RateRequest]) -> StoredRat
             buckets[row.key] = RateBucket(
                 row.at, row.rate, row.taken_at, row.queue, starts, row.start_turn_at
             )
+        elif row.kind == "hold":
+            holds[row.key] = row.at
         else:
             clock = session.record_database_time(row.at)
     assert clock is not None
-    return StoredRates(buckets, LimitTable(chosen), clock)
+    return StoredRates(buckets, LimitTable(chosen), holds, clock)
 
 
 @retry_after_deadlock
@@ -130,8 +136,8 @@ def _try_answer_without_waiting(session: Session, requests: Sequence[RateRequest
     # A job usually spends just as a claim has its key, so for expenses alone this would not pay.
     if other_keys or not any(isinstance(each, CallRequest | TokenRequest) for each in requests):
         return {}
-    stored, chosen, now = read_rates(session, requests)
-    answers, changed = answer_requests(requests, stored, chosen=chosen, now=now)
+    stored, chosen, holds, now = read_rates(session, requests)
+    answers, changed = answer_requests(requests, stored, chosen=chosen, holds=holds, now=now)
     if not changed:
         return answers
     saved_at = session.database.try_replace_bucket(
@@ -144,7 +150,7 @@ def _answer_under_locks(
     session: Session, requests: Sequence[RateRequest], locked: set[str]
 ) -> _Answers:
     requests = [request for request in requests if request.bucket_key in locked]
-    stored, chosen, now = read_rates(session, requests)
-    answers, changed = answer_requests(requests, stored, chosen=chosen, now=now)
+    stored, chosen, holds, now = read_rates(session, requests)
+    answers, changed = answer_requests(requests, stored, chosen=chosen, holds=holds, now=now)
     save_buckets(session, changed)
     return answers

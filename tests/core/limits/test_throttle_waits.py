@@ -145,7 +145,8 @@ def test_calls_and_starts_take_turns_at_asking_first_and_the_oldest_call_leads(r
 
 def test_long_wait_for_tokens_takes_them_once(rates):
     assert rates.finish(tokens(10_100)) == 100
-    assert len(rates.requests) == 1 + 100 * SECOND // RECHECK_EVERY
+    # The last request looks for a hold.
+    assert len(rates.requests) == 2 + 100 * SECOND // RECHECK_EVERY
     assert prepare_retry(rates.requests[0]) is rates.requests[0]
     assert rates.finish(tokens(100)) == 101
 

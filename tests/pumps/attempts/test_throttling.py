@@ -4,6 +4,7 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from datetime import timedelta
 from unittest import mock
 
 import pytest
@@ -12,6 +13,7 @@ from django.db import connection, connections, transaction
 import backwave_django as backwave
 from backwave_django.core.limits.throttling import CallRequest, TokenRequest
 from backwave_django.jobs.declare.registry import declared_limits
+from backwave_django.models.queue import Hold
 from backwave_django.monitor import database_clock
 from backwave_django.monitor.limits import read_limit_views
 from backwave_django.pumps.attempts import expense_writer
@@ -372,3 +374,18 @@ def test_slow_answers_about_tokens_do_not_bunch_the_calls_of_a_strict_rate(harne
 
     declare(call_often, [CARRIER, TOKENS]).enqueue().wait(60, raises=True)
     assert (len(times), most_within(times, 1)) == (10, 5)
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize(("limit", "amount"), [(CARRIER, None), (TOKENS, 10)])
+def test_throttle_waits_out_a_hold_of_its_key(harness, limit, amount):
+    times = []
+
+    def call_while_another_job_is_refused():
+        times.append(harness.now)
+        until = harness.now + timedelta(seconds=60)
+        Hold.objects.get_or_create(key=limit.key, defaults={"until": until, "job_id": uid(1)})
+
+    declare_caller("sync", call_while_another_job_is_refused, limit=limit, amount=amount).enqueue()
+    harness.run_until_idle()
+    assert 60 <= (times[1] - times[0]).total_seconds() < 61

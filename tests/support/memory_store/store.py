@@ -152,7 +152,11 @@ class MemoryStore:
         """See ``Store.try_spend``."""
         tables = self.tables
         answers, changed = answer_requests(
-            list_requests(), tables.buckets, chosen=LimitTable(tables.limits), now=tables.clock()
+            list_requests(),
+            tables.buckets,
+            chosen=LimitTable(tables.limits),
+            holds=tables.holds,
+            now=tables.clock(),
         )
         tables.buckets.update(changed)
         return answers
