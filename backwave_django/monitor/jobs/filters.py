@@ -25,6 +25,7 @@ from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, 
 from backwave_django.models.queue import ParkedJob
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs.lines import stopped_by_condition
+from backwave_django.monitor.jobs.unique_keys import unique_key_condition
 from backwave_django.monitor.limits import has_limit_key_condition
 from backwave_django.monitor.owners import resolve_owner
 from backwave_django.store.reads.job_order import MAY_HAVE_FAILURE
@@ -200,7 +201,7 @@ FILTERS: Final = {
         "The unique key of the jobs: reminder:42",
         label=gettext_lazy("Unique key"),
         example="reminder:42",
-        condition=lambda text: Q(unique_key=text),
+        condition=unique_key_condition,
         is_free_text=True,
         is_indexed=True,
         redact=lambda _text: "...",

@@ -9,18 +9,27 @@ Between owners, that holds only for a job that would replace the holder. If its 
 duplicates, the key says that the work must not be done twice, so the enqueue still raises.
 """
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_UNIQUE_KEY_CHARS
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.strings import shorten_with_hash
 
+FALLBACK_MARKER: Final = " (backwave: only for"
+
 
 def build_fallback_key(job: NewJob) -> str:
     """Return the fallback key of a job that has a unique key."""
-    scope = job.wire_name if job.owner is None else f"{job.wire_name} of {job.owner}"
+    return format_fallback_key(str(job.unique_key), job.wire_name, job.owner)
+
+
+def format_fallback_key(unique_key: str, wire_name: str, owner: str | None) -> str:
+    """Return the fallback key of a job with this unique key, type and owner."""
+    scope = wire_name if owner is None else f"{wire_name} of {owner}"
     # A project's own key must never look like this, or its job would pass for the holder.
-    key = f"{job.unique_key} (backwave: only for {scope})"
+    key = f"{unique_key}{FALLBACK_MARKER} {scope})"
     return shorten_with_hash(key, maximum=MAX_UNIQUE_KEY_CHARS)
 
 

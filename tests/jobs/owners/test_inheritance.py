@@ -354,3 +354,16 @@ def test_line_may_have_several_owners(harness, note, ran, method):
     operations.close_owner("globex", actor="ada")
     harness.advance(minutes=1)
     assert ran == ["acme", "initech"]
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("length", [5, 203, 215, 222, 240])
+def test_search_by_key_finds_a_job_under_its_fallback_key(harness, note, length):
+    key = "k" * length
+    handles = []
+    for owner, unique in (("acme", key), ("globex", key), ("a", f"{key}2"), ("b", f"{key}2")):
+        keyed = note.options(owner=owner, unique=unique, if_duplicate="replace", delay=60)
+        handles.append(keyed.on_commit())
+        harness.run_until_idle()
+    operations.cancel(backwave.find_jobs(unique_key=key), actor="ada")
+    assert state_of(*handles) == ["cancelled", "cancelled", "scheduled", "scheduled"]
