@@ -49,7 +49,10 @@ def escape_control_chars(text: str) -> str:
 
 def quote_start(value: object) -> str:
     """Return the ``repr`` of ``value`` for a message, or only its start if it is very long."""
-    text = repr(value)
+    try:
+        text = repr(value[:_MAX_QUOTED_CHARS] if type(value) is str else value)
+    except RecursionError:
+        return f"<deeply nested {type(value).__name__}>"
     return text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}…"
 
 

@@ -62,6 +62,8 @@ type OwnerFunction = Callable[..., Owner | Nobody | None]
 _ROW_PATTERN: Final = re.compile(
     r"(?:(?P<schema>[^/:]+)/)?(?P<label>\w+\.\w+)\s*:\s*(?P<pk>.*)", re.DOTALL
 )
+#: Padding can make a spelling longer than its name. Parsing a far longer one would be costly.
+_MAX_SPELLING_CHARS: Final = 10 * MAX_JOB_OWNER_CHARS
 
 
 class UnknownOwnerModel(InvalidOption):
@@ -239,6 +241,8 @@ def format_owner(owner: object) -> str:
         raise InvalidOption("owner", owner, hint)
     elif owner == current_owner():  # It may name a row of another schema than the current one.
         return str(owner)
+    elif len(owner) > _MAX_SPELLING_CHARS:
+        name = owner  # It is refused below.
     else:
         name = _normalize_name(strip_invisible(str(unwrap_enum_member(owner))))
     return check_key("owner", name, max_chars=MAX_JOB_OWNER_CHARS)

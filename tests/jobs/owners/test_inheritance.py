@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import tracemalloc
 from contextvars import copy_context
 from copy import copy, deepcopy
 from importlib import import_module
@@ -367,3 +368,23 @@ def test_search_by_key_finds_a_job_under_its_fallback_key(harness, note, length)
         harness.run_until_idle()
     operations.cancel(backwave.find_jobs(unique_key=key), actor="ada")
     assert state_of(*handles) == ["cancelled", "cancelled", "scheduled", "scheduled"]
+
+
+def test_huge_owner_is_refused_without_being_parsed(note):
+    name = "a" * 5_000_000 + "." + "b" * 5_000_000 + ":1"
+    tracemalloc.start()
+    try:
+        with pytest.raises(backwave.InvalidOption, match=r"^owner=.*must be a string of 1 to"):
+            note.options(owner=name)
+        assert tracemalloc.get_traced_memory()[1] < 1_000_000
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("option", ["owner", "tags", "about"])
+def test_deeply_nested_value_is_refused_by_its_option(note, option):
+    nested = []
+    for _ in range(100_000):
+        nested = [nested]
+    with pytest.raises(backwave.InvalidOption, match=f"^{option}"):
+        note.options(**{option: {"a": nested}})
