@@ -6,6 +6,8 @@ Stored strings must not be able to move the cursor or forge a line.
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, OutputWrapper, SystemCheckError
@@ -79,3 +81,16 @@ class EscapedOutputCommand(BaseCommand):
             if not isinstance(error, SystemCheckError):
                 error.args = (escape_control_chars(str(error)),)
             raise
+
+
+def discard_unwritten_output() -> None:
+    """Drop what standard output could not write, or else each later flush would fail again."""
+    with suppress(OSError, ValueError), Path(os.devnull).open("wb") as nowhere:
+        descriptor = sys.stdout.fileno()
+        original = os.dup(descriptor)
+        try:
+            os.dup2(nowhere.fileno(), descriptor)
+            sys.stdout.flush()
+        finally:
+            os.dup2(original, descriptor)
+            os.close(original)

@@ -32,6 +32,7 @@ from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps
 from backwave_django.logs import FALLBACK_HANDLER, STDERR_FORMATTER, SafeLogger
+from backwave_django.management.terminal import discard_unwritten_output
 from backwave_django.management.worker_checks import (
     check_environment_and_other_pumps,
     connect_to_jobs_database,
@@ -233,9 +234,13 @@ class Command(BaseCommand):
                 self._require_command_line(option)
         validate_max_memory(plan, reloads=options["reload"])
         check_environment_and_other_pumps(plan, config, processes=options["processes"])
-        self._print_plan(plan, config, options)
         if options["dry_run"]:
+            self._print_plan(plan, config, options)
             return EXIT_DRAINED
+        try:
+            self._print_plan(plan, config, options)
+        except OSError:  # A full disk is no reason to run no jobs.
+            discard_unwritten_output()
         if os.getpid() == 1:
             logger.warning(PID_1_WARNING)
         runner = self._create_runner(plan, config, options)
@@ -384,12 +389,11 @@ class Command(BaseCommand):
         """Exit with ``code``, without waiting for threads that job functions left running."""
         has_threads = code == EXIT_JOBS_ABANDONED or _has_lingering_threads()
         if has_threads and self._is_run_from_command_line():
-            self.stdout.flush()
-            self.stderr.flush()
             logging.shutdown()
             telemetry.flush()
-            sys.stdout.flush()
-            sys.stderr.flush()
+            for stream in (self.stdout, self.stderr, sys.stdout, sys.stderr):
+                with suppress(OSError):
+                    stream.flush()
             # A job's thread that never ends, or a pool with a stuck task, would keep the
             # interpreter from exiting. All output has been flushed.
             os._exit(code)
