@@ -7,8 +7,8 @@ class Notice(models.Model):
     """The state of the checks for alerts, in the row with an empty ``cause``.
 
     ``seen_at`` is the time of the last check, and ``next_check_at`` elects the process for the next
-    one. ``state`` has the open incidents and the undelivered reports. Any other rows were
-    written by version 1.2 or older, and are ignored.
+    one. ``state`` has the open incidents and the undelivered reports. Each other row is about a job
+    that the closing of an owner has cancelled by way of its parent, and is purged after a day.
     """
 
     cause = models.CharField(primary_key=True, max_length=64)

@@ -233,6 +233,23 @@ def test_job_of_a_closed_owner_runs_after_a_reopening_and_a_requeue():
     assert_finished()
 
 
+@follows("alert lost_dependent")
+def test_job_that_was_lost_with_a_closed_owner_runs_after_any_end():
+    def list_codes():
+        return [alert.code for alert in monitor.compute_alerts(clock=harness.now)]
+
+    parent = step.options(owner="acme").enqueue()
+    lost = step.options(after=parent).enqueue()
+    operations.close_owner("acme", actor="ada")
+    with Harness() as harness:
+        harness.run_until_idle()
+        assert "lost_dependent" in list_codes()
+        again = step.options(after=parent, after_mode="on_any").enqueue()
+        operations.delete([lost], actor="ada")
+        harness.run_until_idle()
+        assert (again.refresh().state, "lost_dependent" in list_codes()) == ("succeeded", False)
+
+
 @follows("alert erasure")
 def test_erasure_finishes_once_the_failed_job_is_requeued():
     handle = step.options(owner="acme", even_if_closed=True).enqueue()

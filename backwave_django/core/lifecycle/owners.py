@@ -24,6 +24,10 @@ PROTOCOL_WITH_OWNERS: Final = 4
 VISIT_EVERY: Final = timedelta(days=1)
 #: An erasure that has been held up for this long raises an alert.
 ALERT_IF_HELD_UP_FOR: Final = timedelta(days=1)
+#: A job that has been cancelled with another's closing raises an alert for this long.
+ALERT_OF_LOST_DEPENDENT_FOR: Final = timedelta(days=1)
+#: The ``cause`` of such a job's ``Notice`` is this, followed by the job's ID.
+LOST_DEPENDENT_PREFIX: Final = "lost dependent "
 _MIN_RETRY_DELAY: Final = timedelta(seconds=1)
 _MAX_RETRY_DELAY: Final = timedelta(hours=1)
 

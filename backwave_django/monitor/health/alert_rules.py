@@ -53,6 +53,7 @@ ALERT_RULES: Final = {
     "quarantined": AlertRule(_ERROR, ("job",), is_reported=True),
     "outage": AlertRule(_WARNING, ("limit",), is_reported=True),
     "erasure": AlertRule(_WARNING, ("job",), is_reported=True),
+    "lost_dependent": AlertRule(_WARNING, ("job",), is_reported=True),
     "undelivered": AlertRule(_WARNING, ()),
     "retrying": AlertRule(_WARNING, ("job",)),
     "dying": AlertRule(_CRITICAL, ("pump", "job")),

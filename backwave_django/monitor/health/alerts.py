@@ -43,6 +43,7 @@ from backwave_django.monitor.health.failure_streaks import (
     read_failure_streaks,
 )
 from backwave_django.monitor.health.holds import hold_alerts
+from backwave_django.monitor.health.lost_dependents import lost_dependent_alerts
 from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.health.stalls import (
     append_exiting_pump_note,
@@ -155,6 +156,7 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         *_schedule_alerts(inputs.schedules, inputs.pumps, clock),
         *hold_alerts(inputs.queues, clock),
         *erasure_alerts(clock),
+        *lost_dependent_alerts(clock),
         *_failed_delivery_alerts(clock),
         *_stopped_group_alerts(inputs, clock),
     ]

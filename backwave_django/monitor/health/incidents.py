@@ -111,7 +111,7 @@ class _AlertClassifier:
                 return _Membership(f"{alert.code} {failure.key}", happened_at=failure.last_dead_at)
             case "no_success":
                 return _Membership(f"no_success {get_alert_failure(alert)[0]}")
-            case "outage" | "erasure":
+            case "outage" | "erasure" | "lost_dependent":
                 return _Membership(f"{alert.code} {key}")
             case "schedule" | "unreadable":
                 return _Membership(alert.code, subject=key or alert.remedy)

@@ -176,7 +176,7 @@ def settle_dependents(
         # An edge can be settled if we have locked its child, or if the child was deleted.
         available = [edge for edge in edges if edge.child is None or edge.child in locked]
         settled = _mark_edges_settled(session, available)
-        warn_of_lost_dependents(session, _find_edges_broken_by_owners(settled, failed))
+        warn_of_lost_dependents(session, _find_edges_broken_by_owners(settled, failed), now=now)
         if len(available) < len(open_edges):
             # Some parents have more edges than may be settled here, have a locked child, or are
             # being requeued.

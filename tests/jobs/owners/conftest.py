@@ -11,6 +11,7 @@ from backwave_django.testing import Harness
 @pytest.fixture
 def harness(db):
     logs.warn_once.cache_clear()
+    logs._logged_mistakes.clear()
     with Harness(raises=False, schedules=True) as harness:
         yield harness
 

@@ -7,7 +7,8 @@ from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django import NOBODY, monitor, operations, owned_by
-from backwave_django.models import Job, OperatorAction, Schedule, Workflow
+from backwave_django.models import Job, Notice, OperatorAction, Schedule, Workflow
+from backwave_django.store import default_store
 from tests.jobs.owners.conftest import state_of
 
 pytestmark = pytest.mark.database(each=True)
@@ -232,3 +233,22 @@ def test_observer_of_a_marked_job_is_marked(harness, note, ran):
     close()
     harness.run_until_idle()
     assert ran == ["refund", "mail"]
+
+
+@pytest.mark.parametrize("options", [{}, {"owner": "acme", "even_if_closed": True}], ids=str)
+def test_work_that_is_lost_with_a_closed_owner_raises_an_alert_for_a_day(harness, note, options):
+    def alerts():
+        return [a for a in monitor.compute_alerts(clock=harness.now) if a.code == "lost_dependent"]
+
+    bills = [note.options(owner=name).s() for name in ("acme", "acme", "globex")]
+    backwave.parallel(*bills).then(note.options(**options).s("export")).enqueue()
+    backwave.chain(bills[0], bills[1]).enqueue()
+    close()
+    harness.run_until_idle()
+    (alert,) = alerts()
+    assert alert.text.startswith("1 job of owners.note was cancelled")
+    assert 'after_mode="on_any"' in alert.remedy
+    harness.advance(hours=25)
+    assert alerts() == []
+    default_store().purge(limit=100, now=harness.now)
+    assert not Notice.objects.exclude(cause="").exists()

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from backwave_django.core.contract import SweepResult
 from backwave_django.store.claim.floors import are_reads_slow
+from backwave_django.store.endings.lost_dependents import delete_old_notices
 from backwave_django.store.maintenance.purging.candidates import PurgeScanPosition
 from backwave_django.store.maintenance.purging.jobs import purge_jobs
 from backwave_django.store.maintenance.purging.limit_state import purge_limit_state
@@ -28,6 +29,7 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
     if counted_until is not None:
         delete_old_attempt_counts(session, before=counted_until)
     delete_old_failure_groups(session, now=now)
+    delete_old_notices(session, now=now)
     targets, clock = _find_or_reuse_targets(session, now=now)
     if not targets:
         return SweepResult(count=0, full=False, clock=session.record_database_time(clock))
