@@ -16,6 +16,7 @@ from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
@@ -35,6 +36,7 @@ from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.models import FailureGroup, Job
 from backwave_django.monitor.formats import format_approximate_duration, format_number
+lazy from backwave_django.monitor.jobs.gatherers import is_part_failure, read_failures_of_parts
 
 #: The maximum number of failures on the page.
 MAX_SHOWN: Final = 50
@@ -85,6 +87,9 @@ class FailureListRow(Struct, frozen=True):
     buttons: Sequence[Button]
     #: Whether the job type is paused.
     is_paused: bool
+    #: The failures of the parts that these jobs died of, and those of the jobs that died of these.
+    of_parts: Sequence[monitor.FailureGroupSummary] = ()
+    of_gatherers: Sequence[monitor.FailureGroupSummary] = ()
 
 
 class ErrorGroup(Struct, frozen=True):
@@ -135,13 +140,18 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         samples = monitor.read_failure_samples(messages)
         paused = monitor.paused_types(clock=clock) if rows else {}
         errors: dict[str, list[FailureListRow]] = {}
+        links = _link_gatherers_with_parts(rows)
         for row in rows:
             extras = messages.get(row.key, ()), samples.get(row.key), trials.get(row.key)
-            errors.setdefault(row.error, []).append(
-                self._build_list_row(
-                    request, row, *extras, is_paused=row.wire_name in paused, clock=clock
-                )
+            list_row = self._build_list_row(
+                request, row, *extras, is_paused=row.wire_name in paused, clock=clock
             )
+            list_row = replace(
+                list_row,
+                of_parts=[part for gatherer, part in links if gatherer is row],
+                of_gatherers=[gatherer for gatherer, part in links if part is row],
+            )
+            errors.setdefault(row.error, []).append(list_row)
         return {
             "errors": [_build_error_group(error, list_rows) for error, list_rows in errors.items()],
             "left_out": len(all_failures) - len(rows),
@@ -230,6 +240,20 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
             return []
         url = self.url(action.name, name, model="jobtype")
         return [Button(action.label, url, name, destructive=False)]
+
+
+def _link_gatherers_with_parts(
+    rows: Sequence[monitor.FailureGroupSummary],
+) -> list[tuple[monitor.FailureGroupSummary, monitor.FailureGroupSummary]]:
+    """Pair each ``PartFailed`` failure with those of its jobs' parts that are on the page."""
+    shown = {(row.wire_name, row.fingerprint): row for row in rows}
+    return [
+        (row, shown[failure])
+        for row in rows
+        if is_part_failure(row.error)
+        for failure in read_failures_of_parts(row.wire_name, row.fingerprint)
+        if failure in shown
+    ]
 
 
 def traceback_excerpt(sample: monitor.FailureSample) -> str:

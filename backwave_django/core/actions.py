@@ -123,6 +123,9 @@ class ActionAnswer:
     With ``with_parts``, ``parts`` has the results for the jobs of its ``ctx.gather`` calls.
     Otherwise, ``parts_left`` has the IDs of those that the action would have included.
 
+    After the requeue of a part, ``gatherers_left`` has the IDs of the jobs that died of it, and
+    stay dead-lettered. With ``with_gatherers``, ``gatherers`` has the results of their requeue.
+
     >>> answer = add.enqueue(1, 2).cancel(actor="maria")
     >>> answer.result, answer.state
     (<ActionResult.DONE: 'done'>, <JobState.CANCELLED: 'cancelled'>)
@@ -137,9 +140,11 @@ class ActionAnswer:
     parts_left: tuple[UUID, ...] = ()
     kept_events: tuple[str, ...] = ()
     rerun_as: UUID | None = None
-    # This must stay behind the older fields. A pickle lists the values in this order, and earlier
+    # These must stay behind the older fields. A pickle lists the values in this order, and earlier
     # releases ignore the ones that they have no field for.
     accepted: bool = field(default=False, compare=False, repr=False)
+    gatherers: tuple[ActionAnswer, ...] = ()
+    gatherers_left: tuple[UUID, ...] = ()
 
     def __setstate__(self, values: list[object]) -> None:
         """Fill an unpickled answer. The fields that an earlier release lacked get defaults."""

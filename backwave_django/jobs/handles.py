@@ -334,6 +334,7 @@ class JobHandle[R = Any]:
         repeat_succeeded: bool = False,
         drop_events: bool = False,
         with_parts: bool = False,
+        with_gatherers: bool = False,
         actor: str,
         reason: str = "",
     ) -> ActionAnswer:
@@ -345,7 +346,8 @@ class JobHandle[R = Any]:
 
         A repeated wait gets the event that it got before, which the response's ``kept_events``
         names. With ``drop_events``, the job waits for a new one. ``with_parts`` also requeues its
-        failed and cancelled parts.
+        failed and cancelled parts. For a part, ``with_gatherers`` also requeues the job that died
+        of it, unless another of that job's parts is failed or cancelled.
 
         Jobs that were cancelled because of this one are restored too, without their deadlines. A
         job stays cancelled if an operator cancelled it, if another of its parents has failed, or if
@@ -357,6 +359,7 @@ class JobHandle[R = Any]:
         """
         resume_options = {"from_beginning": from_beginning, "from_step": from_step}
         resume_options |= {"drop_events": drop_events, "with_parts": with_parts}
+        resume_options["with_gatherers"] = with_gatherers
         audit_actor = build_actor(actor, reason)
         # Only a requeue that an observer has caused can be part of an endless loop.
         record = ports.get_ports().monitor.read_record(self.id) if causing_observers.get() else None

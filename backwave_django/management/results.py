@@ -1,7 +1,7 @@
 """Running an action on jobs from a command, and printing its results."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 from uuid import UUID
 
@@ -21,8 +21,9 @@ from backwave_django.core.actions import (
 )
 from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
 from backwave_django.management.progress import InterruptibleProgress
+from backwave_django.monitor.jobs.gatherers import name_gatherers
 from backwave_django.monitor.remedies import read_hanging_job_advice
-from backwave_django.operations.parts import PartsSummary
+from backwave_django.operations.parts import GatherersSummary, PartsSummary
 
 _SUCCESS_MESSAGE_BY_ACTION: Final = {
     "requeue": "Requeued {}.",
@@ -115,7 +116,7 @@ def run_action_and_print_results(
             ]
             lines += _iter_dependent_lines(action, dependents.values())
             lines += _iter_detail_lines(details, repeats=len(repeats))
-            lines += _iter_part_lines(action, parts) if reports_parts else ()
+            lines += _iter_part_lines(action, parts, options) if reports_parts else ()
             _print_lines(command, results=lines, advice=advice)
     return counts + parts.counts
 
@@ -170,15 +171,28 @@ def _iter_dependent_lines(action: str, dependents: Iterable[ActionAnswer]) -> It
             yield _format_result_message(action, result, jobs)
 
 
-def _iter_part_lines(action: str, parts: PartsSummary) -> Iterator[str]:
+def _iter_part_lines(action: str, parts: PartsSummary, options: Mapping[str, Any]) -> Iterator[str]:
     for result, number in parts.counts.items():
         yield _format_result_message(action, result, format_job_count(number, "part"))
     if parts.left:
         yield f"Left out: {format_job_count(len(parts.left), 'part')}. See --with-parts."
+    yield from _iter_gatherer_lines(parts.gatherers, is_asked=options.get("with_gatherers", False))
     if action != "delete":
         return
     for workflow in parts.find_workflows_left():
         yield f"To delete the parts now: backwave_delete --workflow {workflow} --include-waiting"
+
+
+def _iter_gatherer_lines(gatherers: GatherersSummary, *, is_asked: bool) -> Iterator[str]:
+    if gatherers.requeued:
+        yield f"Requeued {format_job_count(len(gatherers.requeued))} that died of these parts."
+    if left := gatherers.left:
+        jobs = format_job_count(len(left))
+        yield f"Left out: {jobs} that died of these parts: {name_gatherers(left)}."
+        if is_asked:
+            yield "To requeue those with their other failed parts, select them with --with-parts."
+        else:
+            yield "Select those with --error PartFailed. Next time, pass --with-gatherers."
 
 
 def raise_unless_all_changed(counts: Counter[ActionResult]) -> None:

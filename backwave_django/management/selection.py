@@ -22,6 +22,7 @@ from backwave_django.management.results import (
     raise_unless_all_changed,
     run_action_and_print_results,
 )
+from backwave_django.monitor.jobs.gatherers import find_gatherers, name_gatherers
 from backwave_django.operations.arguments import (
     filter_current_tenant_jobs,
     find_started_at_most_once,
@@ -225,11 +226,19 @@ def _build_requeue_warnings(
         results.REQUEUE_MESSAGE_BY_DETAIL[OUTDATED]: operations.find_outdated(ids),
         results.REQUEUE_MESSAGE_BY_DETAIL[OVERLAPS]: operations.find_overlaps(ids),
     }
-    return [
+    lines = [
         template.format(format_job_count(len(jobs)))
         for template, jobs in jobs_by_template.items()
         if jobs
     ]
+    if gatherers := find_gatherers(ids):
+        count = format_job_count(len(gatherers))
+        jobs = f"{count} that died of these parts: {name_gatherers(gatherers)}"
+        if action_options["with_gatherers"]:
+            lines.append(f"This would also requeue {jobs}.")
+        else:
+            lines.append(f"This would leave out {jobs}. See --with-gatherers.")
+    return lines
 
 
 def _print_dry_run(command: BaseCommand, selection: monitor.MatchingJobs, notes: list[str]) -> None:

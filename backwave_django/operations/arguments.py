@@ -181,6 +181,9 @@ def warn_code_of_leftovers(
     if answer.parts_left:
         message = "the action on %s left out %d of its parts: with_parts=True includes them"
         logger.warning(message, subject, len(answer.parts_left))
+    if isinstance(answer, ActionAnswer) and answer.gatherers_left:
+        message = "the requeue of %s left out the jobs that died of it, %s: see with_gatherers=True"
+        logger.warning(message, subject, ", ".join(map(str, answer.gatherers_left)))
     if answer.kept_events:
         message = "%s will not wait again for the events %s: drop_events=True discards them"
         logger.warning(message, subject, list(answer.kept_events))

@@ -47,6 +47,7 @@ from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 lazy from backwave_django.operations import cancellations
 lazy from backwave_django.operations.batches import BatchAction, BulkAction, SideEffects
+lazy from backwave_django.operations.gatherers import RequeueWithGatherers
 lazy from backwave_django.operations.parts import ActionWithParts, group_parts
 lazy from backwave_django.operations.reruns import plan_rerun
 
@@ -106,6 +107,7 @@ def on_jobs(
     now: datetime | None = None,
     chosen: Mapping[str, str] | None = None,
     with_parts: bool = False,
+    with_gatherers: bool = False,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
     """Act on any number of jobs, and yield a result for each. Raises ``InvalidOption``.
@@ -128,11 +130,11 @@ def on_jobs(
         # The job that gathered them runs again, so a cancellation of its parts is over too.
         part_options["lifts_marks"] = True
 
-    def act_on_parts(name: str, ids: Sequence[UUID]) -> Iterator[ActionAnswer]:
+    def act_on_parts(name: str, ids: Sequence[UUID], **changes: Any) -> Iterator[ActionAnswer]:
         of_parts = SideEffects()
         apply_action = _build_batch_action(name, of_parts)
         return _run_in_batches(
-            name, apply_action, of_parts, ids, actor=actor, now=now, **part_options
+            name, apply_action, of_parts, ids, actor=actor, now=now, **part_options | changes
         )
 
     side_effects = SideEffects()
@@ -141,7 +143,12 @@ def on_jobs(
         apply_action = ActionWithParts(
             action, apply_action, act_on_parts, with_parts, side_effects.parts
         )
-    if action == "requeue" and (with_parts or repeats_steps(options)):
+    if action == "requeue":
+        requeue = partial(act_on_parts, "requeue", lifts_marks=False)
+        apply_action = RequeueWithGatherers(
+            apply_action, requeue, with_gatherers, side_effects.parts
+        )
+    if action == "requeue" and (with_parts or with_gatherers or repeats_steps(options)):
         # The job must not start before its parts and events are as the caller wants them.
         apply_action = partial(run_in_write_transaction, apply_action)
     for answer in _run_in_batches(

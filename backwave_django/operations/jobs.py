@@ -72,6 +72,7 @@ def requeue(
     repeat_succeeded: bool = False,
     drop_events: bool = False,
     with_parts: bool = False,
+    with_gatherers: bool = False,
     actor: Actor | str,
     reason: str = "",
     now: datetime | None = None,
@@ -83,6 +84,7 @@ def requeue(
     Jobs continue from their saved positions, unless ``from_beginning`` or ``from_step``. Jobs that
     were cancelled because of them wait again: see the ``dependents`` of each result.
     A repeated wait gets the event that it got before, unless you pass ``drop_events``.
+    ``with_gatherers`` includes the jobs that died of these parts, once no part of theirs is failed.
 
     A failed step of a cancelled workflow is ``refused``, until the workflow is retried.
 
@@ -102,6 +104,7 @@ def requeue(
     requeue_options: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
     requeue_options["repeat_succeeded"] = repeat_succeeded
     requeue_options |= {"drop_events": drop_events, "with_parts": with_parts}
+    requeue_options["with_gatherers"] = with_gatherers
     return _act_on_listed_jobs("requeue", job_ids, actor=actor, now=now, **requeue_options)
 
 

@@ -212,9 +212,30 @@ def _to_ids(
     }
 
 
+class GatherersSummary(Struct):
+    """What a requeue of many jobs has done to the jobs that died of them."""
+
+    requeued: set[UUID] = field(default_factory=set)
+    _left: set[UUID] = field(default_factory=set)
+    _selected: set[UUID] = field(default_factory=set)
+
+    def add(self, answer: ActionAnswer) -> None:
+        """Include the result for one job."""
+        self.requeued.update(each.job_id for each in answer.gatherers if each.result.changed)
+        self._left.update(answer.gatherers_left)
+        if answer.result.changed:
+            self._selected.add(answer.job_id)
+
+    @property
+    def left(self) -> set[UUID]:
+        """The gatherers that stay dead-lettered."""
+        return self._left - self._selected - self.requeued
+
+
 class PartsSummary(Struct):
     """What an action on many jobs has done to their parts, except those that were selected too."""
 
+    gatherers: GatherersSummary = field(default_factory=GatherersSummary)
     _results: dict[UUID, ActionResult] = field(default_factory=dict)
     _left: set[UUID] = field(default_factory=set)
     _selected: set[UUID] = field(default_factory=set)
@@ -223,6 +244,8 @@ class PartsSummary(Struct):
         """Include the result for one job or workflow."""
         self._results |= {part.job_id: part.result for part in answer.parts}
         self._left.update(answer.parts_left)
+        if isinstance(answer, ActionAnswer):
+            self.gatherers.add(answer)
         if isinstance(answer, ActionAnswer) and answer.result.changed:
             self._selected.add(answer.job_id)
 

@@ -25,7 +25,8 @@ from backwave_django.core.actions import (
     count_reasons,
 )
 from backwave_django.monitor.formats import format_number
-lazy from backwave_django.operations.parts import PartsSummary
+lazy from backwave_django.monitor.jobs.gatherers import name_gatherers
+lazy from backwave_django.operations.parts import GatherersSummary, PartsSummary
 
 _CANCELLED_DEPENDENT_MESSAGES: Final[dict[ActionResult, PluralText]] = {
     ActionResult.DONE: lambda number: ngettext(
@@ -130,6 +131,23 @@ def describe_results(
     return ActionMessage(" ".join(texts), changed=has_changed, key=str(new_job or ""))
 
 
+def _describe_gatherers(gatherers: GatherersSummary) -> Iterator[str]:
+    if number := len(gatherers.requeued):
+        text = ngettext(
+            "Requeued %(count)s job that died of these parts.",
+            "Requeued %(count)s jobs that died of these parts.",
+            number,
+        )
+        yield format_count(text, number)
+    if left := gatherers.left:
+        text = ngettext(
+            "%(count)s job died of these parts, and needs a requeue of its own: %(names)s.",
+            "%(count)s jobs died of these parts, and need a requeue of their own: %(names)s.",
+            len(left),
+        )
+        yield text % {"count": format_number(len(left)), "names": name_gatherers(left)}
+
+
 def mention_skipped_jobs(
     message: ActionMessage,
     action: str,
@@ -183,6 +201,7 @@ def describe_parts_and_events(results: Sequence[ActionAnswer | WorkflowAnswer]) 
     if left := len(parts.left) + parts.counts.total() - changed:
         text = ngettext("%(count)s part was left out.", "%(count)s parts were left out.", left)
         yield format_count(text, left)
+    yield from _describe_gatherers(parts.gatherers)
     if any(OLD_PARTS in result.detail for result in results):
         yield _("New parts will be gathered, while the earlier parts are unfinished.")
     if events := sorted({name for result in results for name in result.kept_events}):

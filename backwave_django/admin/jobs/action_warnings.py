@@ -21,8 +21,10 @@ from backwave_django.core.actions import STILL_NEEDED
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.formats import format_number
 from backwave_django.operations.arguments import find_started_at_most_once
 from backwave_django.store.sql.time_limits import StatementTimeout
+lazy from backwave_django.monitor.jobs.gatherers import name_gatherers
 lazy from backwave_django.operations.cancellations import count_affected_dependents
 
 
@@ -104,6 +106,17 @@ def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
             number,
         )
         yield format_count(text, number)
+
+
+def warn_of_gatherers(target: JobSelection) -> Iterator[str]:
+    """Yield a note about the jobs that have died of the selected parts."""
+    if number := len(target.gatherers):
+        text = ngettext(
+            "%(count)s job died of these parts, and goes on only if you include it: %(names)s.",
+            "%(count)s jobs died of these parts, and go on only if you include them: %(names)s.",
+            number,
+        )
+        yield text % {"count": format_number(number), "names": name_gatherers(target.gatherers)}
 
 
 def warn_dependents_cancelled(target: JobSelection) -> Iterator[str]:

@@ -37,6 +37,7 @@ from backwave_django.admin.jobs.action_warnings import (
     warn_mixed_error_messages,
     warn_needed_jobs_stay,
     warn_of_at_most_once_jobs,
+    warn_of_gatherers,
     warn_of_repeated_work,
     warn_running_jobs,
     warn_schedule_overlap,
@@ -74,6 +75,7 @@ _OPERATION_FIELDS: Final = frozenset(
         "repeat_succeeded",
         "drop_events",
         "with_parts",
+        "with_gatherers",
     }
 )
 
@@ -220,6 +222,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         warn_superseded_debounced_jobs,
         warn_schedule_overlap,
         warn_dependents_requeued,
+        warn_of_gatherers,
         warn_cancelled_jobs_excluded,
         warn_jobs_cannot_start,
         permission="requeue_job",

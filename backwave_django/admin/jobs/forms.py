@@ -81,6 +81,7 @@ class RequeueForm(_PartsForm):
     action = "requeue"
     command_fields = (
         "with_parts",
+        "with_gatherers",
         "from_beginning",
         "from_step",
         "drop_events",
@@ -88,6 +89,14 @@ class RequeueForm(_PartsForm):
     )
     #: Offers a trial requeue, in which the other jobs follow only if the first few succeed.
     number = forms.ChoiceField(label=gettext_lazy("Jobs"), required=False)
+    with_gatherers = forms.BooleanField(
+        label=gettext_lazy("Include the jobs that died of these parts"),
+        required=False,
+        help_text=gettext_lazy(
+            "They resume where they left off. If their cleanups have run, requeue them separately, "
+            "from the beginning."
+        ),
+    )
     from_beginning = forms.BooleanField(
         label=gettext_lazy("Start from the beginning"),
         required=False,
@@ -122,6 +131,8 @@ class RequeueForm(_PartsForm):
         super().__init__(data, target=target, **kwargs)
         if not _may_skip_succeeded_duplicates(target):
             del self.fields["repeat_succeeded"]
+        if not target.gatherers:
+            del self.fields["with_gatherers"]
         field = self.fields["number"]
         assert isinstance(field, forms.ChoiceField)
         trial_label = _("%(count)d first, continue if they succeed") % {

@@ -33,6 +33,7 @@ lazy from backwave_django.admin.jobs.unaffected import MoveProgress
 lazy from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
 lazy from backwave_django.monitor.jobs.checkpoints import read_awaited_events
 lazy from backwave_django.monitor.jobs.details import read_payload_and_error_previews
+lazy from backwave_django.monitor.jobs.gatherers import find_gatherers
 lazy from backwave_django.monitor.redaction import render_arguments_preview
 lazy from backwave_django.operations.reruns import RerunPlan, plan_rerun
 
@@ -173,6 +174,13 @@ class JobSelection(Struct, frozen=True, dict=True):
         if action not in self._parts_by_action:
             self._parts_by_action[action] = operations.find_parts(self.job_ids, action=action)
         return self._parts_by_action[action]
+
+    @cached_property
+    def gatherers(self) -> list[UUID]:
+        """The other jobs that have died of these jobs, which are their parts."""
+        if self.selection is not None and not any(kind.is_parent for kind in self.kinds):
+            return []
+        return sorted(find_gatherers(self.job_ids))
 
     def count_in_states(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""

@@ -31,6 +31,11 @@ class Command(DatabaseCommand):
             help="Also requeue the failed and cancelled jobs that they have gathered.",
         )
         parser.add_argument(
+            "--with-gatherers",
+            action="store_true",
+            help="Also requeue the jobs that have gathered these parts, and have died of them.",
+        )
+        parser.add_argument(
             "--repeat-succeeded",
             action="store_true",
             help="Requeue a job even if another job with its unique key has succeeded since.",
@@ -61,7 +66,13 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Requeue the selected jobs, and print the results."""
-        option_names = ("from_beginning", "from_step", "repeat_succeeded", "drop_events")
+        option_names = (
+            "from_beginning",
+            "from_step",
+            "repeat_succeeded",
+            "drop_events",
+            "with_gatherers",
+        )
         if options["drop_events"] and not (options["from_beginning"] or options["from_step"]):
             raise CommandError("--drop-events needs --from-step or --from-beginning")
         clock = monitor.database_clock()

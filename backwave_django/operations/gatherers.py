@@ -1,0 +1,60 @@
+"""Extends the requeue of parts to the jobs that have died of them, or reports those jobs.
+
+Nobody revives such a *gatherer* unasked, because its cleanup may have run.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import Any
+from uuid import UUID
+
+from msgspec import Struct
+
+from backwave_django.core.actions import ActionAnswer
+from backwave_django.monitor.jobs.gatherers import find_direct_gatherers, find_gatherers
+from backwave_django.operations.batches import BatchAction
+from backwave_django.operations.parts import group_parts
+
+
+class RequeueWithGatherers(Struct):
+    """A requeue of batches of jobs, which includes their gatherers if ``with_gatherers`` is set."""
+
+    apply_action: BatchAction
+    requeue: Callable[[Sequence[UUID]], Iterable[ActionAnswer]]
+    with_gatherers: bool
+    #: The results for the jobs that were changed along with others. They may be selected too.
+    changed: dict[UUID, ActionAnswer]
+
+    def __call__(self, batch: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
+        """Requeue a batch, and return a result for each of its jobs."""
+        answers = self.apply_action(batch, **options)
+        requeued = [answer.job_id for answer in answers if answer.result.changed]
+        gatherers = find_gatherers(requeued)
+        if not gatherers:
+            return answers
+        results = self._requeue_gatherers_of(requeued) if self.with_gatherers else {}
+        by_part: dict[UUID, list[UUID]] = {}
+        for gatherer, part in sorted(gatherers.items()):
+            by_part.setdefault(part, []).append(gatherer)
+
+        def add_gatherers(answer: ActionAnswer) -> ActionAnswer:
+            own = by_part.get(answer.job_id, ())
+            return replace(
+                answer,
+                gatherers=tuple(results[job] for job in own if job in results),
+                gatherers_left=tuple(job for job in own if job not in self.changed),
+            )
+
+        return tuple(map(add_gatherers, answers))
+
+    def _requeue_gatherers_of(self, parts: Sequence[UUID]) -> dict[UUID, ActionAnswer]:
+        results: dict[UUID, ActionAnswer] = {}
+        while gatherers := find_direct_gatherers(parts).keys() - results.keys():
+            # These would die again at once. A later batch may have their other failed parts.
+            with_failed_parts = group_parts("requeue", gatherers)
+            answers = list(self.requeue(sorted(gatherers - with_failed_parts.keys())))
+            results |= {answer.job_id: answer for answer in answers}
+            changed = {answer.job_id: answer for answer in answers if answer.result.changed}
+            self.changed |= changed
+            parts = list(changed)
+        return results
