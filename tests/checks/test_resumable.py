@@ -25,6 +25,7 @@ FUNCTION = '@backwave.job("resumable.job")\ndef job(ids, ctx=backwave.context())
 WAIT = '\nctx.snooze("pause", 60)'
 LOOP = "\nfor chunk in ctx.chunks(ids):\n  with chunk as rows:\n    "
 GATHER = '\nparts = ctx.gather("all", [charge.s(row) for row in rows])\n'
+INNER_LOOP = "\n  for chunk in ctx.chunks(ids):\n    with chunk as rows:\n      "
 ZIP = "return list(zip(rows, parts))"
 
 WRONG = [
@@ -49,6 +50,10 @@ WRONG = [
     f"rows = User.objects.filter(last_name__in=ids){GATHER}{ZIP}  # here",
     "for chunk in ctx.chunks(User.objects.order_by('email')):  # here\n  pass",
     "rows = User.objects.order_by('-pk').filter()\nfor chunk in ctx.chunks(rows):  # here\n  pass",
+    f"Group.objects.all().delete()  # here{LOOP}Group.objects.create(name=rows[0])",
+    f"Group.objects.filter(name=ids).delete()  # here{LOOP}Group(name=ids).save()",
+    f"with open(f'{{ids}}.csv', 'w') as file:  # here{INNER_LOOP}file.write(rows)",
+    f"file = Path(ids).open('w')  # here\nout = csv.writer(file){LOOP}out.writerows(rows)",
 ]
 CORRECT = [
     "ctx.snooze('pause', 60)\ncharge.enqueue(7)",
@@ -82,6 +87,13 @@ CORRECT = [
     "for chunk in ctx.chunks(User.objects.order_by('email').order_by('id')):\n  pass",
     "for chunk in ctx.chunks(list(User.objects.order_by('email'))):\n  pass",
     "for chunk in ctx.chunks(User.objects.order_by('email').iterator()):\n  pass",
+    f"ctx.remember('a', lambda: Group.objects.all().delete()){LOOP}Group.objects.create()",
+    f"if ctx.attempt == 1:\n  Group.objects.all().delete(){LOOP}Group.objects.create()",
+    f"Group.objects.filter(name='old').delete(){LOOP}Group.objects.create(name='new')",
+    f"User.objects.all().delete(){LOOP}Group.objects.create()",
+    f"with open(ids, 'a') as file:{INNER_LOOP}file.write(rows)",
+    f"with open(f'{{ctx.attempt}}.csv', 'w') as file:{INNER_LOOP}file.write(rows)",
+    f"with open(ids, 'w') as file:\n  file.write('started'){LOOP}print(rows)",
 ]
 
 

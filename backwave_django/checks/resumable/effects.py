@@ -37,7 +37,7 @@ _CONDITIONAL: Final = (
 def find_repeated_effects(source: FunctionSource) -> Iterator[Mistake]:
     """Yield each side effect that stands unconditionally before a wait."""
     for index, statement in enumerate(source.statements):
-        if _may_return_in_replay(source, statement):
+        if may_return_in_replay(source, statement):
             return
         if not isinstance(statement, ast.Expr | ast.Assign | ast.AnnAssign):
             continue
@@ -65,7 +65,7 @@ def sends_mail(source: FunctionSource, call: ast.Call) -> bool:
     return any(function is getattr(mail, name) for name in _MAIL_FUNCTIONS)
 
 
-def _may_return_in_replay(source: FunctionSource, statement: ast.stmt) -> bool:
+def may_return_in_replay(source: FunctionSource, statement: ast.stmt) -> bool:
     """Return whether a statement may be a guard that keeps a replay from the code after it."""
     if not any(isinstance(node, ast.Return) for node in walk_scope(statement)):
         return False

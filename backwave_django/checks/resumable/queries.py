@@ -53,7 +53,7 @@ def find_ignored_orders(source: FunctionSource) -> Iterator[Mistake]:
         if not isinstance(statement, ast.For):
             continue
         for loop in source.find_steps(source.expand(statement.iter), {"chunks"}):
-            rows = _get_argument(loop, 0, "rows")
+            rows = get_argument(loop, 0, "rows")
             query = rows and read_query(source, rows)
             if query and (field := _find_order(query)):
                 yield Mistake(
@@ -70,7 +70,7 @@ def _find_order(query: Query) -> str | None:
         return None
     if any(get_method_name(call) == "reverse" for call in others):
         return None
-    field = _get_argument(others[-1], 0, "")
+    field = get_argument(others[-1], 0, "")
     if not (isinstance(field, ast.Constant) and isinstance(field.value, str)):
         return None
     models = apps.get_models() if query.model is None else [query.model]
@@ -89,7 +89,7 @@ def find_zipped_queries(source: FunctionSource) -> Iterator[Mistake]:
             if gather not in source.find_steps(value, {"gather", "agather"}):
                 continue
             assert isinstance(gather, ast.Call)
-            calls = _get_argument(gather, 1, "calls")
+            calls = get_argument(gather, 1, "calls")
             if calls is None or source.bindings[parts] != 1:
                 continue
             inputs = list_names(source.expand(calls))
@@ -141,7 +141,8 @@ def _may_change(source: FunctionSource, node: ast.expr) -> bool:
     return lookups.isdisjoint(f"{key}__in" for key in keys)
 
 
-def _get_argument(call: ast.Call, position: int, name: str) -> ast.expr | None:
+def get_argument(call: ast.Call, position: int, name: str) -> ast.expr | None:
+    """Return the argument of a call at a position or with a name, or ``None``."""
     if position < len(call.args):
         return call.args[position]
     return next((keyword.value for keyword in call.keywords if keyword.arg == name), None)

@@ -6,8 +6,9 @@ import sys
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from pathlib import PurePath
 from types import FunctionType, ModuleType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeGuard
 
 from django.db import transaction
 from django.db.models.base import ModelBase
@@ -17,6 +18,19 @@ from backwave_django.jobs.runtime.context import current
 Definition = ast.FunctionDef | ast.AsyncFunctionDef
 
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda)
+_CONSTANT_TYPES: Final = (str, int, tuple, PurePath)
+_PURE_FUNCTIONS: Final = {
+    *("range", "enumerate", "zip", "sorted", "list", "str", "len"),
+    *("Path", "pathlib.Path", "os.path.join"),
+}
+_PLAIN_EXPRESSIONS: Final = (
+    ast.Constant,
+    ast.JoinedStr,
+    ast.FormattedValue,
+    ast.BinOp,
+    ast.Tuple,
+    ast.List,
+)
 
 
 class Mistake(NamedTuple):
@@ -93,6 +107,32 @@ class FunctionSource:
             and call.func.attr in methods
             and self.is_context(call.func.value)
         ]
+
+    def is_loop_of_chunks(self, node: ast.AST) -> TypeGuard[ast.For]:
+        """Return whether a node is a loop over ``ctx.chunks()``."""
+        return isinstance(node, ast.For) and bool(
+            self.find_steps(self.expand(node.iter), {"chunks"})
+        )
+
+    def is_same_in_each_attempt(self, node: ast.expr) -> bool:
+        """Return whether an expression certainly depends on nothing that a replay could change."""
+        node = self.expand(node)
+        if isinstance(node, ast.Name):
+            is_constant = isinstance(self.resolve(node), _CONSTANT_TYPES)
+            return is_constant or (node.id in self.parameters and node.id not in self.bindings)
+        if isinstance(node, ast.Attribute):
+            is_job_id = node.attr == "job_id" and self.is_context(node.value)
+            is_setting = ast.unparse(node.value) == "settings"
+            return is_job_id or is_setting or isinstance(self.resolve(node), _CONSTANT_TYPES)
+        if isinstance(node, ast.Call):
+            if node in self.find_steps(node, {"remember", "aremember"}):
+                return True
+            is_pure = ast.unparse(node.func) in _PURE_FUNCTIONS and not node.keywords
+            return is_pure and all(map(self.is_same_in_each_attempt, node.args))
+        parts = [part for part in ast.iter_child_nodes(node) if isinstance(part, ast.expr)]
+        return isinstance(node, _PLAIN_EXPRESSIONS) and all(
+            map(self.is_same_in_each_attempt, parts)
+        )
 
     def is_context(self, node: ast.expr) -> bool:
         """Return whether an expression is the context of the job."""
