@@ -54,6 +54,13 @@ WRONG = [
     f"Group.objects.filter(name=ids).delete()  # here{LOOP}Group(name=ids).save()",
     f"with open(f'{{ids}}.csv', 'w') as file:  # here{INNER_LOOP}file.write(rows)",
     f"file = Path(ids).open('w')  # here\nout = csv.writer(file){LOOP}out.writerows(rows)",
+    f"seen = {{}}{LOOP}seen[1] = 2  # here\nreturn len(seen)",
+    f"found = set(){LOOP}found.update(rows)  # here\nreturn sorted(found)",
+    f"found = list(){LOOP}found.insert(0, rows)  # here\nfor pk in found:\n  charge.enqueue(pk)",
+    f"by = {{}}{LOOP}by.setdefault(1, []).append(rows)  # here\nctx.output = by",
+    f"by = defaultdict(int){LOOP}by[rows[0]] += 1  # here\nreturn by[1]",
+    f"by = {{'ok': 0}}{LOOP}by['ok'] = by.get('ok') + 1  # here\nreturn by",
+    f"seen = set(){LOOP}if 1 not in seen: seen.add(1)  # here\nreturn len(seen)",
 ]
 CORRECT = [
     "ctx.snooze('pause', 60)\ncharge.enqueue(7)",
@@ -72,7 +79,6 @@ CORRECT = [
     "charge.enqueue(7)\nasyncio.gather()\nalarm.snooze()\nctx.wait(1)",
     "call = charge.s(7)\nctx.gather('all', [call])",
     f"n = 0{LOOP}n += 1\ntext = f'{{n}}'\nlogger.info(text)\nctx.progress(n)\nreport(n)",
-    f"seen = {{}}{LOOP}seen[1] = 2\nreturn len(seen)",
     f"n = Group.objects.count(){LOOP}n += len(rows)\nreturn n",
     f"before = Group.objects.count()\nn = 0{LOOP}n += len(rows)\nreturn before + n",
     f"n = 0{LOOP}n += 1\nn = Group.objects.count()\nreturn n",
@@ -94,6 +100,14 @@ CORRECT = [
     f"with open(ids, 'a') as file:{INNER_LOOP}file.write(rows)",
     f"with open(f'{{ctx.attempt}}.csv', 'w') as file:{INNER_LOOP}file.write(rows)",
     f"with open(ids, 'w') as file:\n  file.write('started'){LOOP}print(rows)",
+    f"rates = {{}}{LOOP}if 1 not in rates: rates[1] = fetch()\n    charge.enqueue(rates[1])",
+    f"rates = {{}}{LOOP}rate = rates.setdefault(1, fetch())\n    charge.enqueue(rate)",
+    f"rates = {{}}{LOOP}charge.enqueue(rates.setdefault(1, fetch()))",
+    f"rates = {{}}{LOOP}if 1 not in rates: rates[1] = fetch()\nreturn convert(ids, rates)",
+    f"fields = {{}}{LOOP}fields['name'] = rows[0]\n    Group.objects.create(**fields)",
+    f"found = set()\nload(found){LOOP}found.update(rows)\nreturn len(found)",
+    f"found = set(){LOOP}found.update(rows)\nreturn found | read_earlier()",
+    f"found = set(){LOOP}found.update(rows)\nlogger.info('%s', found)",
 ]
 
 

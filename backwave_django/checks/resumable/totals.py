@@ -1,13 +1,14 @@
-"""Finds a total or a list that grows in a loop of chunks, and then becomes a part of the result.
+"""Finds a total or a collection that grows in a loop of chunks, and becomes a part of the result.
 
-A dict, a set or a list that is searched may be a cache, and an unknown function may only log the
-total, so none of these counts.
+An unknown function may only log the total, so that does not count. A collection in which the loop
+looks things up may be a cache, so it counts only if it is used as a whole after the loop.
 """
 
 import ast
 from collections.abc import Collection, Iterator
 from datetime import timedelta
 from decimal import Decimal
+from functools import partial
 from typing import Final, TypeGuard
 
 from backwave_django.checks.resumable.effects import CREATES, ENQUEUES, sends_mail
@@ -22,8 +23,20 @@ from backwave_django.checks.resumable.source import (
     walk_scope,
 )
 
-_GROWING_METHODS: Final = {"append", "extend"}
-_CHANGING_METHODS: Final = {*_GROWING_METHODS, "insert", "clear", "pop", "remove"}
+_GROWING_METHODS: Final = {
+    *("append", "extend", "insert", "appendleft", "extendleft"),
+    *("add", "update", "setdefault", "subtract", "symmetric_difference_update"),
+}
+_SHRINKING_METHODS: Final = {
+    *("clear", "pop", "popleft", "popitem", "remove", "discard"),
+    *("difference_update", "intersection_update"),
+}
+_EMPTY_COLLECTIONS: Final = {"list", "set", "dict", "Counter", "OrderedDict", "deque"}
+#: The functions and methods whose result depends on every entry of a collection.
+_SUMMARIES: Final = {
+    *("len", "sum", "min", "max", "sorted", "list", "set", "dict", "tuple", "str"),
+    *("items", "keys", "values", "most_common", "join", "dumps"),
+}
 _UPSERTS: Final = {"update_or_create", "get_or_create", "bulk_update", "update"}
 
 
@@ -32,15 +45,15 @@ def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
     empty: list[str] = []
     for index, statement in enumerate(source.statements):
         empty += [name for name, value in iter_assignments(statement) if _is_empty(source, value)]
-        if not isinstance(statement, ast.For):
-            continue
-        if not source.find_steps(source.expand(statement.iter), {"chunks"}):
+        if not source.is_loop_of_chunks(statement):
             continue
         for name in empty:
-            if _is_searched(statement, name):
-                continue
             line = _find_growth(source, statement, name)
-            if line and _reaches_result(source, source.statements[index:], name):
+            may_be_cache = _is_searched(statement, name)
+            # Inside the loop, a dict or a set may only hold the values of the current chunk.
+            counts_in_loop = not may_be_cache and not _has_keys(statement, name)
+            readers = source.statements[index if counts_in_loop else index + 1 :]
+            if line and _reaches_result(source, readers, name, may_be_cache=may_be_cache):
                 yield Mistake(
                     line,
                     f"{name} starts afresh when the job resumes, so it lacks the finished chunks",
@@ -51,9 +64,14 @@ def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
 
 def _is_empty(source: FunctionSource, value: ast.expr) -> bool:
     if isinstance(value, ast.Call):
+        name = ast.unparse(value.func).removeprefix("collections.")
+        if name in _EMPTY_COLLECTIONS or name == "defaultdict":
+            return not value.keywords and len(value.args) <= (name == "defaultdict")
         kind = source.resolve(value.func)
         is_number = kind is Decimal or kind is timedelta
         return is_number and not value.keywords and all(map(_is_constant, value.args))
+    if isinstance(value, ast.Dict):
+        return all(_is_empty(source, item) for item in value.values)
     if isinstance(value, ast.List):
         return all(map(_is_constant, value.elts))
     return isinstance(value, ast.Constant) and type(value.value) in {int, float, str}
@@ -64,59 +82,117 @@ def _is_constant(node: ast.expr) -> bool:
 
 
 def _is_searched(loop: ast.For, name: str) -> bool:
+    """Return whether a loop looks anything up in a collection, other than to add to that entry."""
+    additions = {part for node in ast.walk(loop) if _grows(node, name) for part in ast.walk(node)}
+    for node in ast.walk(loop):
+        if isinstance(node, ast.Compare) and isinstance(node.ops[0], ast.In | ast.NotIn):
+            is_search = ast.unparse(node.comparators[0]) == name
+        elif isinstance(node, ast.Assign):
+            is_search = _grows(node.value, name)  # That is a ``setdefault()``.
+        else:
+            is_search = _is_lookup(node) and _find_root(node) == name and node not in additions
+        if is_search:
+            return True
+    return False
+
+
+def _has_keys(loop: ast.For, name: str) -> bool:
     return any(
-        isinstance(node, ast.Compare)
-        and isinstance(node.ops[0], ast.In | ast.NotIn)
-        and ast.unparse(node.comparators[0]) == name
+        _grows(node, name) and get_method_name(node) not in {"append", "extend"}
         for node in ast.walk(loop)
     )
 
 
+def _is_lookup(node: ast.AST) -> bool:
+    return isinstance(node, ast.Subscript) or get_method_name(node) == "get"
+
+
+def _find_root(node: ast.AST) -> str:
+    """Return the ``a`` of ``a``, ``a[b]`` or ``a.setdefault(b, [])``, or else an empty string."""
+    if isinstance(node, ast.Subscript):
+        return _find_root(node.value)
+    if isinstance(node, ast.Call) and get_method_name(node) in {"get", "setdefault"}:
+        return _find_root(get_receiver(node))
+    return node.id if isinstance(node, ast.Name) else ""
+
+
 def _find_growth(source: FunctionSource, loop: ast.For, name: str) -> int | None:
     """Return the line in which a loop adds to a variable, if nothing else changes that variable."""
-    additions = [
-        node.lineno
-        for node in walk_scope(loop)
-        if isinstance(node, ast.stmt) and _adds_to(node, name)
-    ]
-    if source.bindings[name] != len(additions) + 1:
-        return None
     in_loop = set(walk_scope(loop))
+    rebindings = [node for node in in_loop if isinstance(node, ast.stmt) and _adds_to(node, name)]
+    if source.bindings[name] != len(rebindings) + 1:
+        return None
+    lines = [node.lineno for node in rebindings]
     for node in ast.walk(source.definition):
-        if isinstance(node, ast.Subscript) and not isinstance(node.ctx, ast.Load):
-            if ast.unparse(node.value) == name:
+        if _shrinks(node, name) or _may_fill_before(loop, node, name):
+            return None
+        if _grows(node, name):
+            if node not in in_loop:
                 return None
-        elif _changes_list(node, name):
-            if node not in in_loop or get_method_name(node) not in _GROWING_METHODS:
-                return None
-            additions.append(node.lineno)
-    return min(additions, default=None)
+            lines.append(node.lineno)
+    return min(lines, default=None)
 
 
-def _changes_list(node: ast.AST, name: str) -> TypeGuard[ast.Call]:
-    if not isinstance(node, ast.Call) or get_method_name(node) not in _CHANGING_METHODS:
+def _may_fill_before(loop: ast.For, node: ast.AST, name: str) -> bool:
+    """Return whether a node hands a variable to a function before the loop."""
+    if (
+        not isinstance(node, ast.Call)
+        or node.lineno >= loop.lineno
+        or get_method_name(node) == "progress"
+    ):
         return False
-    return ast.unparse(get_receiver(node)) == name
+    return name in map(ast.unparse, node.args)
+
+
+def _grows(node: ast.AST, name: str) -> TypeGuard[ast.Call | ast.stmt]:
+    """Return whether a node adds to a collection, or to one of its entries."""
+    if isinstance(node, ast.Call):
+        return get_method_name(node) in _GROWING_METHODS and _find_root(get_receiver(node)) == name
+    if isinstance(node, ast.Assign | ast.AugAssign):
+        target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+        return _is_entry(target) and _find_root(target) == name
+    return False
+
+
+def _is_entry(node: ast.AST) -> bool:
+    return isinstance(node, ast.Subscript) and not isinstance(node.slice, ast.Slice)
+
+
+def _shrinks(node: ast.AST, name: str) -> bool:
+    if isinstance(node, ast.Call):
+        return (
+            get_method_name(node) in _SHRINKING_METHODS and _find_root(get_receiver(node)) == name
+        )
+    if isinstance(node, ast.Subscript) and _find_root(node) == name:
+        replaces_slice = isinstance(node.ctx, ast.Store) and not _is_entry(node)
+        return replaces_slice or isinstance(node.ctx, ast.Del)
+    return False
 
 
 def _adds_to(statement: ast.stmt, name: str) -> bool:
     if isinstance(statement, ast.AugAssign):
-        return isinstance(statement.op, ast.Add | ast.Sub) and ast.unparse(statement.target) == name
+        is_addition = isinstance(statement.op, ast.Add | ast.Sub | ast.BitOr)
+        return is_addition and ast.unparse(statement.target) == name
     return any(
         target == name and isinstance(value, ast.BinOp) and name in list_names(value)
         for target, value in iter_assignments(statement)
     )
 
 
-def _reaches_result(source: FunctionSource, statements: list[ast.stmt], name: str) -> bool:
+def _reaches_result(
+    source: FunctionSource, statements: list[ast.stmt], name: str, *, may_be_cache: bool
+) -> bool:
     """Return whether a variable, or one that is computed from it, is returned, saved or sent."""
     names = {name}
+    depends = partial(_depends_on, names=names, cache=name if may_be_cache else None)
     for statement in statements:
         for node in walk_scope(statement):
             for target, value in iter_assignments(node):
-                if source.bindings[target] == 1 and _depends_on(value, names):
+                if source.bindings[target] == 1 and depends(value):
                     names.add(target)
-            if any(_depends_on(value, names) for value in _list_results(source, node)):
+            if isinstance(node, ast.For) and depends(node.iter):
+                names.update(each for each in list_names(node.target) if source.bindings[each] == 1)
+            if any(map(depends, _list_results(source, node))):
                 return True
     return False
 
@@ -147,18 +223,31 @@ def _is_saved(source: FunctionSource, target: ast.expr) -> bool:
 
 def _saves_arguments(source: FunctionSource, call: ast.Call) -> bool:
     method = get_method_name(call)
-    if method in ENQUEUES or method == "save" or sends_mail(source, call):
+    is_gather = call in source.find_steps(call, {"gather"})
+    if method in ENQUEUES or method == "save" or is_gather or sends_mail(source, call):
         return True
     return method in CREATES | _UPSERTS and read_query(source, get_receiver(call)) is not None
 
 
-def _depends_on(node: ast.AST, names: Collection[str]) -> bool:
+def _depends_on(node: ast.AST, *, names: Collection[str], cache: str | None) -> bool:
     """Return whether an expression uses one of the variables, and does not make up for its lack."""
+    depends = partial(_depends_on, names=names, cache=cache)
     if isinstance(node, ast.Name):
         return node.id in names
-    if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Add | ast.Sub):
+    if cache is not None and _may_use_as_cache(node, cache):
+        return False
+    if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Add | ast.Sub | ast.BitOr):
         # In ``done_before + total``, the other operand may have what earlier attempts did.
         sides = (node.left, node.right)
-        if not all(_is_constant(side) or _depends_on(side, names) for side in sides):
+        if not all(_is_constant(side) or depends(side) for side in sides):
             return False
-    return any(_depends_on(child, names) for child in ast.iter_child_nodes(node))
+    return any(map(depends, ast.iter_child_nodes(node)))
+
+
+def _may_use_as_cache(node: ast.AST, name: str) -> bool:
+    """Return whether an expression looks something up in a collection, or has a function do so."""
+    if _is_lookup(node) or isinstance(node, ast.Compare):
+        return name in list_names(node)
+    if not isinstance(node, ast.Call):
+        return False
+    return name in list_names(node) and ast.unparse(node.func).rpartition(".")[2] not in _SUMMARIES
