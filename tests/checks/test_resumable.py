@@ -61,6 +61,12 @@ WRONG = [
     f"by = defaultdict(int){LOOP}by[rows[0]] += 1  # here\nreturn by[1]",
     f"by = {{'ok': 0}}{LOOP}by['ok'] = by.get('ok') + 1  # here\nreturn by",
     f"seen = set(){LOOP}if 1 not in seen: seen.add(1)  # here\nreturn len(seen)",
+    "Group(name='a').save()  # here" + WAIT,
+    "group = Group(name='a')\ngroup.save()  # here" + WAIT,
+    "for pk in ids:\n  charge.enqueue(pk)  # here" + WAIT,
+    "for pk in range(3):\n  charge.enqueue(pk)  # here\n  ctx.snooze(f'{pk}', 1)",
+    "for group in Group.objects.all():\n  charge.enqueue(group.pk)  # here" + WAIT,
+    "handles = [charge.enqueue(pk) for pk in ids]  # here" + WAIT,
 ]
 CORRECT = [
     "ctx.snooze('pause', 60)\ncharge.enqueue(7)",
@@ -108,6 +114,12 @@ CORRECT = [
     f"found = set()\nload(found){LOOP}found.update(rows)\nreturn len(found)",
     f"found = set(){LOOP}found.update(rows)\nreturn found | read_earlier()",
     f"found = set(){LOOP}found.update(rows)\nlogger.info('%s', found)",
+    "Group(pk=1, name='a').save()\nGroup.objects.get().save()" + WAIT,
+    "group = Group(name='a')\ngroup.id = 7\ngroup.save()" + WAIT,
+    "for pk in ids:\n  ctx.remember(f'{pk}', charge.enqueue, pk)\n  keyed.enqueue(pk)" + WAIT,
+    "for pk in ids:\n  if is_done(pk):\n    continue\n  charge.enqueue(pk)" + WAIT,
+    "for user in User.objects.filter(is_active=False):\n  charge.enqueue(user.pk)" + WAIT,
+    "for chunk in ctx.chunks(ids):\n  charge.enqueue(1)" + WAIT,
 ]
 
 
@@ -169,3 +181,28 @@ def test_lazy_object_is_not_evaluated(check, body):
 
 def test_function_without_source_is_left_alone(check):
     check(f"exec({FUNCTION + indent('charge.enqueue(7)' + WAIT, '  ')!r})")
+
+
+@pytest.mark.cost("slow")
+def test_celery_task_before_a_wait_is_reported_unless_it_may_drop_duplicates(check):
+    check("""
+import celery
+
+class Once(celery.Task):
+    def apply_async(self, *args, **kwargs): ...
+
+app = celery.Celery("resumable", set_as_current=False)
+
+@app.task(shared=False)
+def plain(): ...
+
+@app.task(shared=False, base=Once)
+def once(): ...
+
+@backwave.job("resumable.celery")
+def job(ctx=backwave.context()):
+    plain.delay()  # here
+    plain.apply_async(countdown=5)  # here
+    once.delay()
+    ctx.snooze("pause", 60)
+""")

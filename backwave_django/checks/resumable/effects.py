@@ -2,12 +2,14 @@
 
 import ast
 import inspect
+import sys
 from collections.abc import Iterator
 from typing import Final
 
 from django.core import mail
-from django.db.models import Manager, QuerySet
+from django.db.models import AutoField, Manager, Model, QuerySet
 
+from backwave_django.checks.resumable.queries import read_query
 from backwave_django.checks.resumable.source import (
     FunctionSource,
     Mistake,
@@ -22,6 +24,8 @@ from backwave_django.jobs.validators import DECLARATION_ATTRIBUTE, is_task
 
 ENQUEUES: Final = {"enqueue", "aenqueue", "enqueue_many", "aenqueue_many", "on_commit"}
 CREATES: Final = {"create", "acreate", "bulk_create", "abulk_create"}
+CELERY_SENDS: Final = {"delay", "delay_on_commit", "apply_async"}
+_UNFILTERED: Final = {"all", "order_by", "values", "values_list", "only", "iterator"}
 _MAIL_FUNCTIONS: Final = ("send_mail", "send_mass_mail", "mail_admins", "mail_managers")
 #: The expressions of which a part may not be evaluated.
 _CONDITIONAL: Final = (
@@ -39,19 +43,70 @@ def find_repeated_effects(source: FunctionSource) -> Iterator[Mistake]:
     for index, statement in enumerate(source.statements):
         if may_return_in_replay(source, statement):
             return
-        if not isinstance(statement, ast.Expr | ast.Assign | ast.AnnAssign):
-            continue
         rest = source.statements[index + 1 :]
-        if not any(source.find_steps(later, WAIT_METHODS) for later in rest):
-            return
-        for call in walk_scope(statement, skipped=_CONDITIONAL):
-            if isinstance(call, ast.Call) and _has_repeated_effect(source, call):
+        for call in _iter_calls_before_waits(source, statement, rest):
+            if has_repeated_effect(source, call):
                 yield Mistake(
                     call.lineno,
                     f"{ast.unparse(call.func)}() runs again after each later wait",
                     "Move the call into a function, and pass that to ctx.remember(), or to "
                     "ctx.aremember() in an async job.",
                 )
+
+
+def _iter_calls_before_waits(
+    source: FunctionSource, statement: ast.stmt, rest: list[ast.stmt]
+) -> Iterator[ast.Call]:
+    """Yield the calls that a statement makes in each replay, if it is followed by a wait."""
+    if isinstance(statement, ast.For) and _has_same_items(source, statement.iter):
+        for index, inner in enumerate(statement.body):
+            if may_leave(inner):
+                return
+            yield from _iter_calls_before_waits(
+                source, inner, [*statement.body[index + 1 :], *rest]
+            )
+    elif any(source.find_steps(later, WAIT_METHODS) for later in rest):
+        yield from iter_certain_calls(statement)
+        listing = statement.value if isinstance(statement, ast.Expr | ast.Assign) else None
+        if isinstance(listing, ast.ListComp) and all(
+            not loop.ifs and _has_same_items(source, loop.iter) for loop in listing.generators
+        ):
+            yield from iter_certain_calls(ast.Expr(listing.elt))
+
+
+def _has_same_items(source: FunctionSource, items: ast.expr) -> bool:
+    """Return whether a replay loops over these items again. A filter may leave some out."""
+    if query := read_query(source, items):
+        is_unfiltered = all(get_method_name(call) in _UNFILTERED for call in query.calls)
+        deletes = any(get_method_name(node) == "delete" for node in ast.walk(source.definition))
+        return (
+            is_unfiltered
+            and not deletes
+            and query.model is not None
+            and _is_plain_manager(query.model)
+        )
+    return source.is_same_in_each_attempt(items)
+
+
+def _is_plain_manager(model: type[Model]) -> bool:
+    """Return whether no manager of a model adds a filter of its own."""
+    managers = model._meta.managers  # noqa: SLF001 - Django's API
+    return all(type(each).get_queryset is Manager.get_queryset for each in managers)
+
+
+def may_leave(statement: ast.stmt) -> bool:
+    """Return whether a statement may skip the rest of its loop's body."""
+    return any(
+        isinstance(node, ast.Continue | ast.Break | ast.Return) for node in walk_scope(statement)
+    )
+
+
+def iter_certain_calls(statement: ast.stmt) -> Iterator[ast.Call]:
+    """Yield the calls that a simple statement makes under no condition."""
+    if isinstance(statement, ast.Expr | ast.Assign | ast.AnnAssign):
+        for node in walk_scope(statement, skipped=_CONDITIONAL):
+            if isinstance(node, ast.Call):
+                yield node
 
 
 def sends_mail(source: FunctionSource, call: ast.Call) -> bool:
@@ -82,8 +137,13 @@ def may_return_in_replay(source: FunctionSource, statement: ast.stmt) -> bool:
     return False
 
 
-def _has_repeated_effect(source: FunctionSource, call: ast.Call) -> bool:
+def has_repeated_effect(source: FunctionSource, call: ast.Call) -> bool:
+    """Return whether making a call twice certainly does its work twice."""
     method = get_method_name(call)
+    if method in CELERY_SENDS:
+        return _sends_celery_task(source, call)
+    if method in {"save", "asave"}:
+        return _saves_new_row(source, call)
     if method in ENQUEUES:
         return _is_job_without_key(source, get_receiver(call))
     if method in CREATES:
@@ -103,6 +163,45 @@ def _is_job_without_key(source: FunctionSource, node: ast.expr) -> bool:
         declaration = getattr(target.func, DECLARATION_ATTRIBUTE, None)
         return declaration is None or declaration.unique is None
     return isinstance(target, JobType) and target.unique is None
+
+
+def _sends_celery_task(source: FunctionSource, call: ast.Call) -> bool:
+    celery = sys.modules.get("celery")
+    task = source.resolve_celery_task(get_receiver(call))
+    if celery is None or not isinstance(task, celery.Task):
+        return False
+    if get_method_name(call) == "apply_async" and any(
+        k.arg in {"task_id", None} for k in call.keywords
+    ):
+        return False
+    # A base class such as that of celery-singleton drops duplicates.
+    return (
+        type(task).apply_async is celery.Task.apply_async and type(task).delay is celery.Task.delay
+    )
+
+
+def _saves_new_row(source: FunctionSource, call: ast.Call) -> bool:
+    row = source.expand(get_receiver(call))
+    if not isinstance(row, ast.Call) or row.args or _has_unpacked_keywords(row):
+        return False
+    model = source.resolve(row.func)
+    if not (isinstance(model, type) and issubclass(model, Model)) or model.save is not Model.save:
+        return False
+    key = model._meta.pk  # noqa: SLF001 - Django's API
+    has_random_key = inspect.isfunction(key.default) and key.default.__module__ == "uuid"
+    if not (isinstance(key, AutoField) or has_random_key):
+        return False
+    # With a key, the second save only updates the row.
+    names = {"pk", key.name, key.attname}
+    for node in ast.walk(source.definition):
+        is_assigned = (
+            isinstance(node, ast.Attribute)
+            and isinstance(node.ctx, ast.Store)
+            and node.attr in names
+        )
+        if is_assigned or get_method_name(node) in {"delete", "adelete"}:
+            return False
+    return names.isdisjoint(keyword.arg for keyword in row.keywords)
 
 
 def _adds_rows(source: FunctionSource, call: ast.Call) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import PurePath
 from types import FunctionType, ModuleType
-from typing import Final, NamedTuple, TypeGuard
+from typing import Any, Final, NamedTuple, TypeGuard
 
 from django.db import transaction
 from django.db.models.base import ModelBase
@@ -80,14 +80,27 @@ class FunctionSource:
 
         A lazy object also gives ``None``, because even ``isinstance`` would run its code.
         """
-        value = None
+        value = self._look_up(node)
+        return None if _is_proxy(value) else value
+
+    def resolve_celery_task(self, node: ast.AST) -> object:
+        """``resolve`` for a name that may be Celery's stand-in for a task, which is evaluated."""
+        value: Any = self._look_up(node)
+        local = sys.modules.get("celery.local")
+        if local is None or not issubclass(type(value), local.Proxy):
+            return self.resolve(node)
+        with suppress(Exception):  # Other checks report an app that cannot be loaded.
+            return value.apply_async.__self__
+        return None
+
+    def _look_up(self, node: ast.AST) -> object:
         if isinstance(node, ast.Name):
-            value = self._namespace.get(node.id)
-        elif isinstance(node, ast.Attribute):
+            return self._namespace.get(node.id)
+        if isinstance(node, ast.Attribute):
             owner = self.resolve(node.value)
             if isinstance(owner, ModelBase | ModuleType):
-                value = getattr(owner, node.attr, None)
-        return None if _is_proxy(value) else value
+                return getattr(owner, node.attr, None)
+        return None
 
     def expand(self, node: ast.expr) -> ast.expr:
         """Return the value of a variable that is assigned only once, or else ``node`` itself."""

@@ -11,7 +11,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Final, TypeGuard
 
-from backwave_django.checks.resumable.effects import CREATES, ENQUEUES, sends_mail
+from backwave_django.checks.resumable.effects import CELERY_SENDS, CREATES, ENQUEUES, sends_mail
 from backwave_django.checks.resumable.queries import read_query
 from backwave_django.checks.resumable.source import (
     FunctionSource,
@@ -224,7 +224,12 @@ def _is_saved(source: FunctionSource, target: ast.expr) -> bool:
 def _saves_arguments(source: FunctionSource, call: ast.Call) -> bool:
     method = get_method_name(call)
     is_gather = call in source.find_steps(call, {"gather"})
-    if method in ENQUEUES or method == "save" or is_gather or sends_mail(source, call):
+    if (
+        method in ENQUEUES | CELERY_SENDS
+        or method == "save"
+        or is_gather
+        or sends_mail(source, call)
+    ):
         return True
     return method in CREATES | _UPSERTS and read_query(source, get_receiver(call)) is not None
 
