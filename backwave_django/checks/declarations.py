@@ -147,7 +147,7 @@ def check_resumable_functions() -> CheckMessages:
         function = inspect.unwrap(job_type)
         if not inspect.isfunction(function):
             continue
-        if {*WAIT_METHODS, "chunks"}.isdisjoint(function.__code__.co_names):
+        if {*WAIT_METHODS, "chunks", "checkpoint"}.isdisjoint(function.__code__.co_names):
             continue
         for line, problem, cure in find_mistakes(job_type, function):
             yield checks.Error(

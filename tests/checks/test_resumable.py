@@ -26,6 +26,7 @@ WAIT = '\nctx.snooze("pause", 60)'
 LOOP = "\nfor chunk in ctx.chunks(ids):\n  with chunk as rows:\n    "
 GATHER = '\nparts = ctx.gather("all", [charge.s(row) for row in rows])\n'
 INNER_LOOP = "\n  for chunk in ctx.chunks(ids):\n    with chunk as rows:\n      "
+PAGES = "for page in ids[ctx.position or 0 :]:\n  with ctx.checkpoint(page):\n    "
 ZIP = "return list(zip(rows, parts))"
 
 WRONG = [
@@ -67,6 +68,8 @@ WRONG = [
     "for pk in range(3):\n  charge.enqueue(pk)  # here\n  ctx.snooze(f'{pk}', 1)",
     "for group in Group.objects.all():\n  charge.enqueue(group.pk)  # here" + WAIT,
     "handles = [charge.enqueue(pk) for pk in ids]  # here" + WAIT,
+    f"{PAGES}pass\n  charge.enqueue(page)  # here",
+    f"{PAGES}pass\n  send_mail('a', 'b', None, [page])  # here",
 ]
 CORRECT = [
     "ctx.snooze('pause', 60)\ncharge.enqueue(7)",
@@ -120,6 +123,9 @@ CORRECT = [
     "for pk in ids:\n  if is_done(pk):\n    continue\n  charge.enqueue(pk)" + WAIT,
     "for user in User.objects.filter(is_active=False):\n  charge.enqueue(user.pk)" + WAIT,
     "for chunk in ctx.chunks(ids):\n  charge.enqueue(1)" + WAIT,
+    f"{PAGES}charge.enqueue(page)\n  logger.info('done')\nsend_mail('a', 'b', None, ids)",
+    f"{PAGES}pass\n  if page == 9:\n    break\n  keyed.enqueue(page)",
+    f"{LOOP[1:]}pass\n  charge.enqueue(rows)",
 ]
 
 

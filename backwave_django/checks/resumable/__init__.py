@@ -12,6 +12,7 @@ from types import FunctionType
 from backwave_django.checks.resumable.effects import find_repeated_effects
 from backwave_django.checks.resumable.queries import find_ignored_orders, find_zipped_queries
 from backwave_django.checks.resumable.resets import find_repeated_resets
+from backwave_django.checks.resumable.skips import find_skipped_effects
 from backwave_django.checks.resumable.source import (
     Definition,
     FunctionSource,
@@ -42,6 +43,7 @@ def find_mistakes_in_source(source: FunctionSource) -> Iterator[Mistake]:
     """Yield the mistakes that all the rules find."""
     yield from find_repeated_effects(source)
     yield from find_repeated_resets(source)
+    yield from find_skipped_effects(source)
     yield from find_lost_totals(source)
     yield from find_zipped_queries(source)
     yield from find_ignored_orders(source)
