@@ -1,6 +1,7 @@
 """The check of functions that resume reports their mistakes, and no correct function."""
 
 import runpy
+import sys
 from textwrap import indent
 
 import pytest
@@ -212,3 +213,13 @@ def job(ctx=backwave.context()):
     once.delay()
     ctx.snooze("pause", 60)
 """)
+
+
+def test_lazily_imported_job_is_found(check, tmp_path, monkeypatch):
+    module = "import backwave_django as b\nrefund = b.job('resumable.refund')(lambda: None)\n"
+    (tmp_path / "lazy_refunds.py").write_text(module)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(sys.modules, "lazy_refunds", None)
+    del sys.modules["lazy_refunds"]
+    head = "lazy from lazy_refunds import refund\nlazy from not_installed import other\n"
+    check(head + FUNCTION + indent("other.enqueue()\nrefund.enqueue()  # here" + WAIT, "  "))

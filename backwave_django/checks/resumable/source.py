@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import PurePath
-from types import FunctionType, ModuleType
+from types import FunctionType, LazyImportType, ModuleType
 from typing import Any, Final, NamedTuple, TypeGuard
 
 from django.db import transaction
@@ -95,7 +95,7 @@ class FunctionSource:
 
     def _look_up(self, node: ast.AST) -> object:
         if isinstance(node, ast.Name):
-            return self._namespace.get(node.id)
+            return _load(self._namespace.get(node.id))
         if isinstance(node, ast.Attribute):
             owner = self.resolve(node.value)
             if isinstance(owner, ModelBase | ModuleType):
@@ -168,6 +168,16 @@ class FunctionSource:
             return False
         is_file = ast.unparse(call.func).rpartition(".")[2] == "open"
         return is_file or self.resolve(call.func) is transaction.atomic
+
+
+def _load(value: object) -> object:
+    """Return what a lazy import stands for. The job would import it too when it runs."""
+    if type(value) is not LazyImportType:
+        return value
+    try:
+        return value.resolve()
+    except Exception:
+        return None
 
 
 def _is_proxy(value: object) -> bool:
