@@ -6,6 +6,7 @@ from textwrap import indent
 
 import pytest
 from django.core import checks
+from django.test.utils import isolate_apps
 
 HEAD = """\
 import logging
@@ -223,3 +224,25 @@ def test_lazily_imported_job_is_found(check, tmp_path, monkeypatch):
     del sys.modules["lazy_refunds"]
     head = "lazy from lazy_refunds import refund\nlazy from not_installed import other\n"
     check(head + FUNCTION + indent("other.enqueue()\nrefund.enqueue()  # here" + WAIT, "  "))
+
+
+@isolate_apps("django.contrib.auth")
+def test_order_of_a_composite_key_is_not_reported(check):
+    check("""
+from django.db import models
+
+class Line(models.Model):
+    pk = models.CompositePrimaryKey("order", "number")
+    order = models.IntegerField()
+    number = models.IntegerField()
+
+    class Meta:
+        app_label = "auth"
+
+@backwave.job("resumable.lines")
+def job(ctx=backwave.context()):
+    for chunk in ctx.chunks(Line.objects.order_by("order", "number")):
+        pass
+    for chunk in ctx.chunks(Line.objects.order_by("order", "-number")):  # here
+        pass
+""")

@@ -16,6 +16,7 @@ from backwave_django.checks.resumable.source import (
     list_names,
     walk_scope,
 )
+from backwave_django.jobs.runtime.durable.chunks_by_pk import is_order_of_primary_key
 
 #: The methods of a queryset that return a queryset, in the same order.
 _REFINEMENTS: Final = {
@@ -73,11 +74,11 @@ def _find_order(query: Query) -> str | None:
     field = get_argument(others[-1], 0, "")
     if not (isinstance(field, ast.Constant) and isinstance(field.value, str)):
         return None
+    names = [getattr(argument, "value", None) for argument in others[-1].args]
     models = apps.get_models() if query.model is None else [query.model]
     for model in models:
-        for key in model._meta.fields:  # noqa: SLF001 - Django's API
-            if key.primary_key and field.value in {"pk", key.name, key.attname}:
-                return None
+        if is_order_of_primary_key(model, names):
+            return None
     return field.value
 
 

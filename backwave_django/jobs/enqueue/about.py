@@ -39,12 +39,16 @@ def format_row(row: Model, *, option: str) -> str:
     model = row._meta.concrete_model  # noqa: SLF001 - documented
     assert model is not None, "an abstract model has no instances"
     meta = model._meta  # noqa: SLF001 - documented
-    if row.pk is None:
+    parts = row.pk if meta.is_composite_pk else (row.pk,)
+    if None in parts:
         hint = "has no primary key yet: save it first, and do not delete it before this call"
         raise InvalidOption(option, f"a new {meta.label}", hint)
     try:
         # A key may be given as text or number; both name the same row.
-        return f"{meta.label_lower}:{meta.pk.to_python(row.pk)}"
+        key = tuple(
+            field.to_python(part) for field, part in zip(meta.pk_fields, parts, strict=True)
+        )
+        return f"{meta.label_lower}:{key if meta.is_composite_pk else key[0]}"
     except ValidationError:
         hint = f"is not a primary key of {meta.label}"
         raise InvalidOption(option, row.pk, hint) from None

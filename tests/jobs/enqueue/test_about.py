@@ -1,6 +1,8 @@
 """What a job is about: a row or a text, from the job type or from one enqueue."""
 
 import pytest
+from django.db import models
+from django.test.utils import isolate_apps
 
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidOption
@@ -103,3 +105,22 @@ def test_observer_cannot_set_the_subject_of_its_jobs():
         @backwave.job("about.observer", about=lambda _event: "x")
         def observer(event: backwave.OutcomeEvent) -> None:
             """Hear of ends."""
+
+
+@isolate_apps("django.contrib.auth")
+def test_row_with_a_composite_key_has_one_name_and_needs_all_its_parts():
+    class Line(models.Model):
+        pk = models.CompositePrimaryKey("order", "number")
+        order = models.IntegerField()
+        number = models.IntegerField()
+
+        class Meta:
+            app_label = "auth"
+
+        def __str__(self):
+            return "line"
+
+    names = {format_about_subject(Line(order=order, number=2)) for order in (1, "1")}
+    assert names == {"auth.line:(1, 2)"}
+    with pytest.raises(backwave.InvalidOption, match="has no primary key yet"):
+        format_about_subject(Line(order=1))

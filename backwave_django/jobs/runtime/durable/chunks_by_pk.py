@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from django.db.models import QuerySet
+from django.db.models import Model, QuerySet
 from django.db.models.query import ModelIterable
 
 from backwave_django.core.errors import UsageError
@@ -48,11 +48,20 @@ def can_page_tracked_queryset(tracked: QuerySet[Any], position: object) -> bool:
 
 def _has_non_pk_ordering(rows: QuerySet[Any], ordering: Sequence[object]) -> bool:
     """Return whether ``ordering`` sorts by anything but the ascending primary key."""
-    pk_field = rows.model._meta.pk  # noqa: SLF001 - Django's API
     sign = "" if rows.query.standard_ordering else "-"
-    return bool(ordering) and ordering[0] not in [
-        sign + name for name in ("pk", pk_field.name, pk_field.attname)
-    ]
+    return not is_order_of_primary_key(rows.model, ordering, sign=sign)
+
+
+def is_order_of_primary_key(
+    model: type[Model], ordering: Sequence[object], *, sign: str = ""
+) -> bool:
+    """Return whether reading by primary key, which may be composite, satisfies ``ordering``."""
+    if ordering and ordering[0] == f"{sign}pk":
+        return True
+    return all(
+        name in (sign + field.name, sign + field.attname)
+        for name, field in zip(ordering, model._meta.pk_fields, strict=False)  # noqa: SLF001 - Django's API
+    )
 
 
 def order_by_primary_key(rows: QuerySet[Any]) -> QuerySet[Any]:
