@@ -45,9 +45,9 @@ def mark_inherited_options(spec: ScheduleSpec, call: Signature) -> ScheduleSpec:
         for option in _INHERITED_OPTIONS
         if getattr(spec, option) == getattr(job_type, option, None)
     ]
-    if spec.job_owner is not None and not call.caller.states_owner():
+    if spec.job_owner is not None and not call.caller._states_owner():  # noqa: SLF001 - not for users
         inherited.append(_FOLLOWS_OWNER)
-    if (mark := call.find_stated_mark(spec.job_owner)) is not None:
+    if (mark := call._find_stated_mark(spec.job_owner)) is not None:  # noqa: SLF001 - not for users
         inherited.append(_HAS_STATED_MARK)
         spec = replace(spec, even_if_closed=mark)
     elif spec.job_owner is not None:

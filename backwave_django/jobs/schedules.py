@@ -290,7 +290,7 @@ def save_schedule(
     spec = context.run(declared.spec, include_carried_values=True)
     spec = mark_inherited_options(spec, declared.call)
     store = get_ports().enqueue_store
-    is_inherited = bool(spec.job_owner) and declared.call.inherits_owner()
+    is_inherited = bool(spec.job_owner) and declared.call._inherits_owner()  # noqa: SLF001 - not for users
     saved = store.save_runtime_schedule(
         spec, owner=owner, is_job_owner_inherited=is_inherited, now=store.clock()
     )

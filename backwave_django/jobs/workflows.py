@@ -221,7 +221,7 @@ class Workflow:
             self._check_and_count_name(name)
         parents = tuple((parent, mode) for parent in parse_parent_job_ids(after))
         job = call.new_step()
-        if delay := call.caller.get_delay():
+        if delay := call.caller._get_delay():  # noqa: SLF001 - not for users
             tags = json.loads(job.tags) | {STEP_DELAY_TAG: delay.total_seconds()}
             job = replace(job, tags=encode_tags(tags))
         job = exempt_if_cleanup(replace(job, workflow=self.id, parents=(*parents, *job.parents)))

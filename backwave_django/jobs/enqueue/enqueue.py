@@ -166,19 +166,19 @@ class BoundOptions[**P, R]:
         """Return the name of a given option that schedules do not support, or ``None``."""
         return "unique" if self._target.unique else self._options.one_off_option()
 
-    def get_delay(self) -> timedelta | None:
+    def _get_delay(self) -> timedelta | None:
         """Return the ``delay`` of these options, or ``None`` if they have none."""
         return self._options.due if isinstance(self._options.due, timedelta) else None
 
-    def states_owner(self) -> bool:
+    def _states_owner(self) -> bool:
         """Return whether these options have an ``owner``."""
         return self._options.owner is not None
 
-    def inherits_owner(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
+    def _inherits_owner(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
         """Return whether neither these options nor the job type give a call an owner."""
         return _compute_stated_owner(self._target, self._options, args, kwargs) is None
 
-    def get_stated_mark(self) -> bool | None:
+    def _get_stated_mark(self) -> bool | None:
         """Return the ``even_if_closed`` of these options, or ``None`` if they have none."""
         return self._options.even_if_closed
 
