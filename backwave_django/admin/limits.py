@@ -1,6 +1,6 @@
 """The Limits page, and the actions that set one and lift a hold."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
@@ -36,7 +36,11 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import is_strict, parse_stored_rate
 from backwave_django.models import Limit
+lazy from backwave_django.monitor.holders import describe_holders
 lazy from backwave_django.monitor.limits import unknown_key_warnings
+
+#: How many keys of the list name their holders.
+_MAX_KEYS_WITH_HOLDERS: Final = 10
 
 #: A limit, or a queue, which has one.
 type LimitTarget = monitor.LimitView | monitor.QueueView
@@ -200,6 +204,19 @@ LIFT_HOLD_ACTION: Final[Action[monitor.LimitView]] = Action(
 )
 
 
+def _describe_holders_of_first_keys(
+    limits: Sequence[monitor.LimitView], *, clock: datetime
+) -> list[list[str]]:
+    """Return the holders of each limit. Each key takes some queries, so full keys come first."""
+    kept = sorted((view for view in limits if view.kept), key=lambda v: not v.are_all_slots_kept)
+    notes = {
+        view.key: [_("Search for this key to see which jobs keep its slots.")] for view in kept
+    }
+    for view in kept[:_MAX_KEYS_WITH_HOLDERS]:
+        notes[view.key] = describe_holders(view.key, clock=clock)
+    return [notes.get(view.key, []) for view in limits]
+
+
 class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     """The page that lists all limits, for both queues and keys."""
 
@@ -211,8 +228,12 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         """Return the template context: all limits, or those that start with the search term."""
         prefix = request.GET.get("q", "").strip()
         limits = monitor.list_known_limits(prefix.removesuffix("*"), clock=clock)
+        rows = [self._build_list_row(request, view) for view in limits]
+        if has_perm(request, "view_job"):
+            holders = _describe_holders_of_first_keys(limits, clock=clock)
+            rows = [{**row, "holders": each} for row, each in zip(rows, holders, strict=True)]
         return {
-            "limits": [self._build_list_row(request, view) for view in limits],
+            "limits": rows,
             "beginning": prefix,
             "add_url": self.url("add") if self.has_add_permission(request) else "",
         }

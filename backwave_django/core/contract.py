@@ -286,6 +286,13 @@ class Store(Protocol):
         ``StoreUnavailable`` after ``max_wait``.
         """
 
+    def keep_slot(self, *, lease_id: UUID, key: str) -> bool:
+        """Make a leased job a holder of the kept limit ``key``, until it ends or is deleted.
+
+        The job and its lease lose their marks; see ``core.limits.kept``. If the lease no longer
+        exists, this changes nothing and returns false. It waits for a locked lease.
+        """
+
     def save_checkpoints_after_lease(
         self, job_id: UUID, values: Sequence[Checkpoint], *, run: int, now: datetime
     ) -> bool:
@@ -836,7 +843,8 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
 
     In an exhausted result, ``next_opening`` is the earliest of these times that is after ``now``,
     or an earlier time at which to try again for a key that another queue is using.
-    ``awaits_operator`` means that nothing but limits of 0 has withheld due jobs.
+    ``awaits_operator`` means that due jobs were withheld only by limits of 0, or by kept limits
+    whose holders are all waiting.
 
     ``start_immediately`` has the leases of the jobs that must start without delay, because they
     count under a strict rate, or because other jobs wait for their key. ``strict_rates`` has those

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 from functools import cache, cached_property, partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -16,15 +16,17 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES
 from backwave_django.core.celery_names import readable_job_name
-from backwave_django.core.limits.keys import parse_queue_key
+from backwave_django.core.limits.keys import parse_queue_key, parse_slot_key
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Lease, Queue
 from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.formats import format_instant
+from backwave_django.monitor.holders import MAX_HOLDERS, describe_holders
 from backwave_django.monitor.limits import (
     LimitView,
     describe_closed_window,
     describe_hold_or_reopening,
+    describe_kept_slots,
     describe_limit_source,
     describe_reached_concurrency_limit,
     describe_reached_rate_limit,
@@ -34,9 +36,6 @@ from backwave_django.monitor.limits import (
 )
 from backwave_django.monitor.type_pauses import paused_types
 from backwave_django.store.sql.blocking import is_pause_active
-
-#: The maximum number of running jobs that the description of a full limit names.
-MAX_HOLDERS: Final = 5
 
 
 class BlockerKind(StrEnum):
@@ -90,6 +89,7 @@ class BlockerFinder:
         self._clock = clock
         self._pause_details = pause_details
         self._read_holders = cache(_read_jobs_holding_limit)
+        self._describe_holders = cache(partial(describe_holders, clock=clock))
         # These assignments fill the cached properties below, which then read nothing.
         if queue_rows is not None:
             self._queue_rows = queue_rows
@@ -121,7 +121,8 @@ class BlockerFinder:
     ) -> Iterator[Blocker]:
         """Yield what blocks any job that has these properties.
 
-        A queue's own limit has a key too: see ``queue_and_limit_keys``.
+        A queue's own limit has a key too: see ``queue_and_limit_keys``. A job that needs a slot of
+        a kept limit also has its slot key: see ``keys_needed_to_start``.
         """
         if deadline is not None and deadline <= self._clock:
             describe = partial(_describe_missed_deadline, deadline, clock=self._clock)
@@ -130,8 +131,10 @@ class BlockerFinder:
             yield self._build_pause_blocker(pause)
         if queue is not None:
             yield from self._find_for_queue(queue)
+        needs_slot_of = set(map(parse_slot_key, keys))
         for key in keys:
-            yield from self._find_for_key(self.limits[key])
+            if parse_slot_key(key) is None:
+                yield from self._find_for_key(self.limits[key], needs_slot=key in needs_slot_of)
 
     def _find_for_queue(self, name: str) -> Iterator[Blocker]:
         queue = self._queue_rows.get(name)
@@ -153,10 +156,13 @@ class BlockerFinder:
         describe = partial(describe_pause, pause, clock=self._clock, details=self._pause_details)
         return Blocker(BlockerKind.PAUSED, pause.name, pause.paused_until, describe)
 
-    def _find_for_key(self, view: LimitView) -> Iterator[Blocker]:
+    def _find_for_key(self, view: LimitView, *, needs_slot: bool) -> Iterator[Blocker]:
         subject = parse_queue_key(view.key) or view.key
         number = view.number
-        if number is not None and view.running >= number:
+        if needs_slot and view.are_all_slots_kept:
+            describe = partial(self._describe_kept_slots, view)
+            yield Blocker(BlockerKind.LIMIT, subject, None, describe, is_busy=view.running > 0)
+        elif number is not None and view.running >= number:
             describe = partial(self._describe_full_limit, view)
             yield Blocker(BlockerKind.LIMIT, subject, None, describe, is_busy=number > 0)
         if view.next_start is not None:
@@ -166,6 +172,11 @@ class BlockerFinder:
             yield Blocker(BlockerKind.HOLD, subject, view.hold.until, describe_hold)
         elif view.outage is not None and view.running:
             yield Blocker(BlockerKind.HOLD, subject, view.outage.slow_until, describe_hold)
+
+    def _describe_kept_slots(self, view: LimitView) -> str:
+        assert view.effective.number_from is not None
+        source = describe_limit_source(view.key, view.effective.number_from)
+        return " ".join([describe_kept_slots(view), source, *self._describe_holders(view.key)])
 
     def _describe_full_limit(self, view: LimitView) -> str:
         assert view.effective.number_from is not None

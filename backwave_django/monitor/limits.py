@@ -35,6 +35,7 @@ from backwave_django.core.limits.keys import (
     parse_queue_key,
     queue_key,
     resolve_limit,
+    slot_key,
 )
 from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.core.limits.windows import UnreadableWindow, parse_stored_window
@@ -44,6 +45,7 @@ from backwave_django.models import Bucket, Job, Lease, Limit, Queue
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_instant, format_number
+from backwave_django.monitor.holders import list_keys_with_holders
 from backwave_django.monitor.waiting_keys import find_waiting_keys
 from backwave_django.store import default_store
 from backwave_django.store.claim.capacity import LimitUsage
@@ -79,6 +81,13 @@ class LimitView(NamedTuple):
     debt: int
     #: The key's outage, if one is under way.
     outage: Outage | None = None
+    #: How many jobs keep a slot, or ``None`` if the limit is not a kept one.
+    kept: int | None = None
+
+    @property
+    def are_all_slots_kept(self) -> bool:
+        """Whether holders leave a new job no slot. A limit of 0 without holders does not count."""
+        return bool(self.kept) and self.number is not None and (self.kept or 0) >= self.number
 
     @property
     def is_held_or_reopening(self) -> bool:
@@ -120,12 +129,16 @@ class LimitView(NamedTuple):
 def read_limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]:
     """Return the limit of each of ``keys``. ``clock`` is the database's time."""
     declared = declared_limits().limits
-    usage = LimitUsage(default_store(), keys)
+    slot_keys = [slot_key(key) for key in keys if declared.is_kept(key)]
+    usage = LimitUsage(default_store(), [*keys, *slot_keys])
     reserved = usage.list_reserved_keys(now=clock)
     holds = usage.get_last_holds()
     views = {}
     effective = usage.resolve_limits(declared)
-    for key, capacity in usage.build_capacities(effective, now=clock).items():
+    capacities = usage.build_capacities(effective, now=clock)
+    for key in keys:
+        capacity = capacities[key]
+        slots = capacities.get(slot_key(key))
         capacity.evaluate(clock=clock)
         next_start = capacity.next_start_under_rate()
         hold = holds.get(key)
@@ -142,6 +155,7 @@ def read_limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, Limit
             allowed_starts=starts,
             debt=count_debt(rate, capacity.bucket, now=clock) if isinstance(rate, Rate) else 0,
             outage=capacity.outage,
+            kept=None if slots is None else slots.running,
             clock=clock,
         )
     return views
@@ -165,7 +179,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
     """Return every limit whose queue, key or pattern starts with ``prefix``, at most 200.
 
     Held keys come first, then queues, patterns and other keys. A key is listed if it has a limit of
-    its own, or if it falls under a pattern and has running jobs or lets no job start.
+    its own, or if it falls under a pattern and has running jobs or holders, or lets no job start.
     """
     keys = {
         *_list_declared_keys(prefix),
@@ -173,6 +187,8 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
         *_list_keys_of_running_jobs(prefix),
         *_list_held_keys(prefix, clock=clock),
     }
+    if declared_limits().limits.kept:
+        keys.update(list_keys_with_holders(prefix, limit=MAX_SHOWN))
     # Only its view tells whether a key's rate is used up, so read those of all that may be.
     candidates = keys.union(_list_keys_with_used_tokens(prefix, clock=clock))
     # The view of the prefix itself shows whether a shorter pattern stops its keys.
@@ -191,7 +207,9 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
         if view.is_held_or_reopening or (is_of_interest and view.is_limited):
             shown.append(view)
     if len(shown) > MAX_SHOWN:
-        shown.sort(key=lambda view: not (view.number == 0 or view.next_start))
+        shown.sort(
+            key=lambda view: not (view.number == 0 or view.next_start or view.are_all_slots_kept)
+        )
     # The sort is stable, so this moves the held keys to the front and keeps the order otherwise.
     shown.sort(key=lambda view: not view.is_held_or_reopening)
     return shown[:MAX_SHOWN]
@@ -295,6 +313,8 @@ def describe_limits(view: LimitView) -> list[str]:
     if number_from is not None:
         text = _("Concurrency limit: %(limit)d.") % {"limit": limit.number or 0}
         notes.append(f"{text} {_describe_origin(view.key, number_from, view.declared.number)}")
+    if view.kept is not None:
+        notes.append(_("Each job keeps its slot until it has finished."))
     if isinstance(limit.rate, UnreadableRate):
         notes.append(describe_invalid_rate(view.key, limit.rate))
     elif rate_from is not None:
@@ -374,6 +394,12 @@ def describe_reached_concurrency_limit(view: LimitView) -> str:
     return text % params
 
 
+def describe_kept_slots(view: LimitView) -> str:
+    """Return a sentence about a kept limit that has been reached."""
+    text = _("Limit key %(name)s is at its limit: %(kept)d of %(limit)d jobs are under way.")
+    return text % {"name": view.key, "kept": view.kept, "limit": view.number}
+
+
 def describe_reached_rate_limit(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say why the rate lets no job start, and until when."""
     queue = parse_queue_key(view.key)
@@ -398,6 +424,8 @@ def describe_blocking_key(view: LimitView) -> str | None:
         return describe_hold_or_reopening(view)
     if is_pattern(view.key) or parse_queue_key(view.key) is not None:
         return None
+    if view.are_all_slots_kept:
+        return describe_kept_slots(view)
     if view.number is not None and view.running >= view.number:
         return describe_reached_concurrency_limit(view)
     if view.next_start is not None:

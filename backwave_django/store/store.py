@@ -4,6 +4,7 @@ from backwave_django.store import (
     checkpoints,
     environment,
     job_locks,
+    kept_slots,
     parts,
     pumps,
     repeats,
@@ -62,6 +63,7 @@ class DatabaseStore(Session):
     report = translate_errors(report.report)
     read_checkpoints = translate_errors(checkpoints.read_checkpoints)
     save_checkpoint = translate_errors(checkpoints.save_checkpoint)
+    keep_slot = translate_errors(kept_slots.keep_slot)
     await_jobs = translate_errors(dependencies.await_jobs)
     save_checkpoints_after_lease = translate_errors(steps.save_checkpoints_after_lease)
     send_event = translate_errors(steps.send_event)
@@ -96,6 +98,7 @@ class DatabaseStore(Session):
     write_unlocked_celery_results = translate_errors(celery_values.write_unlocked_celery_results)
     take_write_lock = translate_errors(job_locks.take_write_lock)
     is_cancel_requested = translate_errors(cancellation.is_cancel_requested)
+    find_holders_waiting_for = translate_errors(kept_slots.find_holders_waiting_for)
     find_parts = translate_errors(parts.find_parts)
     find_events_ahead = translate_errors(steps.find_events_ahead)
     other_tenants_job_ids = staticmethod(tenant_jobs.other_tenants_job_ids)

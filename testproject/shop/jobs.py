@@ -148,9 +148,20 @@ def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
     return file.getvalue()
 
 
-@backwave.job("shop.draft_reply", queue="default")
-def draft_reply(complaint: Complaint, ctx: backwave.JobContext = backwave.context()) -> Reply:
-    """Draft a reply word by word, as a language model would, and wait for its review."""
+@backwave.job(
+    "shop.draft_reply",
+    queue="default",
+    limit=backwave.Limit("replies:*", 2, by="visitor_id", until="finished"),
+)
+def draft_reply(
+    complaint: Complaint,
+    visitor_id: int | None = None,  # noqa: ARG001 - for the limit
+    ctx: backwave.JobContext = backwave.context(),
+) -> Reply:
+    """Draft a reply word by word, as a language model would, and wait for its review.
+
+    A visitor has at most two replies waiting. A third is drafted once one of them is decided.
+    """
 
     def write() -> str:
         text = f"Dear {complaint.customer}, we are sorry. A new {complaint.product} is on its way."

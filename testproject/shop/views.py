@@ -73,7 +73,8 @@ def reply(request: HttpRequest, job_id: UUID | None = None) -> HttpResponse:
     form = ComplaintForm(request.POST or None)
     if form.is_valid():
         owned = draft_reply.options(tags={"owner": str(request.user.pk)})
-        return redirect("reply", owned.enqueue(Complaint(**form.cleaned_data)).id)
+        handle = owned.enqueue(Complaint(**form.cleaned_data), visitor_id=request.user.pk)
+        return redirect("reply", handle.id)
     job = job_id and _own_job(request, draft_reply, job_id)
     return render(request, "shop/reply.html", {"form": form, "job": job})
 
@@ -82,10 +83,12 @@ def reply(request: HttpRequest, job_id: UUID | None = None) -> HttpResponse:
 def reply_progress(request: HttpRequest, job_id: UUID) -> JsonResponse:
     """Return the draft so far, and whether it is ready for its review."""
     handle = _own_job(request, draft_reply, job_id)
+    reasons = () if handle.progress else handle.explain()
     return JsonResponse(
         {
             "draft": handle.progress and handle.progress.data,
             "needs_review": "review" in handle.waiting_for,
+            "waits_for_others": any(reason.code == "limit" for reason in reasons),
             "finished": handle.is_finished,
             "verdict": handle.output and handle.output.verdict.value,
         }

@@ -36,7 +36,8 @@ from backwave_django.core.claim.context import ClaimContext
 from backwave_django.core.claim.ledger import CapacityLedger
 from backwave_django.core.claim.turns import NO_OWED_TURNS, OwedTurns, SubqueueHead, TurnOrder
 from backwave_django.core.limits.capacity import Capacity
-from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.core.limits.kept import keys_needed_to_start
+from backwave_django.core.limits.keys import parse_slot_key
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 
 
@@ -114,7 +115,7 @@ class LevelBacklog:
                 if first < head.first:
                     self.turn_order_containing(head).set_oldest_job_position(head, first)
                 continue
-            keys = job_limit_keys(subqueue.key)
+            keys = keys_needed_to_start(subqueue.key)
             head = SubqueueHead(subqueue, keys, first, next(self._turn_counter))
             if self.blocked:
                 head.blocked_by = next((key for key in keys if key in self.blocked), None)
@@ -197,6 +198,8 @@ class LevelBacklog:
         full_keys = ledger.full_keys(head.subqueue, head.keys)
         if not full_keys:
             return None
+        # While a job has no slot of its kept limit, its other keys do not matter.
+        full_keys = {key: full_keys[key] for key in full_keys if parse_slot_key(key)} or full_keys
         # If several keys open at the same time, the subqueue stays behind its current one.
         key = max(full_keys, key=lambda key: (full_keys[key].opens_at(), key == head.blocked_by))
         head.waited_for = head.waited_for.union(full_keys)
@@ -234,6 +237,8 @@ class BlockingKeyTimers:
         self._keys_to_recheck: dict[str, None] = {}
         #: The keys with a limit of 0, which only an operator can open.
         self._zero_limit_keys: set[str] = set()
+        #: The slot keys that sleeping holders fill. They open when a holder's end is announced.
+        self.keys_of_sleepers: dict[str, None] = {}
         self._opens_at_by_key: dict[str, datetime] = {}
         #: The same as a heap, which may also have outdated entries.
         self._heap: list[tuple[datetime, str]] = []
@@ -244,9 +249,9 @@ class BlockingKeyTimers:
         return bool(self._keys_to_recheck)
 
     @property
-    def has_zero_limit(self) -> bool:
-        """Whether a key blocks jobs until an operator raises its limit."""
-        return bool(self._zero_limit_keys)
+    def waits_indefinitely(self) -> bool:
+        """Whether a key blocks jobs until an operator raises its limit, or a sleeper ends."""
+        return bool(self._zero_limit_keys or self.keys_of_sleepers)
 
     def record_capacity(self, key: str, capacity: Capacity) -> None:
         """Record what has just been measured about a key."""
@@ -263,6 +268,8 @@ class BlockingKeyTimers:
                 heapify(self._heap)
         elif capacity.limit.number == 0:
             self._zero_limit_keys.add(key)
+        elif capacity.is_full_of_sleepers:
+            self.keys_of_sleepers[key] = None
         else:
             self._keys_to_recheck[key] = None
 
@@ -270,6 +277,7 @@ class BlockingKeyTimers:
         """Stop watching a key."""
         self._keys_to_recheck.pop(key, None)
         self._zero_limit_keys.discard(key)
+        self.keys_of_sleepers.pop(key, None)
         self._opens_at_by_key.pop(key, None)
 
     def recheck(self, key: str) -> None:
@@ -278,8 +286,10 @@ class BlockingKeyTimers:
         self._keys_to_recheck[key] = None
 
     def earliest_opening(self, key: str, *, now: datetime) -> datetime | None:
-        """Return when a key may open, or ``None`` if only an operator can open it."""
-        return None if key in self._zero_limit_keys else self._opens_at_by_key.get(key, now)
+        """Return when a key may open, or ``None`` if its opening will be announced."""
+        if key in self._zero_limit_keys or key in self.keys_of_sleepers:
+            return None
+        return self._opens_at_by_key.get(key, now)
 
     def next_unblock_time(self) -> datetime | None:
         """Return when the next rate or hold lets a job start."""

@@ -18,7 +18,8 @@ from typing import Final
 from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT
 from backwave_django.core.claim.tables import ClaimTables
 from backwave_django.core.limits.capacity import BlockedSubqueue, Capacity
-from backwave_django.core.limits.keys import UNLIMITED, job_limit_keys
+from backwave_django.core.limits.kept import keys_needed_to_start
+from backwave_django.core.limits.keys import UNLIMITED
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.refunds import Charge
 from backwave_django.core.limits.reservations import plan_reservations
@@ -56,6 +57,12 @@ class CapacityLedger:
             for capacity in measured.values():
                 capacity.evaluate(clock=clock)
             self.capacities |= measured
+
+    def forget_slot_keys(self, keys: Iterable[str]) -> None:
+        """Have these slot keys measured again, because slots may have been freed since."""
+        for key in keys:
+            if key not in self.busy:
+                self.capacities.pop(key, None)
 
     def free_slots_for(self, subqueue: Subqueue, keys: Iterable[str]) -> int:
         """Return how many jobs of ``subqueue`` may start under the measured ``keys``."""
@@ -160,13 +167,13 @@ class CapacityLedger:
         must be measured.
         """
         waiters = [BlockedSubqueue(subqueue, due_at) for subqueue, due_at in due_since.items()]
-        keys = {key for subqueue in due_since for key in job_limit_keys(subqueue.key)}
+        keys = {key for subqueue in due_since for key in keys_needed_to_start(subqueue.key)}
         rivals = [existing.waiter for key in keys if (existing := self.capacities[key].reservation)]
         last_used = self._tables.read_reservation_use_times(
             {
                 (subqueue.queue, key)
                 for subqueue, _since in (*waiters, *rivals)
-                for key in (subqueue.key or "", *job_limit_keys(subqueue.key))
+                for key in (subqueue.key or "", *keys_needed_to_start(subqueue.key))
             }
         )
         plan = partial(

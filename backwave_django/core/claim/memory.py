@@ -61,6 +61,8 @@ class QueueCache:
     shelved_jobs_read: int = 0
     #: The number of the last known change to a limit.
     last_limit_change: int = 0
+    #: When to look for ended holders again, if no blocked job depends on that.
+    announce_at: datetime = FIRST_POSITION.due_at
     #: What was true at the last claim.
     declared: DeclaredLimits | None = None
     skipped_types: frozenset[str] = frozenset()

@@ -14,7 +14,7 @@ A manual edit can change a job without taking it off its shelf, or a limit witho
 So each pump *refreshes* its knowledge of a queue now and then.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -24,7 +24,7 @@ from backwave_django.core.claim.levels import LevelSearch
 from backwave_django.core.claim.memory import LevelCache, QueueCache
 from backwave_django.core.claim.tables import PARKED_SHELF, Level, ShelfPosition, Survey
 from backwave_django.core.housekeeping import Housekeeping, Pace
-from backwave_django.core.limits.keys import is_pattern
+from backwave_django.core.limits.keys import is_pattern, parse_slot_key, slot_key
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 
 _REFRESH_PACE: Final = Pace(1_000, max_pause=timedelta(hours=1))
@@ -232,11 +232,15 @@ class QueueSearch:
         self._measures_all = all(len(each.blocked) <= few for each in backlogs) and (
             len({key for each in backlogs for key in each.blocked}) <= few
         )
+        freed = self._notice_freed_slots(has_lost_keys=bool(lost))
         if self._measures_all and not lost:
             return
         changed, memory.last_limit_change = claim.tables.read_limit_changes(
             after=memory.last_limit_change
         )
+        changed = {*changed, *freed}
+        if claim.request.declared.limits.kept:
+            claim.ledger.forget_slot_keys(filter(parse_slot_key, changed))
         self._recheck_keys(changed)
         if changed and lost:
             for each in lost:
@@ -245,11 +249,32 @@ class QueueSearch:
             for key in sorted(changed)[: claim.tuning.small_page]:
                 self._add(claim.tables.find_subqueues(self._queue, key, limit=claim.request.size))
 
+    def _notice_freed_slots(self, *, has_lost_keys: bool) -> Collection[str]:
+        """Measure the keys of sleeping holders if they are few. Return any with freed slots."""
+        claim = self._claim
+        memory = self._memory
+        if not claim.request.declared.limits.kept:
+            return ()
+        timers = [level.backlog.openings for level in memory.levels.values()]
+        are_many = sum(len(each.keys_of_sleepers) for each in timers) > claim.tuning.small_page
+        if not are_many:
+            for openings in timers:
+                for key in list(openings.keys_of_sleepers):
+                    openings.recheck(key)
+        # Ended holders must not pile up either, or the first claims that need them would be slow.
+        if not (are_many or has_lost_keys or claim.now >= memory.announce_at):
+            return ()
+        freed, has_more = claim.tables.announce_freed_slots()
+        memory.announce_at = claim.now if has_more else claim.now + claim.tuning.survey_every
+        self.has_more_to_read |= has_more
+        return freed
+
     def _recheck_keys(self, keys_and_patterns: Iterable[str]) -> None:
         """Have the next search measure the blocking keys that match these keys or patterns."""
         keys = set(keys_and_patterns)
         if not keys:
             return
+        keys |= set(map(slot_key, keys))  # A slot key has the number of its limit key.
         prefixes = tuple(key[:-1] for key in keys if is_pattern(key))
         for level in self._memory.levels.values():
             blocked = level.backlog.blocked

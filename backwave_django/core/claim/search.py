@@ -20,6 +20,7 @@ from backwave_django.core.claim.tuning import ClaimTuning
 from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.lifecycle.exclusivity import is_exclusive
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.kept import keys_needed_to_start
 from backwave_django.core.limits.keys import queue_and_limit_keys, queue_key
 from backwave_django.core.limits.permits import select_strict_rates
 from backwave_django.core.limits.refunds import Charge
@@ -119,7 +120,9 @@ class ClaimSearch:
         return [
             job.lease_id
             for job in jobs
-            if not blocking_keys.isdisjoint(queue_and_limit_keys(job.queue, job.limit_key))
+            if not blocking_keys.isdisjoint(
+                (queue_key(job.queue), *keys_needed_to_start(job.limit_key))
+            )
         ]
 
     def _mark_if_exclusive(self, job: LeasedJob) -> LeasedJob:
@@ -224,14 +227,14 @@ class ClaimSearch:
     def _build_no_more_jobs_result(self, survey: Survey) -> ClaimResult:
         now = self._now
         times = [survey.opens_at] if survey.opens_at else []
-        has_zero_limit = False
+        waits_indefinitely = False
         for level, memory in self._iter_known_levels(survey):
             of_level = list(filter(None, self._iter_possible_start_times(level, memory)))
             capacity = self._ledger.capacities.get(queue_key(level.queue))
             if capacity and capacity.limit.number == 0:
-                has_zero_limit |= any(start_at <= now for start_at in of_level)
+                waits_indefinitely |= any(start_at <= now for start_at in of_level)
                 of_level = [start_at for start_at in of_level if start_at > now]
-            has_zero_limit |= memory is not None and memory.backlog.openings.has_zero_limit
+            waits_indefinitely |= memory is not None and memory.backlog.openings.waits_indefinitely
             times += of_level
         earliest = min(times, default=None)
         return replace(
@@ -239,9 +242,9 @@ class ClaimSearch:
             exhausted=True,
             may_have_overlooked=survey.has_floors,
             # Jobs under a limit of 0 count as due now, because an operator may raise it at any
-            # time.
-            next_due=now if has_zero_limit else earliest and max(earliest, now),
-            awaits_operator=has_zero_limit and (earliest is None or earliest > now),
+            # time. So do those behind sleeping holders, which may be cancelled.
+            next_due=now if waits_indefinitely else earliest and max(earliest, now),
+            awaits_operator=waits_indefinitely and (earliest is None or earliest > now),
             next_opening=min((start_at for start_at in times if start_at > now), default=None),
         )
 

@@ -151,6 +151,12 @@ class ClaimTables(Protocol):
         returned more than once.
         """
 
+    def announce_freed_slots(self) -> tuple[Collection[str], bool]:
+        """Make the slot keys of holders that have ended count as changed, for all pumps.
+
+        Return those keys, and whether there may be more.
+        """
+
     def read_reservation_use_times(
         self, keys: Collection[QueueAndKey]
     ) -> Mapping[QueueAndKey, datetime]:

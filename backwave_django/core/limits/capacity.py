@@ -62,6 +62,8 @@ class Capacity(Struct):
     overridden: Rate | None = None
     is_rate_by_operator: bool = False
     running: int = 0
+    #: Under a slot key, ``running`` counts all holders, and this those of them that have no lease.
+    sleeping: int = 0
     queues: set[str] = field(default_factory=set)
     bucket: RateBucket | None = None
     held_until: datetime | None = None
@@ -79,6 +81,11 @@ class Capacity(Struct):
         if self.outage is None or number == 0:
             return number
         return 1
+
+    @property
+    def is_full_of_sleepers(self) -> bool:
+        """Whether no slot would become free even if all running jobs ended."""
+        return self.sleeping > 0 and self.sleeping >= (self.limit.number or MAX_CONCURRENCY_LIMIT)
 
     def needs_clock(self) -> bool:
         """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""

@@ -43,6 +43,11 @@ _JOINED_KEYS_PREFIX: Final = "backwave.keys|"
 #: In each collation, all joined keys lie between these two strings.
 JOINED_KEYS_RANGE: Final = ("backwave.keys", "backwave.keyt")
 
+#: In a joined key, this follows a key of which the job needs a slot; see ``kept``. No escaped key
+#: can look like it.
+SLOT_MARK: Final = "%slot"
+_SLOT_KEY_PREFIX: Final = "backwave.slot|"
+
 #: The scope of a row: one key, or all keys that match a pattern.
 OPERATOR_SOURCE: Final = "operator"
 PATTERN_SOURCE: Final = "pattern"
@@ -115,6 +120,12 @@ class LimitTable(Struct, frozen=True, dict=True):
     """The limits that either operators or the code give to keys and patterns."""
 
     by_key: Mapping[str, LimitSpec] = {}
+    #: The keys and patterns that the code declares with ``until="finished"``.
+    kept: frozenset[str] = frozenset()
+
+    def is_kept(self, key: str) -> bool:
+        """Return whether jobs keep the slots of ``key`` until they have finished."""
+        return bool(self.kept) and not self.kept.isdisjoint(self.iter_matching_keys(key))
 
     @cached_property
     def _patterns_longest_first(self) -> list[str]:
@@ -139,6 +150,11 @@ class DeclaredLimits(Struct, frozen=True):
 
 def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> EffectiveLimit:
     """Return the limit that applies to ``key``, from the operators' and the declared limits."""
+    if (kept_key := parse_slot_key(key)) is not None:
+        if not declared.is_kept(kept_key):
+            return EffectiveLimit(UNLIMITED, None, None)
+        kept = resolve_limit(kept_key, chosen=chosen, declared=declared)
+        return EffectiveLimit(LimitSpec(kept.limit.number), kept.number_from, None)
     number = rate = number_from = rate_from = None
     overridden: list[Rate] = []
     for table, by_operator in ((chosen, True), (declared, False)):
@@ -168,6 +184,16 @@ def parse_queue_key(key: str) -> str | None:
     return key[len(_QUEUE_KEY_PREFIX) :] if key.startswith(_QUEUE_KEY_PREFIX) else None
 
 
+def slot_key(key: str) -> str:
+    """Return the key under which the holders of a kept limit key are counted; see ``kept``."""
+    return f"{_SLOT_KEY_PREFIX}{key}"
+
+
+def parse_slot_key(key: str) -> str | None:
+    """Return the kept limit key of which ``key`` is the slot key, otherwise ``None``."""
+    return key[len(_SLOT_KEY_PREFIX) :] if key.startswith(_SLOT_KEY_PREFIX) else None
+
+
 def non_queue_limit_key(limit_key: str | None) -> str | None:
     """Return a job's limit key, or ``None`` if no limit can apply to that key.
 
@@ -192,6 +218,11 @@ def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
     keys = tuple(dict.fromkeys(keys))
     if len(keys) < 2 and not any(map(is_joined_key, keys)):  # noqa: PLR2004 - One key stays as it is.
         return keys[0] if keys else None
+    return join_as_several(keys, common=common)
+
+
+def join_as_several(keys: Sequence[str], *, common: int = 1) -> str:
+    """Return the joined form of ``keys``, even if there is only one."""
     checksum = crc32("\0".join(keys[:common]).encode())
     return f"{_JOINED_KEYS_PREFIX}{checksum:010}|{'|'.join(map(escape_key, keys))}|"
 
@@ -204,8 +235,10 @@ def is_joined_key(stored: str) -> bool:
 @lru_cache(maxsize=4_096)
 def split_keys(stored: str) -> tuple[str, ...]:
     """Return the separate limit keys in a stored string, which may join several of them."""
+    if not is_joined_key(stored):
+        return (stored,)
     # The slice drops the prefix, the checksum, and the empty string after the last separator.
-    return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined_key(stored) else (stored,)
+    return tuple(unquote(part) for part in stored.split("|")[2:-1] if part != SLOT_MARK)
 
 
 def escape_key(key: str) -> str:

@@ -17,7 +17,8 @@ from typing import Final
 
 from backwave_django.core.bounds import MAX_CONCURRENCY_LIMIT, RESERVE_SLOT_AFTER
 from backwave_django.core.limits.capacity import BlockedSubqueue, Capacity, Reservation
-from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
+from backwave_django.core.limits.kept import keys_needed_to_start
+from backwave_django.core.limits.keys import parse_slot_key, queue_key
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.subqueues import QueueAndKey
 
@@ -52,7 +53,7 @@ def plan_reservations(
         ttl = _RESERVATION_TTL
         if waiter.since <= now - _EXTEND_RESERVATION_AFTER:
             ttl = max(next_claim_within, ttl)
-        for key in job_limit_keys(waiter.subqueue.key):
+        for key in keys_needed_to_start(waiter.subqueue.key):
             current = changes.get(key, capacities[key].reservation)
             # The key is not reserved for this waiter, which takes it if it outranks any rival.
             if current is None or not current.is_for(waiter.subqueue):
@@ -91,7 +92,11 @@ def _keys_that_reset_wait_time(
     stored = waiter.subqueue.key or ""
     return [
         stored,
-        *(key for key in job_limit_keys(stored) if capacities[key].is_used_by_other_queue(queue)),
+        *(
+            key
+            for key in keys_needed_to_start(stored)
+            if capacities[key].is_used_by_other_queue(queue)
+        ),
     ]
 
 
@@ -125,12 +130,8 @@ def _keys_to_reserve(
 ) -> tuple[set[str], datetime]:
     """Return the limit keys that blocked jobs should reserve, and when the jobs could start."""
     subqueue = waiter.subqueue
-    keys = job_limit_keys(subqueue.key)
-    limits = [
-        capacities[key]
-        for key in queue_and_limit_keys(subqueue.queue, subqueue.key)
-        if key in capacities
-    ]
+    keys = keys_needed_to_start(subqueue.key)
+    limits = [capacities[key] for key in (queue_key(subqueue.queue), *keys) if key in capacities]
     start_at = max(capacity.opens_at() for capacity in limits)
     if any(capacity.held_until or capacity.limit.number == 0 for capacity in limits):
         return set(), start_at
@@ -141,6 +142,10 @@ def _keys_to_reserve(
         if reservation and reservation.is_for(subqueue)
     }
     full = {key for key in keys if not capacities[key].free_slots_for(subqueue)}
+    if full_slot_keys := set(filter(parse_slot_key, full)):
+        # This wait may take days, and the holders need the other keys in order to finish.
+        reserved &= full_slot_keys
+        full = full_slot_keys
     if start_at > now + _MAX_SLOT_IDLE_TIME:
         # Only slow rates stay reserved, because the job would otherwise never get two of them.
         rates = {key: capacities[key].limit.rate for key in reserved | full}

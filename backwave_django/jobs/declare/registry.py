@@ -28,6 +28,7 @@ from backwave_django.core.lifecycle.outcomes import UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, queue_key
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
+from backwave_django.jobs.enqueue.limits import is_kept
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.extended_types import job_functions
 from backwave_django.jobs.runtime.parameters import Call
@@ -287,6 +288,11 @@ class JobTypeRegistry:
         """Return the job names and aliases of the job types whose functions are async."""
         return frozenset(name for name, job_type in self._iter_by_name() if job_type.is_async)
 
+    def kept_limit_keys(self) -> frozenset[str]:
+        """Return the keys and patterns that are declared with ``until="finished"``."""
+        limits = (limit for _, job_type in self._iter_by_name() for limit in job_type.limits)
+        return frozenset(limit.key for limit in limits if is_kept(limit))
+
     def limits(self) -> Mapping[str, LimitSpec]:
         """Return the declared limits by key or pattern."""
         limits = [limit for _, job_type in self._iter_by_name() for limit in job_type.limits]
@@ -342,6 +348,15 @@ class JobTypeRegistry:
                         f"{other.label} and with {limit.numbers} by {job_type.label}: use the "
                         "same values in both"
                     )
+                for limit in job_type.limits:
+                    overlaps = limit.covers(other_limit.key) or other_limit.covers(limit.key)
+                    if overlaps and limit.until != other_limit.until:
+                        raise InvalidDeclaration(
+                            f"limit key {other_limit.key!r} has until={other_limit.until!r} in "
+                            f"{other.label}, but {limit.key!r} has until={limit.until!r} in "
+                            f"{job_type.label}: use the same value in both, or keys that do not "
+                            "overlap"
+                        )
 
 
 def _has_same_function_code(new: AnyJobType, old: AnyJobType) -> bool:
@@ -369,7 +384,8 @@ def declared_limits() -> DeclaredLimits:
     """
     config = get_config()
     queue_limits = {queue_key(queue): limit for queue, limit in config.limits.items()}
-    return DeclaredLimits(LimitTable({**registry.limits(), **queue_limits}), config.windows)
+    table = LimitTable({**registry.limits(), **queue_limits}, kept=registry.kept_limit_keys())
+    return DeclaredLimits(table, config.windows)
 
 
 def enqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations
-from typing import Any, Final
+from typing import Any, Final, Literal
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -15,12 +15,14 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.kept import add_slot_mark
 from backwave_django.core.limits.keys import (
     LimitSpec,
     is_pattern,
     job_limit_keys,
     join_keys,
     parse_queue_key,
+    parse_slot_key,
 )
 from backwave_django.core.limits.rates import MAX_MARGIN, STRICT_CHOICE_HINT, Rate, is_strict
 from backwave_django.jobs.runtime.parameters import JobParameters
@@ -55,8 +57,12 @@ class Limit:
     limit overrides it. A job type can have a list of up to 8 limits: its jobs start when all of
     them have capacity. Raises ``InvalidOption``.
 
-    A waiting job uses none of its limits. Jobs in different queues can share a key, and each start
-    also counts against its queue's rate.
+    By default, a job has its slot only until its function has returned or begun to wait. With
+    ``until="finished"``, it keeps the slot from its first start until it has finished, through all
+    waits and retries. Such a *kept limit* needs a number and takes no rate, and a job type can have
+    only one.
+
+    Jobs in different queues can share a key, and each start also counts against its queue's rate.
 
     Under a backlog, an average rate spaces its starts evenly. A strict rate reaches about 95% of
     its number, may start all those jobs at once, and holds even through crashes.
@@ -76,6 +82,7 @@ class Limit:
     )
     strict: bool | None = field(default=None, kw_only=True)
     margin: Duration = field(default=0, kw_only=True)
+    until: Literal["returned", "finished"] = field(default="returned", kw_only=True)
     # The number and the parsed rate. Elsewhere this is a ``limit``, but the name here is public.
     cap: LimitSpec = field(init=False, repr=False, compare=False)
     #: Whether the declaration says, with ``by=None``, that all jobs share the key.
@@ -92,6 +99,7 @@ class Limit:
         if is_pattern(self.key) != (self.by is not None):
             hint = "end the key with * and pass by=, or do neither"
             raise InvalidOption("limit", self.key, hint)
+        self._check_until()
         if self.number is None and self.rate is None:
             raise InvalidOption("limit", self.number, "pass a number, a rate=, or both")
         if self.number is not None and (
@@ -102,6 +110,20 @@ class Limit:
         rate = self._parse_rate()
         object.__setattr__(self, "strict", is_strict(rate))
         object.__setattr__(self, "cap", LimitSpec(self.number, rate))
+
+    def _check_until(self) -> None:
+        if self.until not in ("returned", "finished"):
+            raise InvalidOption("until", self.until, 'must be "returned" or "finished"')
+        if not is_kept(self):
+            return
+        if self.rate is not None:
+            hint = "applies only to a number: give the rate a Limit with a key of its own"
+            raise InvalidOption("until", self.until, hint)
+        if self.number is None:
+            raise InvalidOption(
+                "until", self.until, "needs the number of jobs that may be under way"
+            )
+        join_limit_keys([(self, self.key)])  # This raises if the key is too long to be stored.
 
     def _parse_rate(self) -> Rate | None:
         if self.strict is not None and type(self.strict) is not bool:
@@ -147,6 +169,11 @@ class Limit:
         return None if name is None else _validate_limit_key(f"{self.key[:-1]}{name}")
 
 
+def is_kept(limit: Limit) -> bool:
+    """Return whether jobs keep the slots of ``limit`` until they have finished."""
+    return limit.until == "finished"
+
+
 def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
     """Validate the ``limit`` option.
 
@@ -162,6 +189,8 @@ def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
         raise InvalidOption(name, keys, hint)
     if len(keys) <= 1:
         return value[0] if value else None
+    if len(kept := [limit.key for limit in value if is_kept(limit)]) > 1:
+        raise InvalidOption(name, kept, 'can have only one limit with until="finished"')
     for inner, outer in permutations(value, 2):
         if conflict := _describe_limit_conflict(inner, outer):
             raise InvalidOption(name, inner.key, conflict)
@@ -174,6 +203,8 @@ def _describe_limit_conflict(inner: Limit, outer: Limit) -> str | None:
     """Return why one job type cannot have both limits, or ``None`` if it can."""
     if inner.key == outer.key:
         return "is listed twice: give each limit its own key"
+    if outer.covers(inner.key) and outer.until != inner.until:
+        return f"matches {outer.key!r}, which has another until=: use another key"
     pairs = zip(inner.cap, outer.cap, strict=True)
     # The pattern of ``outer`` matches the key of ``inner``, and has a number or a rate that
     # ``inner`` lacks.
@@ -194,11 +225,15 @@ def join_limit_keys(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
 
     Raises ``InvalidOption`` if that string is too long.
     """
+    keys = list(keys)
     present_keys = [(limit.by is not None, key) for limit, key in keys if key is not None]
     fixed_keys = sorted(key for is_per_value, key in present_keys if not is_per_value)
     ordered_keys = [*fixed_keys, *(key for is_per_value, key in present_keys if is_per_value)]
     # Stored strings sort by their first ``common`` keys: the fixed ones, or else the first key.
     stored = join_keys(ordered_keys, common=len(fixed_keys) or 1)
+    for limit, key in keys:
+        if stored is not None and key is not None and is_kept(limit):
+            stored = add_slot_mark(stored, key)
     if stored is not None and (excess := len(stored) - MAX_LIMIT_KEY_CHARS) > 0:
         total_chars = sum(map(len, ordered_keys))
         hint = (
@@ -243,4 +278,6 @@ def _validate_limit_key(key: object) -> str:
     if parse_queue_key(checked_key) is not None:
         hint = 'set BACKWAVE["LIMITS"] to limit a queue, or use another key'
         raise InvalidOption("limit", checked_key, hint)
+    if parse_slot_key(checked_key) is not None:
+        raise InvalidOption("limit", checked_key, "has a reserved prefix: use another key")
     return checked_key

@@ -62,6 +62,7 @@ ALERT_RULES: Final = {
     "paused": AlertRule(_WARNING, ("queue",)),
     "paused_type": AlertRule(_WARNING, ("jobtype",)),
     "held": AlertRule(_WARNING, ("limit", "job")),
+    "stuck": AlertRule(_CRITICAL, ("queue", "limit")),
     "starved": AlertRule(_CRITICAL, ("queue", "job")),
     "unclaimed": AlertRule(_CRITICAL, ("queue",)),
     "backlog": AlertRule(_CRITICAL, ("queue", "job")),

@@ -11,7 +11,8 @@ from functools import cache, cached_property
 from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_BATCH
-from backwave_django.core.limits.keys import job_limit_keys
+from backwave_django.core.limits.kept import keys_needed_to_start, list_marked_keys
+from backwave_django.core.limits.keys import job_limit_keys, slot_key
 from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
 from backwave_django.monitor.health.running_jobs import RunningJobReader
@@ -56,9 +57,20 @@ class GroupWithLimits(NamedTuple):
         return any(limit.number == 0 for limit in self.limits)
 
     @property
+    def kept_limits(self) -> list[LimitView]:
+        """The kept limits of which these jobs need a slot."""
+        marked = list_marked_keys(self.group.limit_key)
+        return [limit for limit in self.limits if limit.kept is not None and limit.key in marked]
+
+    @property
+    def waits_indefinitely(self) -> bool:
+        """Whether a limit of 0, or a kept limit without a free slot, blocks these jobs."""
+        return self.has_zero_limit or any(limit.are_all_slots_kept for limit in self.kept_limits)
+
+    @property
     def is_stopped(self) -> bool:
-        """Whether a limit of 0 or a hold keeps these jobs from starting at all."""
-        return self.has_zero_limit or any(
+        """Whether these jobs wait indefinitely, or a hold keeps them from starting at all."""
+        return self.waits_indefinitely or any(
             blocker.kind is BlockerKind.HOLD for blocker in self.blockers
         )
 
@@ -208,7 +220,9 @@ class DueJobReader:
         groups_with_limits = []
         for group in job_groups:
             keys = job_limit_keys(group.limit_key)
-            blockers = list(finder.find(wire_name=group.wire_name, keys=keys))
+            blockers = list(
+                finder.find(wire_name=group.wire_name, keys=keys_needed_to_start(group.limit_key))
+            )
             groups_with_limits.append(
                 GroupWithLimits(group, [limits[key] for key in keys], blockers)
             )
@@ -224,11 +238,11 @@ class DueJobReader:
 
 
 def _take_up_to_count_limit(job_groups: Iterable[GroupWithLimits]) -> Iterator[GroupWithLimits]:
-    """Yield groups until they have ``COUNT_LIMIT`` jobs, besides those under a limit of 0."""
+    """Yield groups until they have ``COUNT_LIMIT`` jobs, besides those that wait indefinitely."""
     jobs_left = COUNT_LIMIT
     for each in job_groups:
         yield each
-        jobs_left -= 0 if each.has_zero_limit else each.group.jobs
+        jobs_left -= 0 if each.waits_indefinitely else each.group.jobs
         if jobs_left <= 0:
             return
 
@@ -237,7 +251,8 @@ def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
     """Return how many of the due jobs could start together under the holds and limits."""
     taken: Counter[str] = Counter()
     total = 0
-    for group, limits, blockers in job_groups:
+    for job_group in job_groups:
+        group, limits, blockers = job_group
         if any(each.kind is BlockerKind.HOLD for each in blockers):
             continue
         free_slots = [
@@ -250,7 +265,13 @@ def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
             for limit in limits
             if limit.imminent_starts is not None
         ]
+        unkept_slots = {
+            slot_key(limit.key): (limit.number or 0) - (limit.kept or 0)
+            for limit in job_group.kept_limits
+        }
+        free_slots += [slots - taken[key] for key, slots in unkept_slots.items()]
         count = max(0, min([group.jobs, *free_slots, *starts]))
+        taken.update(dict.fromkeys(unkept_slots, count))
         taken.update({limit.key: count for limit in limits})
         total += count
     return total

@@ -91,7 +91,7 @@ class _AlertClassifier:
                 return _Membership(workers, causes=_DATABASE_REFUSES_PUMPS)
             case "unserved" | "overdue" | "skipped" if self._is_down(group):
                 return _Membership(workers, causes=_DATABASE_REFUSES_PUMPS)
-            case "hung" | "starved" | "unclaimed" | "backlog":
+            case "hung" | "stuck" | "starved" | "unclaimed" | "backlog":
                 return _Membership(f"stalled {key}", causes=(workers, *_DATABASE_INCIDENTS))
             case "unserved" | "overdue" | "skipped" | "unroutable":
                 return _Membership(

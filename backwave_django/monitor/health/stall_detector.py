@@ -1,8 +1,8 @@
 """The detection of stalled queues, and of the cause of each stall.
 
 A queue is stalled if its jobs have waited too long. Jobs that a pause, a window, a limit or a hold
-blocks do not count. Each queue is reported at most once. Most data is read only after some job has
-waited or run for a long time.
+blocks do not count, unless it is a kept limit whose holders are stuck. Each queue is reported at
+most once. Most data is read only after some job has waited or run for a long time.
 
 ``running_jobs`` finds the hung jobs, and ``due_jobs`` reads the waiting ones, in *groups* by queue
 and limit key.
@@ -31,6 +31,7 @@ from backwave_django.monitor.health.stall_thresholds import (
     get_lookback_start,
     get_queue_max_wait,
 )
+from backwave_django.monitor.health.stuck_keys import StuckKeyFinder
 from backwave_django.monitor.limits import LimitView
 from backwave_django.monitor.pumps import PumpView
 from backwave_django.monitor.queues import QueueView
@@ -41,6 +42,8 @@ class StallCause(Enum):
 
     #: Hung jobs hold all slots, or the whole capacity of a limit.
     HUNG = auto()
+    #: The holders of a kept limit will not free a slot by themselves; see ``stuck_keys``.
+    STUCK = auto()
     #: The pumps have been busy with other queues.
     STARVED = auto()
     #: The pumps have free slots and call the database, but have taken no job.
@@ -59,6 +62,8 @@ class QueueStall(NamedTuple):
     cause: StallCause
     waited: timedelta
     holders: Sequence[RunningJob]
+    #: The limit key whose holders are stuck.
+    key: str = ""
 
 
 class StallDetector:
@@ -99,6 +104,7 @@ class StallDetector:
             due_by = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
             job_groups = list(self._due.iter_all_groups(view, first_groups, due_by=due_by))
             stall = self._find_stall_from_hung_jobs(view, job_groups)
+            stall = stall or self._find_stall_from_stuck_key(view, job_groups)
             if stall := stall or self._find_stall_from_other_causes(view, job_groups):
                 yield stall
 
@@ -152,6 +158,24 @@ class StallDetector:
                 if holders and is_full:
                     return QueueStall(view, StallCause.HUNG, self._wait_duration(group), holders)
         return None
+
+    def _find_stall_from_stuck_key(
+        self, view: QueueView, job_groups: Sequence[GroupWithLimits]
+    ) -> QueueStall | None:
+        """Return the queue's stall if its jobs wait for the slots of stuck holders, or ``None``."""
+        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+        waits = {
+            limit.key: self._wait_duration(each.group)
+            for each in job_groups
+            if self._wait_duration(each.group) > max_wait
+            for limit in each.kept_limits
+            if limit.are_all_slots_kept and limit.number
+        }
+        if not waits:
+            return None
+        hung = {job.job_id for job in self.hung_jobs}
+        key = StuckKeyFinder(hung, max_wait=max_wait, clock=self._clock).find_first(list(waits))
+        return None if key is None else QueueStall(view, StallCause.STUCK, waits[key], (), key)
 
     def _find_stall_from_other_causes(
         self, view: QueueView, job_groups: Sequence[GroupWithLimits]

@@ -157,6 +157,18 @@ def _stalled_queue_alert(stall: QueueStall, clock: datetime) -> Alert:
                 f"{_describe_hung_jobs(stall.holders, clock)}"
             )
             return new_alert("hung", text, _advice_for_hung_jobs(stall.holders, group), about)
+        case StallCause.STUCK:
+            text = _(
+                "The jobs that keep the slots of limit key %(key)s are not finishing. They hang, "
+                "wait for each other, or have waited for an event for days."
+            )
+            remedy = _(
+                "The Limits page shows what each of them waits for. End that wait, cancel one of "
+                "the jobs, or raise the limit: %(command)s"
+            )
+            command = remedies.format_manage_command("backwave_limit", "--key", stall.key, "NUMBER")
+            text = f"{wait_sentence} {text % {'key': stall.key}}"
+            return new_alert("stuck", text, remedy % {"command": command}, about)
         case StallCause.STARVED:
             text = " ".join(
                 [wait_sentence, _("Its pumps are busy with other queues."), *slot_sentences]

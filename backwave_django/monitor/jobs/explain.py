@@ -21,7 +21,6 @@ from django.utils.translation import ngettext
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.celery_names import readable_job_name
-from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode, to_job_type_version
 from backwave_django.core.lifecycle.states import (
     REQUEUEABLE_STATES,
@@ -33,7 +32,8 @@ from backwave_django.core.lifecycle.trials import TrialStage
 from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
 from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.core.limits.capacity import Reservation
-from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys
+from backwave_django.core.limits.kept import keys_needed_to_start
+from backwave_django.core.limits.keys import job_limit_keys, queue_and_limit_keys, queue_key
 from backwave_django.core.limits.subqueues import Subqueue
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Reason
@@ -60,6 +60,7 @@ from backwave_django.monitor.pumps import (
 )
 from backwave_django.monitor.remedies import hanging_job_advice
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, CappedCount
+from backwave_django.monitor.waits import describe_wait
 from backwave_django.store import default_store
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.claim.reservations import read_reservations
@@ -226,8 +227,12 @@ def blocking_limits(job: Job, context: JobStartConditions) -> tuple[str, ...]:
     Each of them blocks it with a concurrency limit, a rate limit or a hold.
     """
     is_waiting = job.state == JobState.SCHEDULED
-    keys = sorted(queue_and_limit_keys(job.queue, job.limit_key)) if is_waiting else ()
+    keys = sorted(_keys_needed(job)) if is_waiting else ()
     return tuple(dict.fromkeys(each.subject for each in context.blockers.find(keys=keys)))
+
+
+def _keys_needed(job: Job) -> tuple[str, ...]:
+    return (queue_key(job.queue), *keys_needed_to_start(job.limit_key))
 
 
 def _describe_end(job: Job) -> str:
@@ -379,10 +384,9 @@ def _explain_scheduled(job: Job, clock: datetime, context: JobStartConditions) -
         text = _("The job's type has been resumed. A pump is about to make the job due again.")
         yield Reason("paused", text)
     if job.due_at > clock and job.due_at not in {UNTIL_RESUMED, *pause_ends}:
-        waits = [_describe_wait(wait, clock) for wait in get_open_waits(job)[:MAX_PARENTS]]
+        waits = [describe_wait(wait, clock) for wait in get_open_waits(job)[:MAX_PARENTS]]
         yield from (Reason("not_due", text) for text in waits or [_describe_not_due(job, clock)])
-    keys = queue_and_limit_keys(job.queue, job.limit_key)
-    yield from _explain_blockers(context.blockers.find(queue=job.queue, keys=keys))
+    yield from _explain_blockers(context.blockers.find(queue=job.queue, keys=_keys_needed(job)))
     for key in job_limit_keys(job.limit_key):
         reservation = context.limit_slot_reservations.get(key)
         if reservation and not reservation.is_for(
@@ -435,16 +439,6 @@ def _describe_not_due(job: Job, clock: datetime) -> str:
         text = _("No pump has been able to run this job yet. It will be offered again %(time)s.")
         return text % {"time": due}
     return _("The job is due %(time)s.") % {"time": due}
-
-
-def _describe_wait(wait: Wait, clock: datetime) -> str:
-    if wait.until is None:
-        text = _("The job is waiting at “%(name)s” for the jobs that it gathers.")
-    elif wait.kind is WaitKind.EVENT:
-        text = _("The job is waiting for the event “%(name)s”. The wait times out %(time)s.")
-    else:
-        text = _("The job is sleeping at “%(name)s”. It continues %(time)s.")
-    return text % {"name": wait.name, "time": format_instant(wait.until or clock, now=clock)}
 
 
 def describe_jobs_held_by_type_pause(name: str) -> Iterator[str]:

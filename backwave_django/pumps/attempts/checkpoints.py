@@ -188,6 +188,11 @@ class LeasedCheckpoints:
         """Make the running job wait for exactly the ``gathered`` jobs, in the open transaction."""
         self._store.await_jobs(self._assignment.job.job_id, gathered)
 
+    def find_kept_keys(self) -> dict[str, str]:
+        """Return the limit keys that this job or its gatherers keep, each with that job's name."""
+        holders = self._store.find_holders_waiting_for(self._assignment.job.job_id)
+        return {holder.kept_key: holder.wire_name for holder in holders}
+
     def save(self, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None) -> bool:
         """Save ``checkpoint`` if the job still holds its lease.
 

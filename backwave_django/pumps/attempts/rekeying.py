@@ -11,12 +11,14 @@ be slow. A migration would miss the jobs that are requeued or enqueued later.
 This is housekeeping, so the pump rests between batches. But jobs of other types that queue behind
 these jobs cannot start before they are rekeyed, so the worker hurries if it sees any.
 
+A job that lacks the mark of its kept limit gets it in the same way, unless it is under way.
+
 A job keeps a former key while another running pump has that in its code. During a deploy, old and
 new workers would otherwise keep undoing each other's work.
 """
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, nullcontext
 from datetime import timedelta
 from typing import Final
@@ -26,13 +28,24 @@ from backwave_django.core.bounds import MAX_LIMIT_KEY_CHARS
 from backwave_django.core.driver.events import AttemptReleased
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.kept import (
+    add_slot_mark,
+    has_slot_mark,
+    list_marked_keys,
+    remove_slot_marks,
+)
 from backwave_django.core.limits.keys import job_limit_keys, join_keys
 from backwave_django.jobs.declare.registry import (
     UnrunnableJob,
     registry,
     resolve_stored_job,
 )
-from backwave_django.jobs.enqueue.limits import Limit, join_limit_keys, match_stored_keys_to_limits
+from backwave_django.jobs.enqueue.limits import (
+    Limit,
+    is_kept,
+    join_limit_keys,
+    match_stored_keys_to_limits,
+)
 from backwave_django.jobs.runtime.carried import apply_carried_values
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import SafeLogger
@@ -46,6 +59,7 @@ from backwave_django.store.claim.rekeying import (
     read_stored_calls,
     set_limit_keys,
 )
+from backwave_django.store.kept_slots import find_jobs_under_way
 from backwave_django.store.pumps import RunningPump, list_running_pumps
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session
@@ -74,13 +88,37 @@ def limits_missing_from_key(wire_name: str, limit_key: str | None) -> list[Limit
     return [limit for limit in limits if limit.key not in present]
 
 
+def find_kept_key(wire_name: str, limit_key: str | None) -> str | None:
+    """Return the key in a job's stored ``limit_key`` that belongs to its type's kept limit."""
+    limits = _get_declared_limits(wire_name)
+    for limit in limits:
+        if is_kept(limit):
+            return match_stored_keys_to_limits(limits, limit_key).get(limit.key)
+    return None
+
+
+def may_need_new_key(wire_name: str, limit_key: str | None) -> bool:
+    """Return whether a job's stored ``limit_key`` lacks a limit, or the mark of a kept one."""
+    return bool(limits_missing_from_key(wire_name, limit_key)) or _lacks_mark(wire_name, limit_key)
+
+
+def _lacks_mark(wire_name: str, limit_key: str | None) -> bool:
+    key = find_kept_key(wire_name, limit_key)
+    return key is not None and key not in list_marked_keys(limit_key)
+
+
 def _get_declared_limits(wire_name: str) -> tuple[Limit, ...]:
     job_type = registry.declared(wire_name)
     return () if job_type is None else job_type.limits
 
 
-def rekey_jobs(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
-    """Store the limit keys that a claimed job lacks. Return its release if it lacked any."""
+def rekey_jobs(
+    assignment: Assignment, clock: Clock, *, is_under_way: bool
+) -> AttemptReleased | None:
+    """Store the limit keys that a claimed job lacks. Return its release if it lacked any.
+
+    A job that ``is_under_way`` does not lack the mark of its kept limit.
+    """
     job = assignment.job
     config = assignment.config
     began = clock.monotonic()
@@ -92,7 +130,7 @@ def rekey_jobs(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
     # This becomes true if the jobs behind this one all seem to need a new key too.
     can_wait = False
     key = _compute_new_key(job, job.limit_key)
-    if key is None:
+    if key is None or (is_under_way and not _adds_limit_key(key, job.limit_key)):
         return None
     try:
         store = default_store()
@@ -102,6 +140,7 @@ def rekey_jobs(assignment: Assignment, clock: Clock) -> AttemptReleased | None:
             if job.queue in pump.queues and pump.id != assignment.pump_id
         ]
         key = _keep_former_keys(key, job.wire_name, job, pumps)
+        key = _unmark_jobs_under_way(store, {job.job_id: key})[job.job_id]
         if _try_store_own_key(store, assignment, key, clock, deadline=deadline):
             can_wait = not _holds_up_other_jobs(store, job, clock)
             _take_turn_at_rekeying(store, job, pumps, clock, can_wait=can_wait, deadline=deadline)
@@ -134,7 +173,7 @@ def _holds_up_other_jobs(store: Session, job: LeasedJob, clock: Clock) -> bool:
     if len(sample) == _SAMPLE_SIZE:
         sample += read_last_due_jobs(store, job, limit=_SAMPLE_SIZE, now=clock.now())
     names = {row.wire_name for row in sample}
-    return not all(limits_missing_from_key(name, job.limit_key) for name in names)
+    return not all(may_need_new_key(name, job.limit_key) for name in names)
 
 
 def _take_turn_at_rekeying(
@@ -170,7 +209,26 @@ def _keep_former_keys(
         if former not in keys and any(pump.may_need_key(wire_name, former) for pump in pumps)
     ]
     joined = join_keys([*keys, *kept]) if kept else None
-    return joined if joined and len(joined) <= MAX_LIMIT_KEY_CHARS else key
+    if joined is None:
+        return key
+    former_marks = [former for former in list_marked_keys(claimed.limit_key) if former in kept]
+    for marked in (*list_marked_keys(key), *former_marks):
+        joined = add_slot_mark(joined, marked)
+    return joined if len(joined) <= MAX_LIMIT_KEY_CHARS else key
+
+
+def _adds_limit_key(new_key: str, current_key: str | None) -> bool:
+    return not set(job_limit_keys(new_key)).issubset(job_limit_keys(current_key))
+
+
+def _unmark_jobs_under_way(store: Session, keys: Mapping[UUID, str]) -> dict[UUID, str]:
+    """Return these new keys, without marks for the jobs that do not wait for a slot."""
+    marked = [job_id for job_id, key in keys.items() if has_slot_mark(key)]
+    under_way = find_jobs_under_way(store, marked)
+    return {
+        job_id: remove_slot_marks(key) if job_id in under_way else key
+        for job_id, key in keys.items()
+    }
 
 
 def _rekey_next_queued_jobs(
@@ -182,7 +240,8 @@ def _rekey_next_queued_jobs(
         name: limits_missing_from_key(name, job.limit_key)
         for name in {row.wire_name for row in following}
     }
-    stale = [row for row in following if limits[row.wire_name]]
+    stale_types = {name for name in limits if may_need_new_key(name, job.limit_key)}
+    stale = [row for row in following if row.wire_name in stale_types]
     # Without a ``by`` function, all jobs of a type get the same key, so their arguments need not be
     # read.
     constant_keys = {
@@ -205,7 +264,9 @@ def _rekey_next_queued_jobs(
             for row in batch
             if row.id in keys
         }
-        count += set_limit_keys(store, keys)
+        keys = _unmark_jobs_under_way(store, keys)
+        changed = {job_id: key for job_id, key in keys.items() if key != job.limit_key}
+        count += set_limit_keys(store, changed)
         if clock.monotonic() >= deadline:
             break
     return count
@@ -229,15 +290,16 @@ def _merge_limit_keys(
 ) -> str | None:
     """Return a job's ``current_key`` joined with ``added_keys``.
 
-    Returns ``None`` if none of them is new.
+    Returns ``None`` if none of them is new, and no mark is missing.
     """
     # Each added key is either one that the job already has, or ``None``, which adds nothing.
-    if {*added_keys.values()} <= {None, *job_limit_keys(current_key)}:
+    is_complete = {*added_keys.values()} <= {None, *job_limit_keys(current_key)}
+    if is_complete and not _lacks_mark(wire_name, current_key):
         return None
     limits = _get_declared_limits(wire_name)
     keys = match_stored_keys_to_limits(limits, current_key) | added_keys
     try:
-        return join_limit_keys((limit, keys[limit.key]) for limit in limits)
+        return join_limit_keys((limit, keys.get(limit.key)) for limit in limits)
     except InvalidOption as error:
         message = "a stored job of %s counts under the patterns of its limits, because %s"
         logger.warning(message, wire_name, error.hint)

@@ -65,11 +65,8 @@ from backwave_django.pumps.attempts.execution import (
     apply_middleware,
     make_failure_event,
 )
+from backwave_django.pumps.attempts.kept_slots import needs_preparing, prepare_limits
 from backwave_django.pumps.attempts.permits import CallNotPermitted, CallPermit, has_one_writer
-from backwave_django.pumps.attempts.rekeying import (
-    limits_missing_from_key,
-    rekey_jobs,
-)
 from backwave_django.pumps.attempts.sampling import read_stacks
 from backwave_django.pumps.attempts.scope import AttemptScopes, AttemptServices
 from backwave_django.pumps.attempts.spending import TokenSpender
@@ -153,10 +150,8 @@ class AttemptRunner:
         if assignment.has_unknown_type and (ended := self._load_job_type_or_end_event(assignment)):
             return ended
         job = assignment.job
-        if job.wire_name in registry.limited and limits_missing_from_key(
-            job.wire_name, job.limit_key
-        ):
-            release = self._scopes.run(lambda _services: rekey_jobs(assignment, self._clock))
+        if (job.limit_key or job.wire_name in registry.limited) and needs_preparing(job):
+            release = self._scopes.run(lambda _services: prepare_limits(assignment, self._clock))
             if release:
                 return release
         if self._error_tracker.library not in sys.modules:
@@ -224,12 +219,10 @@ class AttemptRunner:
         """Run the attempt on the event loop, notify the observers, and return how it ended."""
         self._scopes.prepare_async_context()
         job = assignment.job
-        if job.wire_name in registry.limited and limits_missing_from_key(
-            job.wire_name, job.limit_key
-        ):
+        if (job.limit_key or job.wire_name in registry.limited) and needs_preparing(job):
             assert self._new_sync_calls is not None, "see runs_on_loop()"
             sync_calls = assignment.sync_calls = self._new_sync_calls()
-            call = partial(sync_to_async(rekey_jobs), assignment, self._clock)
+            call = partial(sync_to_async(prepare_limits), assignment, self._clock)
             if release := await self._scopes.arun(lambda _services: call(), sync_calls):
                 return release
         if self._error_tracker.library not in sys.modules:

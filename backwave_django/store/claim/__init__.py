@@ -66,7 +66,7 @@ Where to read on
 ``core.claim`` makes these decisions, and this package runs its SQL: start with ``claim``, and then
 ``tables``. For paused job types, see ``paused_types``. Under a strict rate, a job also needs one of
 the ``permits``. While a long transaction makes complete reads slow, a pump makes them less often:
-see ``floors``.
+see ``floors``. For limits that jobs keep while they wait, see ``core.limits.kept``.
 
 Why the database says which jobs are shelved, but only memory says why: no index order can tell a
 slow transaction's job from the blocked ones around it, so that takes a write per blocked job. But

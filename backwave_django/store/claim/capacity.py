@@ -14,6 +14,7 @@ from backwave_django.core.limits import buckets
 from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity
 from backwave_django.core.limits.holds import Outage
+from backwave_django.core.limits.kept import keys_needed_to_start
 from backwave_django.core.limits.keys import (
     JOINED_KEYS_RANGE,
     DeclaredLimits,
@@ -22,8 +23,9 @@ from backwave_django.core.limits.keys import (
     LimitTable,
     is_joined_key,
     parse_queue_key,
+    parse_slot_key,
     resolve_limit,
-    split_keys,
+    slot_key,
 )
 from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.logs import SafeLogger
@@ -49,7 +51,9 @@ class _LimitUsageRow(NamedTuple):
     ``kind`` says which, and so what ``number`` and ``at`` mean.
 
     ``number`` is the concurrency limit of a ``limit``, or the count of running jobs for ``lease``
-    and ``joined``. ``at`` is when a ``hold`` or a ``reservation`` ends, or when a ``bucket`` is
+    and ``joined``, or of the jobs that keep a slot for ``holder`` and ``sleeper``.
+
+    ``at`` is when a ``hold`` or a ``reservation`` ends, or when a ``bucket`` is
     full. A ``hold`` has the end of its outage's last hold in ``taken_at``. ``other_at`` is
     when that outage began, or when a ``bucket`` has the turn of starts.
     """
@@ -100,6 +104,24 @@ SELECT_LIMIT_USAGE: Final = LeaseQuery(
     _LimitUsageRow,
     without_lateral=fill_sql(_LIMIT_USAGE_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
 )
+# Holders are read in the same statement as leases, because a job stops being counted by the mark of
+# its lease at the moment when it becomes a holder.
+_WITH_HOLDERS_SQL: Final = (
+    _LIMIT_USAGE_SQL
+    + """UNION ALL
+SELECT CASE WHEN j.state = 'leased' THEN 'holder' ELSE 'sleeper' END, j.kept_key, count(*), NULL,
+  j.queue, NULL, NULL, NULL, NULL, NULL
+FROM {job} j{index:backwave_job_kept}
+WHERE j.state IN ('scheduled', 'awaiting', 'leased') AND j.kept_key {any:kept_keys}
+  AND j.kept_key IS NOT NULL
+GROUP BY j.state, j.kept_key, j.queue
+"""
+)
+SELECT_LIMIT_USAGE_WITH_HOLDERS: Final = LeaseQuery(
+    fill_sql(_WITH_HOLDERS_SQL, buckets=BUCKETS_SQL),
+    _LimitUsageRow,
+    without_lateral=fill_sql(_WITH_HOLDERS_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
+)
 
 
 class LimitUsage:
@@ -107,14 +129,19 @@ class LimitUsage:
 
     def __init__(self, session: Session, keys: Collection[str]) -> None:
         queues = {key: parse_queue_key(key) for key in keys}
+        kept_keys = list(filter(None, map(parse_slot_key, keys)))
         parameters = {
-            "all_keys": list(keys),
+            "all_keys": [*keys, *kept_keys],
             "queues": [queue for queue in queues.values() if queue is not None],
             "keys": [key for key, queue in queues.items() if queue is None],
             **dict(zip(("low", "high"), JOINED_KEYS_RANGE, strict=True)),
         }
         self._keys = keys
-        self._rows = session.executor.fetch(*SELECT_LIMIT_USAGE.bind(session, parameters))
+        query = SELECT_LIMIT_USAGE
+        if kept_keys:
+            query = SELECT_LIMIT_USAGE_WITH_HOLDERS
+            parameters["kept_keys"] = kept_keys
+        self._rows = session.executor.fetch(*query.bind(session, parameters))
         #: The limits that operators have set for these keys, and for any pattern.
         self.operator_limits = LimitTable(
             {
@@ -189,18 +216,27 @@ def _warn_of_rate_conflict(key: str, stored: Rate, rate: Rate) -> None:
     )
 
 
+def _add_holders(capacity: Capacity, row: _LimitUsageRow) -> None:
+    capacity.running += row.number or 0
+    capacity.queues.add(row.queue or "")
+    if row.kind == "sleeper":
+        capacity.sleeping += row.number or 0
+
+
 def _add_usage_to_capacities(
     capacities: Mapping[str, Capacity], row: _LimitUsageRow, *, now: datetime
 ) -> None:
     """Add a row's usage to the capacities of its keys.
 
-    The row describes running jobs, a rate bucket or a hold.
+    The row describes running jobs, holders, a rate bucket or a hold.
     """
     if row.kind == "lease" or (row.kind == "joined" and is_joined_key(row.key)):
-        for key in split_keys(row.key) if row.kind == "joined" else (row.key,):
+        for key in keys_needed_to_start(row.key) if row.kind == "joined" else (row.key,):
             if capacity := capacities.get(key):
                 capacity.running += row.number or 0
                 capacity.queues.add(row.queue or "")
+    elif row.kind in {"holder", "sleeper"}:
+        _add_holders(capacities[slot_key(row.key)], row)
     elif row.kind == "bucket" and row.at:
         starts = buckets.decode_starts(row.starts)
         capacities[row.key].bucket = RateBucket(

@@ -4,13 +4,19 @@ An operator's transaction may be slow, so it only notes the key. The pump that f
 numbers it, and the other pumps read the numbers that they do not have yet.
 """
 
+from collections.abc import Collection
 from datetime import datetime
 from typing import Final, NamedTuple
 
+from backwave_django.core.limits.keys import parse_slot_key
 from backwave_django.store.claim.counters import try_take_next_number
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chunked_statement
+
+#: The changes of slot keys are deleted after this many newer numbers, because any number of keys
+#: may come and go. A pump that is further behind catches up with its next refresh.
+_NUMBERS_KEPT: Final = 1_000
 
 
 class _ChangeRow(NamedTuple):
@@ -38,6 +44,32 @@ _TRY_LOCK_CHANGES: Final = chunked_statement(
 _NUMBER_CHANGES: Final = chunked_statement(
     "UPDATE {limit_change}{index:PRIMARY} SET number = %(number)s WHERE {name:key} {any:keys}"
 )
+_UPSERT_NUMBERED_CHANGE: Final = Statement(
+    "INSERT INTO {limit_change} ({name:key}, number) VALUES (%(key)s, %(number)s)"
+    " {or_update:key} number = {new:number}"
+)
+_SELECT_OLD_CHANGES: Final = Statement(
+    "SELECT c.key, c.number FROM {limit_change} c"
+    " WHERE c.number > %(oldest)s AND c.number <= %(newest)s",
+    _ChangeRow,
+)
+_DELETE_CHANGES: Final = chunked_statement("DELETE FROM {limit_change} WHERE {name:key} {any:keys}")
+
+
+def try_take_change_number(session: Session, *, now: datetime) -> int | None:
+    """Return the number for this transaction's changes, or ``None`` if another has taken one."""
+    return try_take_next_number(session, "limit changes", now=now)
+
+
+def save_changes_of_slot_keys(session: Session, keys: Collection[str], *, number: int) -> None:
+    """Note that these slot keys have changed, in the transaction that has taken ``number``."""
+    executor = session.executor
+    executor.execute_many(_UPSERT_NUMBERED_CHANGE, [{"key": key, "number": number} for key in keys])
+    # The lower bound skips the operators' old changes, which stay.
+    bounds = {"oldest": number - 2 * _NUMBERS_KEPT, "newest": number - _NUMBERS_KEPT}
+    old = executor.fetch(_SELECT_OLD_CHANGES, bounds)
+    if old_keys := [change.key for change in old if parse_slot_key(change.key)]:
+        executor.execute(_DELETE_CHANGES, {"keys": old_keys})
 
 
 def record_limit_change(session: Session, key: str) -> None:
@@ -52,7 +84,7 @@ def read_limit_changes(session: Session, *, after: int, now: datetime) -> tuple[
     # Number the new notes, unless another pump is doing so. Then read them again.
     if new := [change.key for change in changes if change.number is None]:
         with executor.transaction():
-            number = try_take_next_number(session, "limit changes", now=now)
+            number = try_take_change_number(session, now=now)
             if number and (locked := executor.fetch(_TRY_LOCK_CHANGES, {"keys": new})):
                 keys = [change.key for change in locked]
                 executor.execute(_NUMBER_CHANGES, {"keys": keys, "number": number})

@@ -7,9 +7,10 @@ from uuid import UUID
 
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.kept import has_slot_mark
 from backwave_django.store.claim.indexes import PLAIN_JOBS
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import lock_by_ids_sql
 
 
@@ -28,6 +29,11 @@ class StoredCall(NamedTuple):
     payload: str
     payload_version: int
     tags: str
+
+
+class _LockedJobRow(NamedTuple):
+    id: UUID
+    kept_key: str | None
 
 
 def _build_following_jobs_query(*, keyed: bool, direction: str) -> Statement[NextQueuedJobRow]:
@@ -55,7 +61,9 @@ _SELECT_STORED_CALLS: Final = Statement(
     " FROM {job} j WHERE j.id {any:jobs}",
     StoredCall,
 )
-_TRY_LOCK_JOBS: Final = Statement(lock_by_ids_sql("job", among="jobs"), IdRow)
+_TRY_LOCK_JOBS: Final = Statement(
+    lock_by_ids_sql("job", among="jobs", columns=", t.kept_key"), _LockedJobRow
+)
 _UPDATE_LIMIT_KEY: Final = Statement(
     "UPDATE {job}{index:PRIMARY} SET limit_key = %(key)s, shelf = NULL WHERE id {any:jobs}"
 )
@@ -100,7 +108,9 @@ def set_limit_keys(session: Session, keys: Mapping[UUID, str]) -> int:
     by_key: dict[str, list[UUID]] = {}
     with session.executor.transaction():
         for row in session.executor.fetch(_TRY_LOCK_JOBS, {"jobs": list(keys)}):
-            by_key.setdefault(keys[row.id], []).append(row.id)
+            # A job that has become a holder meanwhile would wait for its own slot.
+            if row.kept_key is None or not has_slot_mark(keys[row.id]):
+                by_key.setdefault(keys[row.id], []).append(row.id)
         for key, job_ids in by_key.items():
             session.executor.execute(_UPDATE_LIMIT_KEY, {"key": key, "jobs": job_ids})
     return sum(map(len, by_key.values()))

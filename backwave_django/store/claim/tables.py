@@ -18,7 +18,14 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
-from backwave_django.store.claim import capacity, limit_changes, pages, reservations, shelves
+from backwave_django.store.claim import (
+    capacity,
+    freed_slots,
+    limit_changes,
+    pages,
+    reservations,
+    shelves,
+)
 from backwave_django.store.claim.buckets import save_buckets
 from backwave_django.store.claim.fast_path import FastPathCache
 from backwave_django.store.claim.floors import Floors
@@ -172,6 +179,10 @@ class SqlClaimTables(ClaimTables):
     def read_limit_changes(self, *, after: int) -> tuple[Collection[str], int]:
         """Return the keys and patterns that operators have changed, and where to go on."""
         return limit_changes.read_limit_changes(self._session, after=after, now=self._now)
+
+    def announce_freed_slots(self) -> tuple[Collection[str], bool]:
+        """Announce the slot keys of ended holders. Return them, and whether there may be more."""
+        return freed_slots.announce_freed_slots(self._session, now=self._now)
 
     def read_reservation_use_times(
         self, keys: Collection[QueueAndKey]

@@ -37,6 +37,7 @@ from backwave_django.core.lifecycle.workflows import (
     find_requeued_parent,
 )
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.store.claim.freed_slots import free_slots_of_requeued_jobs
 from backwave_django.store.enqueue.dependencies import read_job_states, set_edges_settled
 from backwave_django.store.enqueue.lines import move_to_end_of_line
 from backwave_django.store.hints import announce_due_jobs
@@ -228,6 +229,7 @@ class Requeuer(Struct):
         set_edges_settled(self.session, self._awaited_parents, is_settled=False)
         if self._requeued:
             self.session.executor.execute(_SETTLE_GATHER_DEPENDENCIES, {"jobs": self._requeued})
+            free_slots_of_requeued_jobs(self.session, self._requeued)
             if registry.source is not None:
                 registry.source.forget_failures(self._requeued)
         self._pending_job_rows = []

@@ -7,9 +7,11 @@ from typing import NamedTuple
 
 import pytest
 from django.db import connection
+from django.db.models import F
 
 from backwave_django import models
-from backwave_django.core.limits.keys import LimitSpec, join_keys
+from backwave_django.core.limits.kept import add_slot_mark
+from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, join_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.models.queue import Hold
 from backwave_django.store import default_store
@@ -21,7 +23,6 @@ from tests.support.builders import (
     SECOND,
     T0,
     claim_request,
-    make_declared_limits,
     new_job,
     succeeded,
     uid,
@@ -30,14 +31,18 @@ from tests.support.builders import (
 pytestmark = [pytest.mark.database(each=True), pytest.mark.cost("slow")]
 
 DAILY = LimitSpec(rate=Rate.parse("1/day"))
-DECLARED = make_declared_limits(
-    {
-        "vendor": LimitSpec(1),
-        "quota": DAILY,
-        "daily:*": DAILY,
-        "customer:*": LimitSpec(2),
-        "mail:*": LimitSpec(2),
-    }
+DECLARED = DeclaredLimits(
+    LimitTable(
+        {
+            "kept:*": LimitSpec(1),
+            "vendor": LimitSpec(1),
+            "quota": DAILY,
+            "daily:*": DAILY,
+            "customer:*": LimitSpec(2),
+            "mail:*": LimitSpec(2),
+        },
+        kept=frozenset({"kept:*"}),
+    )
 )
 #: The keys of a job under each kind of block. ``{}`` is its customer's number, or its own.
 BLOCKS = {
@@ -46,6 +51,7 @@ BLOCKS = {
     "rate per key": ("daily:{}",),
     "hold": ("customer:{}",),
     "paused type": ("shipping:{}",),
+    "sleeping holder": ("kept:{}",),
 }
 SPREADS = {
     "one key": lambda _number: 0,
@@ -66,6 +72,7 @@ BACKLOGS_IN_CI = {
     ("shared quota", "key per job", 100),
     ("rate per key", "key per job", 1),
     ("hold", "one key", 1),
+    ("sleeping holder", "key per job", 1),
     ("paused type", "key per customer", 100),
 }
 
@@ -124,7 +131,7 @@ class Pump:
                 new_job(
                     10**6 + number,
                     wire_name="shop.blocked",
-                    limit_key=join_keys(keys[number]),
+                    limit_key=_stored_key(keys[number]),
                     priority=number % priorities - priorities // 2,
                     due_at=self.now - 30 * SECOND,
                 )
@@ -142,6 +149,15 @@ class Pump:
             assert len(self.store.claim(request, now=self.now).jobs) == 1
         elif kind == "paused type":
             self.store.pause_job_type("shop.blocked", until=None, actor=ACTOR, now=self.now)
+        elif kind == "sleeping holder":
+            new_keys = keys - set(models.Job.objects.values_list("kept_key", flat=True))
+            due_at = T0 + 2 * DAY
+            holders = [
+                new_job(next(self.numbers), limit_key=key, due_at=due_at) for key in new_keys
+            ]
+            if holders:
+                default_store().enqueue(holders)
+            models.Job.objects.filter(due_at=due_at).update(kept_key=F("limit_key"))
         elif kind == "hold":
             holds = [Hold(key=key, until=T0 + DAY, job_id=uid(1)) for key in keys]
             Hold.objects.bulk_create(holds, ignore_conflicts=True)
@@ -149,6 +165,11 @@ class Pump:
             used = {"quota"} if kind == "shared quota" else keys
             buckets = [models.Bucket(key=key, full_at=T0 + DAY) for key in used]
             models.Bucket.objects.bulk_create(buckets, ignore_conflicts=True)
+
+
+def _stored_key(keys):
+    stored = join_keys(keys)
+    return add_slot_mark(stored, keys[0]) if keys[0].startswith("kept:") else stored
 
 
 def _remove_dead_rows():

@@ -12,7 +12,8 @@ from backwave_django.core.claim.tuning import ClaimTuning
 from backwave_django.core.limits.keys import LimitTable
 from backwave_django.core.limits.spending import Expense
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE
+from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE, SELECT_LIMIT_USAGE_WITH_HOLDERS
+from backwave_django.store.claim.freed_slots import SELECT_ENDED_HOLDERS
 from backwave_django.store.claim.pages import (
     SELECT_DUE_JOBS_PAGE,
     SELECT_NEWEST_PAGE,
@@ -34,6 +35,7 @@ from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.sql.session import _TRY_LOCK_LIMIT_KEYS
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import ACTOR, DAY, MINUTE, T0, claim_request, new_job
+from tests.support.store.kept_limits import ask, job_needing_slot
 from tests.support.store.plans import indexes, kept_plan, sqlite_steps, unbounded
 from tests.support.store.reads import Recorder, analyze_beside, visited
 
@@ -177,6 +179,18 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
         updated = {node["Alias"] for node in plan if node.get("Operation") == "Update"}
         found = [node for node in plan if node.get("Alias") not in updated]
         assert (indexes(found), unbounded(found)) == ({f"backwave_job_{n}" for n in names}, [])
+
+
+@pytest.mark.database("postgresql")
+@pytest.mark.parametrize("history", HISTORIES)
+def test_holders_are_read_in_their_own_index(store: PumpStore, history: str) -> None:
+    analyze_beside(HISTORIES[history]())
+    default_store().enqueue([job_needing_slot(1, priority=9)])
+    assert ask(store).jobs
+    for statement in (SELECT_LIMIT_USAGE_WITH_HOLDERS.of_table, SELECT_ENDED_HOLDERS):
+        plan = kept_plan(store, statement)
+        of_jobs = [node for node in plan if node.get("Relation Name") == "backwave_job"]
+        assert indexes(of_jobs) == {"backwave_job_kept"}
 
 
 @pytest.mark.database("sqlite")

@@ -11,15 +11,18 @@ from backwave_django.core.claim.tables import JobsPage, Level, ShelfPosition, Su
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.capacity import Capacity
+from backwave_django.core.limits.kept import list_marked_keys
 from backwave_django.core.limits.keys import (
     UNLIMITED,
     LimitTable,
     queue_and_limit_keys,
     queue_key,
     resolve_limit,
+    slot_key,
 )
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 from backwave_django.core.limits.windows import parse_stored_window
+from tests.support.memory_store import kept_slots
 from tests.support.memory_store.rows import LeaseRow
 
 if TYPE_CHECKING:
@@ -187,7 +190,10 @@ class MemoryClaimTables:
             lease.queue
             for lease in tables.leases.values()
             if key in queue_and_limit_keys(lease.queue, lease.limit_key)
+            or key in map(slot_key, list_marked_keys(lease.limit_key))
         ]
+        holders = kept_slots.list_holders(tables, key)
+        running += [job.new.queue for job in holders]
         declared = self._request.declared.limits
         limit = resolve_limit(key, chosen=LimitTable(tables.limits), declared=declared)
         return Capacity(
@@ -196,6 +202,7 @@ class MemoryClaimTables:
             overridden=limit.overridden,
             is_rate_by_operator=limit.is_rate_by_operator,
             running=len(running),
+            sleeping=sum(job.state is not JobState.LEASED for job in holders),
             queues=set(running),
             bucket=tables.buckets.get(key),
             held_until=tables.holds[key] if tables.holds.get(key, now) > now else None,
@@ -212,6 +219,9 @@ class MemoryClaimTables:
 
     def read_limit_changes(self, *, after):
         return set(self._tables.limit_changes[after:]), len(self._tables.limit_changes)
+
+    def announce_freed_slots(self):
+        return kept_slots.announce_freed_slots(self._tables), False
 
     def read_reservation_use_times(self, keys):
         return {key: at for key, at in self._tables.reservation_use_times.items() if key in keys}

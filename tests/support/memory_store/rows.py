@@ -45,6 +45,7 @@ class JobRow:
     pending_parents: int = 0
     terminal_at: datetime | None = None
     shelf: int | None = None
+    kept_key: str | None = None
     #: The next job in its line has taken its unique key.
     is_followed: bool = False
 

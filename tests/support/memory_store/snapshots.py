@@ -56,6 +56,7 @@ def _job_columns(job: JobRow) -> Mapping[str, object]:
         "payload": new.payload,
         "payload_version": new.payload_version,
         "limit_key": new.limit_key,
+        "kept_key": None if job.terminal_at else job.kept_key,
         "share": new.share,
         "unique_key": new.unique_key,
         "workflow": new.workflow,

@@ -19,6 +19,7 @@ from tests.support.memory_store import (
     checkpoints,
     claims,
     enqueueing,
+    kept_slots,
     owners,
     registry,
     reports,
@@ -205,6 +206,10 @@ class MemoryStore:
             max_wait=max_wait,
             now=now,
         )
+
+    def keep_slot(self, *, lease_id: UUID, key: str) -> bool:
+        """See ``Store.keep_slot``."""
+        return kept_slots.keep_slot(self.tables, lease_id=lease_id, key=key)
 
     def await_jobs(self, job_id: UUID, gathered: Sequence[UUID]) -> None:
         """See ``Store.await_jobs``."""

@@ -114,6 +114,9 @@ class Tables:
         is_terminal = state in TERMINAL_JOB_STATES
         assert is_legal_transition(job.state, state), f"legal-transition: {job.state} to {state}"
         assert (cause is not None) == is_terminal, f"terminal-stamped: {state} with cause {cause}"
+        if job.kept_key is not None and job.terminal_at is not None:  # It is being requeued.
+            self.limit_changes.append(job.kept_key)
+            job.kept_key = None
         if job.state is None:
             self.jobs[job.id] = job
         else:

@@ -77,7 +77,9 @@ _PUMP_INFO_COLUMNS = (
 
 def _convert_job(row):
     counts = {name: row[name] or 0 for name in ("interrupted", "blamed")}
-    return _select_columns(row, _JOB_COLUMNS) | {"priority": -row["priority"]} | counts
+    # An ended job has its key only until some claim has announced the free slot.
+    kept = {"kept_key": None if row["terminal_at"] else row["kept_key"]}
+    return _select_columns(row, _JOB_COLUMNS) | {"priority": -row["priority"]} | counts | kept
 
 
 def observe_database(using: str = "default") -> Snapshot:

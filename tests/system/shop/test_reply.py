@@ -7,6 +7,7 @@ import pytest
 from django.http import HttpResponse
 
 from backwave_django import JobContext
+from backwave_django.testing import Harness
 from tests.support.browser import launch_browser
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS
@@ -70,3 +71,17 @@ def test_page_does_not_blame_the_job_for_a_bad_gateway(
 def test_new_login_leads_back_to_the_reply(admin_client):
     page = f"/reply/{UUID(int=1)}/"
     assert admin_client.get(f"{page}review").url == page
+
+
+def test_visitor_has_at_most_two_replies_waiting_for_approval(admin_client):
+    def read(field):
+        harness.advance(seconds=30)
+        return [admin_client.get(f"{page}progress").json()[field] for page in pages]
+
+    with Harness() as harness:
+        form = {"customer": "Ada", "product": "cup"}
+        pages = [admin_client.post("/reply/", form).url for _ in range(3)]
+        assert read("needs_review") == [True, True, False]
+        assert read("waits_for_others") == [False, False, True]
+        admin_client.post(f"{pages[0]}review", {"approve": ""})
+        assert read("needs_review") == [False, True, True]

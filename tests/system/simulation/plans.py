@@ -153,6 +153,8 @@ class Plan:
     #: The strict rate and the margin that all nodes declare for ``cluster.throttling.VENDOR``.
     vendor_rate: str = ""
     vendor_margin: float = 0.0
+    #: The number of the kept limit that all nodes declare, or 0; see ``oracles.kept_slots``.
+    kept_slots: int = 0
     #: Whether jobs have owners; see ``oracles.owners``.
     has_owners: bool = False
     #: Whether all nodes share a container, which a job that kills its process kills as a whole.

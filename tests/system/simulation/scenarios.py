@@ -8,6 +8,7 @@ from backwave_django.core.limits.keys import join_keys, queue_key
 from tests.system.simulation.backlogs import with_hard_claims
 from tests.system.simulation.oracles.crashes import with_crashing_jobs
 from tests.system.simulation.oracles.deploys import with_deploys
+from tests.system.simulation.oracles.kept_slots import with_kept_limit
 from tests.system.simulation.oracles.owners import with_owners
 from tests.system.simulation.oracles.repeats import with_released_job
 from tests.system.simulation.oracles.shares import with_shares
@@ -136,6 +137,8 @@ def generate_plan(seed: int, *, level: str | None = None) -> Plan:
     plan = with_shares(Random(f"shares of {seed}"), plan)  # noqa: S311 - as above
     if plan.roll("vendor") < 0.1:
         plan = with_vendor(Random(f"vendor of {seed}"), plan)  # noqa: S311 - as above
+    if plan.roll("kept") < 0.25:
+        plan = with_kept_limit(Random(f"kept limit of {seed}"), plan)  # noqa: S311 - as above
     if plan.roll("owners") < 0.25:
         plan = with_owners(Random(f"owners of {seed}"), plan)  # noqa: S311 - as above
     return plan

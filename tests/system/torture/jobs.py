@@ -197,16 +197,18 @@ def _tenant_number(act: str, seconds: float) -> int:
 
 
 _TENANT = backwave.Limit("torture.tenant-*", 2, by=_tenant_number)
+KEPT_LIMIT = 2
+_KEPT = backwave.Limit("torture.kept-*", KEPT_LIMIT, by=_tenant_number, until="finished")
 
 
 @backwave.job(
     "torture.several",
     retry=QUICK,
     queue="plain",
-    limit=[backwave.Limit(GATEWAY, GATEWAY_LIMIT), _TENANT],
+    limit=[backwave.Limit(GATEWAY, GATEWAY_LIMIT), _TENANT, _KEPT],
 )
 def several(act: str, seconds: float, ctx: backwave.JobContext = _CONTEXT) -> Any:
-    """Run under two limits, which jobs of another queue have separately."""
+    """Run under a kept limit, and two that jobs of another queue have separately."""
     return _run_behaviour(act, seconds, ctx)
 
 

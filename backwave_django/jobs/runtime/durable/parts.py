@@ -4,7 +4,7 @@ This module builds these jobs, and saves a snapshot of how they ended.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from gc import get_referents
 from inspect import getgeneratorlocals, isgenerator
@@ -21,6 +21,7 @@ from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, ReplayMarker
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.limits.kept import list_marked_keys
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.payload.extended_types import IntWithMetadata
 from backwave_django.jobs.records import JobProgress, JobRecord, build_progress, get_stored_data
@@ -46,6 +47,25 @@ def build_gather_jobs(calls: Iterable[Any]) -> list[NewJob]:
         if not hasattr(call, "new_step"):
             raise InvalidOption("calls", type(call).__name__, hint)
     return [call.new_step() for call in signatures]
+
+
+def refuse_parts_that_need_kept_keys(
+    parts: Sequence[NewJob], find_kept_keys: Callable[[], Mapping[str, str]]
+) -> None:
+    """Raise ``InvalidOption`` if a part needs a slot of a key that a job above it keeps.
+
+    Free slots make no difference. Otherwise the job would pass its tests, and deadlock under load.
+    """
+    needed = {key: part.wire_name for part in parts for key in list_marked_keys(part.limit_key)}
+    if not needed:
+        return
+    for key, holder in find_kept_keys().items():
+        if key in needed:
+            hint = (
+                f"needs a slot of the limit key {key!r}, but {holder} keeps one while it waits "
+                "for this part, so they could deadlock: give the part another limit key, or none"
+            )
+            raise InvalidOption("calls", needed[key], hint)
 
 
 def consume_islices_on_replay(calls: Iterable[Any]) -> dict[int, object]:

@@ -48,6 +48,7 @@ from backwave_django.jobs.runtime.durable.parts import (
     consume_islices_on_replay,
     find_source_iterators,
     read_gather_snapshot,
+    refuse_parts_that_need_kept_keys,
 )
 from backwave_django.jobs.runtime.progress import AttemptProgress
 from backwave_django.jobs.tags import carry_hooks
@@ -93,6 +94,7 @@ class _WaitStore(Protocol):
     def now(self) -> datetime: ...
     def is_cancel_requested(self) -> bool: ...
     def await_jobs(self, gathered: Sequence[UUID]) -> None: ...
+    def find_kept_keys(self) -> Mapping[str, str]: ...
 
 
 class PendingWait(Struct, eq=False):
@@ -204,7 +206,9 @@ class DurableWaits:
                     f"the gather {name!r} shares an iterator with an earlier one, and would get "
                     "the same items after a replay: pass lists"
                 )
-            ids = self._enqueue_gathered_jobs(name, build_gather_jobs(calls))
+            jobs = build_gather_jobs(calls)
+            refuse_parts_that_need_kept_keys(jobs, self._store.find_kept_keys)
+            ids = self._enqueue_gathered_jobs(name, jobs)
             return PendingWait(wait, parts=_read_gathered_jobs(ids), raises=raises)
         hex_ids = cast("list[str]", decode(saved.value))
         # Measuring other iterables would run the project's code, so only a harness does that.

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from threading import Barrier
 from typing import Any
 
@@ -9,21 +10,24 @@ import pytest
 
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import ReportStatus
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.opening import PumpStore, open_pump_store
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import (
     ACTOR,
+    DAY,
     MINUTE,
     T0,
     claim_request,
     edges_to,
+    make_outcome,
     new_job,
     succeeded,
     uid,
 )
+from tests.support.store.kept_limits import ask, job_needing_slot, start_and_sleep
 from tests.system.conformance.database_snapshots import observe_database
 from tests.system.conformance.summaries import states
 
@@ -215,3 +219,27 @@ def test_graph_that_ends_from_all_sides_counts_each_parent_once(stores: list[Pum
     snapshot = observe_database()
     assert {job["state"] for job in snapshot.jobs.values()} == {JobState.SUCCEEDED}
     assert {job["pending_parents"] for job in snapshot.jobs.values()} == {0}
+
+
+@pytest.mark.database(each=True)
+def test_last_slot_of_a_kept_limit_goes_to_one_of_the_racing_pumps(stores: list[PumpStore]) -> None:
+    stores[0].enqueue([job_needing_slot(1, "pair")])
+    start_and_sleep(stores[0], until=T0 + DAY)
+    stores[0].enqueue([job_needing_slot(number, "pair") for number in range(2, 40)])
+
+    def race(store: PumpStore) -> list[LeasedJob]:
+        """Claim several times, so that claims also meet the winner as it becomes a holder."""
+        won = []
+        for _ in range(3):
+            for job in patiently(lambda: ask(store, pump_id=uid(stores.index(store)))).jobs:
+                assert patiently(partial(store.keep_slot, lease_id=job.lease_id, key="pair"))
+                asleep = make_outcome(job, OutcomeKind.SNOOZED, due_at=T0 + DAY)
+                patiently(partial(store.report, [asleep], now=T0))
+                won.append(job)
+        return won
+
+    for _ in range(15):
+        (winner,) = [job for won in at_once(stores, race) for job in won]
+        stores[0].cancel([winner.job_id], actor=ACTOR, now=T0)
+        # If its report was busy, the winner still has its lease.
+        stores[0].report([succeeded(winner)], now=T0)

@@ -154,3 +154,14 @@ def test_waiting_job_gives_up_its_limit_but_not_its_place_in_line(harness, optio
     sync.enqueue_many([()] * 3)
     harness.advance(seconds=20)
     assert "".join(marks) == expected
+
+
+def test_shop_has_two_exports_under_way(project, harness):
+    files = Mock(write=Mock(return_value=None))
+    project.module("exports", files=files)
+    first, *_others = project.run(GUIDE.block("def export")).export.enqueue_many([(1,)] * 4)
+    harness.run_until_idle()
+    assert files.write.call_count == 2
+    first.send("approval")
+    harness.run_until_idle()
+    assert (files.write.call_count, files.publish.call_count) == (3, 1)

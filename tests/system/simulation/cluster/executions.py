@@ -20,7 +20,7 @@ SAMPLE_FAILURE = Failure("ValueError", "oops")
 FAILURE_OUTPUT_PREFIX = "reported by"
 DEFAULT_BEHAVIOUR: Behaviour = ("return", 0.05, True)
 #: The kinds of behaviour in which the job function never starts.
-KINDS_THAT_NEVER_START = {"arguments", "undecodable", "unknown", "no transaction"}
+KINDS_THAT_NEVER_START = {"arguments", "undecodable", "unknown", "no transaction", "no slot"}
 
 
 def behaviour_for_run(
@@ -92,8 +92,9 @@ class Execution:
             return e.AttemptCrashed(
                 lease_id=lease_id, started_at=self.started_at, failure=SAMPLE_FAILURE
             )
-        if kind == "release":
-            return e.AttemptReleased(lease_id=lease_id, started_at=self.started_at, ran=True)
+        if kind in {"release", "no slot"}:
+            ran = kind == "release"
+            return e.AttemptReleased(lease_id=lease_id, started_at=self.started_at, ran=ran)
         if kind in {"no transaction", "cut off"}:
             return e.AttemptReleased(
                 lease_id=lease_id,

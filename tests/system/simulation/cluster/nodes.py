@@ -28,6 +28,7 @@ from tests.system.simulation.cluster.throttling import (
 )
 from tests.system.simulation.cluster.transactions import begin_if_atomic
 from tests.system.simulation.oracles.crashes import crash_node_if_fatal
+from tests.system.simulation.oracles.kept_slots import KEPT_PATTERN, try_take_slot
 from tests.system.simulation.oracles.node_checks import NodeObservations
 from tests.system.simulation.plans import Group, NodePlan
 
@@ -205,7 +206,9 @@ class Node:
     def declared(self) -> DeclaredLimits:
         """The limits that this node's code declares."""
         limits = {key: LimitSpec(maximum) for key, maximum in self.plan.declares.items()}
-        return DeclaredLimits(LimitTable(limits | declare_vendor(self.world.plan)))
+        plan = self.world.plan
+        kept = {KEPT_PATTERN: LimitSpec(plan.kept_slots)} if plan.kept_slots else {}
+        return DeclaredLimits(LimitTable(limits | declare_vendor(plan) | kept, frozenset(kept)))
 
     def _build_config(self) -> DriverConfig:
         group, maximum = self.group, self.group.most_poll
@@ -447,6 +450,8 @@ class Node:
         kind, seconds, honors_stop = behaviour_for_run(
             job_plan, job.run, known_wire_names=self.group.knows, extra_seconds=extra_seconds
         )
+        if kind != "unknown" and not try_take_slot(self, job):
+            kind, seconds = "no slot", 0.05
         execution = Execution(
             job,
             kind,

@@ -285,6 +285,9 @@ class WaitingFunction:
         lease = self._world.store.tables.leases.get(self._job.lease_id)
         return lease is not None and lease.cancel_requested
 
+    def find_kept_keys(self):
+        return {}
+
     def await_jobs(self, gathered):
         self._perform("Save", partial(self._world.store.await_jobs, self._job.job_id, gathered))
 

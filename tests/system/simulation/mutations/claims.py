@@ -40,6 +40,18 @@ CLAIMS = (
         "",
     ),
     Mutation(
+        "a sleeping holder keeps no slot",
+        "memory_store.kept_slots:list_holders",
+        "not job.terminal_at",
+        "job.state == 'leased'",
+    ),
+    Mutation(
+        "freed slots go unnoticed",
+        "claim.queues:QueueSearch._notice_freed_slots",
+        "not claim.request.declared.limits.kept",
+        "True",
+    ),
+    Mutation(
         "changed limits go unnoticed",
         "claim.queues:QueueSearch._notice_changed_limits",
         "self._recheck_keys(changed)",

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import queue_and_limit_keys
+from backwave_django.core.limits.kept import keys_needed_to_start
+from backwave_django.core.limits.keys import queue_key
 from backwave_django.core.limits.subqueues import Subqueue
 from tests.support.memory_store.claims import MemoryClaimTables, claimable_queues
 
@@ -66,7 +67,7 @@ def find_startable_jobs(world: World, request: ClaimRequest, *, now: datetime) -
         if new.queue not in queues or not view.is_claimable(job):
             continue
         subqueue = Subqueue(new.queue, -new.priority, new.share, new.limit_key)
-        keys = queue_and_limit_keys(new.queue, new.limit_key)
+        keys = (queue_key(new.queue), *keys_needed_to_start(new.limit_key))
         capacities = view.load_capacities(keys).values()
         for capacity in capacities:
             capacity.evaluate(clock=now)

@@ -232,9 +232,9 @@ def each_run_ends_once(step: Step) -> Iterator[str]:
 
 @invariant("slot-freed-once")
 def limits_count_what_is_leased(step: Step) -> Iterator[str]:
-    leases = Counter((lease.queue, lease.limit_key) for lease in step.leases)
+    leases = Counter((lease.queue, job_limit_keys(lease.limit_key)) for lease in step.leases)
     leased = Counter(
-        (job.new.queue, job.new.limit_key)
+        (job.new.queue, job_limit_keys(job.new.limit_key))
         for job in step.tables.jobs.values()
         if job.state is JobState.LEASED
     )

@@ -3,6 +3,7 @@
 from typing import Any
 
 from django.db import connection
+from django.db.models import Count
 
 from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.models import Job, Lease
@@ -51,10 +52,23 @@ class LeaseWatcher:
             rows = call_unless_outage(read_lease_snapshot)
             for problem in find_snapshot_violations(rows or []):
                 self._journal.write("watch.broke", id=problem[0], detail=problem[1])
+            self._check_kept_slots()
             for row in rows or []:
                 if row[0] is not None and row[0] not in self._seen_lease_ids:
                     self._seen_lease_ids.add(row[0])
                     self._journal.write("watch.lease", queue=row[3], acquired=row[5], seen=row[9])
+
+    def _check_kept_slots(self) -> None:
+        overfull = call_unless_outage(find_overfull_kept_keys)
+        # The previous release starts a requeued job without a slot, and it is then under way.
+        if overfull and not any(each.kind == "release.started" for each in self._journal.read()):
+            self._journal.write("watch.broke", id="kept-slots-never-exceeded", detail=str(overfull))
+
+
+def find_overfull_kept_keys() -> list[tuple[str | None, int]]:
+    holders = Job.objects.filter(kept_key__isnull=False, terminal_at=None)
+    counts = holders.values_list("kept_key").annotate(jobs=Count("pk")).order_by()
+    return list(counts.filter(jobs__gt=jobs.KEPT_LIMIT))
 
 
 def read_lease_snapshot() -> list[tuple[Any, ...]]:

@@ -1,0 +1,101 @@
+"""Finds the kept limits whose holders will not free a slot by themselves.
+
+A holder may wait for a day's approval, or sleep for a month, and neither is an incident. It is
+*stuck* if it hangs, if it has waited for an event for longer than people are away, or if it gathers
+a job that is stuck. A job is stuck too if it needs a slot of a key whose holders are all stuck. So
+a cycle of gathers is found at once, while a cycle through events looks like an approval at first.
+"""
+
+from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
+from itertools import batched
+from typing import Final
+from uuid import UUID
+
+from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.limits.kept import list_marked_keys
+from backwave_django.monitor.holders import UnfinishedJob, read_holders, read_unfinished_parts
+from backwave_django.monitor.limits import read_limit_views
+from backwave_django.store import default_store
+from backwave_django.store.checkpoints import read_waits
+
+#: How long a holder may wait for an event, unless ``MAX_WAIT`` allows more. This covers a weekend.
+MAX_EVENT_WAIT: Final = timedelta(days=3)
+_KEYS_PER_READ: Final = 100
+_MAX_HOLDERS_PER_READ: Final = 5_000
+#: The parts that are not stuck finish, so a few are enough to find one that is.
+_MAX_PARTS: Final = 10
+#: How many gathers one check follows. Any others count as making progress.
+_MAX_GATHERS: Final = 100
+
+
+class StuckKeyFinder:
+    """Finds stuck keys at the time ``clock``, given the IDs of the ``hung`` jobs."""
+
+    def __init__(self, hung: Collection[UUID], *, max_wait: timedelta, clock: datetime) -> None:
+        self._hung = hung
+        self._clock = clock
+        self._overdue_before = clock - max(max_wait, MAX_EVENT_WAIT)
+        self._holders: dict[str, list[UnfinishedJob]] = {}
+        self._waits: dict[UUID, Sequence[Wait]] = {}
+        self._gathers_left = _MAX_GATHERS
+
+    def find_first(self, full_keys: Sequence[str]) -> str | None:
+        """Return the first of these keys that is stuck, or ``None``."""
+        for keys in batched(full_keys, _KEYS_PER_READ, strict=False):
+            self._load_holders(keys)
+            for key in keys:
+                if self._are_holders_stuck(key, path=frozenset()):
+                    return key
+        return None
+
+    def _load_holders(self, keys: Sequence[str]) -> None:
+        holders = read_holders(keys, limit=_MAX_HOLDERS_PER_READ)
+        if len(holders) == _MAX_HOLDERS_PER_READ and len(keys) > 1:
+            # Some were left out, and they may be the ones that make progress.
+            for key in keys:
+                self._load_holders([key])
+            return
+        self._holders |= {key: [] for key in keys}
+        for holder in holders:
+            self._holders[holder.kept_key or ""].append(holder)
+        self._load_waits(holders)
+
+    def _load_waits(self, jobs: Sequence[UnfinishedJob]) -> None:
+        if asleep := [job.id for job in jobs if job.ran_until and job.due_at > self._clock]:
+            self._waits |= read_waits(default_store(), asleep)
+
+    def _are_holders_stuck(self, key: str, *, path: frozenset[str]) -> bool:
+        """``path`` has the keys whose holders are waiting for this one."""
+        if key in path:
+            return True
+        holders = self._holders[key]
+        return bool(holders) and all(self._is_stuck(job, path=path | {key}) for job in holders)
+
+    def _is_stuck(self, job: UnfinishedJob, *, path: frozenset[str]) -> bool:
+        if job.state is JobState.LEASED:
+            return job.id in self._hung
+        if job.state is JobState.AWAITING:
+            return self._is_any_part_stuck(job, path=path)
+        if job.due_at <= self._clock:
+            return any(self._is_key_stuck(key, path) for key in list_marked_keys(job.limit_key))
+        kinds = {wait.kind for wait in self._waits.get(job.id, ())}
+        is_overdue = job.ran_until is not None and job.ran_until < self._overdue_before
+        return WaitKind.EVENT in kinds and is_overdue
+
+    def _is_any_part_stuck(self, job: UnfinishedJob, *, path: frozenset[str]) -> bool:
+        if not self._gathers_left:
+            return False
+        self._gathers_left -= 1
+        parts = read_unfinished_parts(job.id, limit=_MAX_PARTS)
+        self._load_waits(parts)
+        return any(self._is_stuck(part, path=path) for part in parts)
+
+    def _is_key_stuck(self, key: str, path: frozenset[str]) -> bool:
+        if key not in self._holders:
+            is_full = read_limit_views([key], clock=self._clock)[key].are_all_slots_kept
+            self._holders[key] = []
+            if is_full:
+                self._load_holders([key])
+        return self._are_holders_stuck(key, path=path)

@@ -1,0 +1,76 @@
+"""How pumps learn of the free slots of kept limits, without measuring every full key.
+
+Running jobs can fill only so many keys, but sleeping holders can fill any number. So a holder that
+has ended serves as a note: it still has its ``kept_key``. The pump that first sees it turns that
+into a change of the slot key, for ``limit_changes`` to pass on, and clears the column. This finds
+every end, however late it commits, and adds nothing to the transaction that ends the job.
+
+A holder that is deleted before a pump has seen its end leaves no note. Beside many full keys, its
+slot is then found by the next refresh; see ``core.claim.queues``.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.bounds import MAX_BATCH
+from backwave_django.core.limits.keys import slot_key
+from backwave_django.store.claim.limit_changes import (
+    record_limit_change,
+    save_changes_of_slot_keys,
+    try_take_change_number,
+)
+from backwave_django.store.kept_slots import clear_kept_keys, find_holders_among
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import lock_by_ids_sql
+
+
+class _EndedHolderRow(NamedTuple):
+    id: UUID
+    kept_key: str
+
+
+# The order keeps PostgreSQL from reading an index of all ended jobs.
+SELECT_ENDED_HOLDERS: Final = Statement(
+    """
+SELECT j.id, j.kept_key FROM {job} j{index:backwave_job_kept}
+WHERE j.state IN {terminal} AND j.kept_key IS NOT NULL ORDER BY j.state, j.kept_key LIMIT %(limit)s
+""",
+    _EndedHolderRow,
+)
+_TRY_LOCK_ENDED_HOLDERS: Final = Statement(
+    lock_by_ids_sql(
+        "job",
+        columns=", t.kept_key",
+        extra_condition="AND (t.terminal_at IS NOT NULL AND t.kept_key IS NOT NULL) IS TRUE",
+    ),
+    _EndedHolderRow,
+)
+
+
+def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], bool]:
+    """Announce the slots of ended holders; see ``ClaimTables.announce_freed_slots``."""
+    executor = session.executor
+    ended = executor.fetch(SELECT_ENDED_HOLDERS, {"limit": MAX_BATCH})
+    if not ended:
+        return set(), False
+    locked = []
+    with executor.transaction():
+        if number := try_take_change_number(session, now=now):
+            locked = executor.fetch(_TRY_LOCK_ENDED_HOLDERS, {"found": [job.id for job in ended]})
+            keys = {slot_key(job.kept_key) for job in locked}
+            save_changes_of_slot_keys(session, keys, number=number)
+            clear_kept_keys(session, [job.id for job in locked])
+    has_more = bool(locked) and len(ended) == MAX_BATCH
+    return {slot_key(job.kept_key) for job in ended}, has_more
+
+
+def free_slots_of_requeued_jobs(session: Session, job_ids: Sequence[UUID]) -> None:
+    """Keep jobs that this transaction has requeued from being holders again."""
+    if holders := find_holders_among(session, job_ids):
+        clear_kept_keys(session, [job.id for job in holders])
+        # No pump has announced these slots yet.
+        for key in sorted({job.kept_key for job in holders}):
+            record_limit_change(session, key)

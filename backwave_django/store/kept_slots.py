@@ -1,0 +1,128 @@
+"""How jobs take and give up the slots of kept limits; see ``core.limits.kept``.
+
+A holder frees its slot merely by ending, so no way of ending a job has anything to do here.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from backwave_django.core.lifecycle.checkpoints import EVENT_PREFIX
+from backwave_django.core.limits.kept import remove_slot_marks
+from backwave_django.store.job_locks import take_write_lock
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import IdRow, Statement
+from backwave_django.store.sql.steps import chunked_statement
+
+
+class _LeaseRow(NamedTuple):
+    job_id: UUID
+    limit_key: str
+
+
+class JobUnderWay(NamedTuple):
+    """A job that has made an attempt, or saved a step, since it was enqueued or last requeued."""
+
+    id: UUID
+    kept_key: str | None
+
+
+class Holder(NamedTuple):
+    """A job that keeps a slot of ``kept_key``."""
+
+    id: UUID
+    wire_name: str
+    kept_key: str
+
+
+_LOCK_LEASE: Final = Statement(
+    "SELECT l.job_id, l.limit_key FROM {lease} l{index:PRIMARY} WHERE l.id = %(lease)s {lock:l}",
+    _LeaseRow,
+)
+_UPDATE_LEASE: Final = Statement(
+    "UPDATE {lease}{index:PRIMARY} SET limit_key = %(limit_key)s WHERE id = %(lease)s"
+)
+_UPDATE_JOB: Final = Statement(
+    "UPDATE {job}{index:PRIMARY} SET limit_key = %(limit_key)s, kept_key = %(key)s"
+    " WHERE id = %(job)s"
+)
+# ``run`` does not tell, because a release raises it and a requeue keeps it. Nor does a released or
+# lost attempt, which may not have begun. So it takes another kind of outcome, or a saved step,
+# since the job last ended. An outcome that has a cause has ended its job. The steps that a rerun
+# has copied are older than their job, and belong to none of its attempts.
+_SELECT_JOBS_UNDER_WAY: Final = chunked_statement(
+    """
+SELECT j.id, j.kept_key FROM {job} j{index:PRIMARY}
+WHERE j.id {any:jobs} AND (j.kept_key IS NOT NULL OR j.run > 0 AND (
+  (SELECT o.cause IS NULL FROM {outcome} o
+    WHERE o.job_id = j.id
+      AND (o.cause IS NOT NULL OR o.kind NOT IN ('released', 'lapsed', 'unroutable'))
+    ORDER BY o.job_id DESC, o.id DESC LIMIT 1)
+  OR (SELECT c.job_id FROM {checkpoint} c
+    WHERE c.job_id = j.id AND c.name NOT LIKE %(events)s AND c.saved_at >= j.created_at
+      AND (SELECT o.id FROM {outcome} o WHERE o.job_id = j.id AND o.run = c.run LIMIT 1) IS NOT NULL
+      AND (SELECT o.id FROM {outcome} o
+        WHERE o.job_id = j.id AND o.cause IS NOT NULL AND o.finished_at >= c.saved_at
+        LIMIT 1) IS NULL
+    LIMIT 1) IS NOT NULL)) IS TRUE
+""",
+    JobUnderWay,
+)
+_SELECT_HOLDERS_AMONG: Final = chunked_statement(
+    "SELECT j.id, j.wire_name, j.kept_key FROM {job} j{index:PRIMARY}"
+    " WHERE j.id {any:jobs} AND (j.kept_key IS NOT NULL AND j.terminal_at IS NULL) IS TRUE",
+    Holder,
+)
+_SELECT_GATHERERS: Final = chunked_statement(
+    "SELECT d.child_id AS id FROM {dependency} d"
+    " WHERE d.parent_id {any:jobs} AND d.kind = 'gather'",
+    IdRow,
+)
+_CLEAR_KEPT_KEYS: Final = chunked_statement(
+    "UPDATE {job}{index:PRIMARY} SET kept_key = NULL WHERE id {any:jobs}"
+)
+
+
+def keep_slot(session: Session, *, lease_id: UUID, key: str) -> bool:
+    """Make a leased job a holder of ``key``; see ``Store.keep_slot``."""
+    executor = session.executor
+    with executor.transaction():
+        take_write_lock(session)
+        leases = executor.fetch(_LOCK_LEASE, {"lease": lease_id})
+        if not leases:
+            return False
+        # Both rows change at once, so a claim counts the job either by its lease or as a holder.
+        limit_key = remove_slot_marks(leases[0].limit_key)
+        executor.execute(_UPDATE_LEASE, {"lease": lease_id, "limit_key": limit_key})
+        executor.execute(_UPDATE_JOB, {"job": leases[0].job_id, "limit_key": limit_key, "key": key})
+    return True
+
+
+def find_jobs_under_way(session: Session, job_ids: Collection[UUID]) -> dict[UUID, JobUnderWay]:
+    """Return those of these jobs that are under way."""
+    if not job_ids:
+        return {}
+    parameters = {"jobs": list(job_ids), "events": f"{EVENT_PREFIX}%"}
+    rows = session.executor.fetch(_SELECT_JOBS_UNDER_WAY, parameters)
+    return {job.id: job for job in rows}
+
+
+def find_holders_among(session: Session, job_ids: Collection[UUID]) -> list[Holder]:
+    """Return those of these jobs that keep a slot."""
+    return session.executor.fetch(_SELECT_HOLDERS_AMONG, {"jobs": list(job_ids)})
+
+
+def find_holders_waiting_for(session: Session, job_id: UUID) -> list[Holder]:
+    """Return the holders among a job and the jobs that have gathered it, to any depth."""
+    lineage = {job_id}
+    generation = {job_id}
+    while generation:
+        rows = session.executor.fetch(_SELECT_GATHERERS, {"jobs": list(generation)})
+        generation = {row.id for row in rows} - lineage
+        lineage |= generation
+    return find_holders_among(session, lineage)
+
+
+def clear_kept_keys(session: Session, job_ids: Sequence[UUID]) -> None:
+    """Remove ``kept_key`` from jobs that this transaction has locked."""
+    session.executor.execute(_CLEAR_KEPT_KEYS, {"jobs": list(job_ids)})
