@@ -7,7 +7,7 @@ import pytest
 from django.core.management import call_command
 from django.db import connection
 
-from backwave_django import UsageError, WorkflowHandle, operations
+from backwave_django import WorkflowHandle, operations
 from backwave_django.models import Job, Outcome, Pump, Workflow
 from tests.support.paths import ROOT
 from tests.system.processes.faults.servers import fetch
@@ -103,11 +103,10 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
     assert [sender.wait() for sender in senders] == [0, 0]
     total = sum(int(sender.log) for sender in senders)
     runner.until(lambda: succeeded() == total)
-    with pytest.raises(UsageError, match="upgrade every process first"):
-        operations.erase_owner("acme", actor="ada")
+    assert operations.erase_owner("acme", actor="ada") == "erasing"
+    runner.until(lambda: operations.owner_status("acme") == "erased")
     pump.terminate()
     assert (pump.wait(), "halted" in pump.log) == (0, False)
-    assert operations.close_owner("acme", actor="ada") == "closed"
     assert not Job.objects.exclude(spent=0).exists()
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
 
@@ -133,7 +132,7 @@ def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner, tmp_p
 
     failed = Job.objects.get(workflow=failing.id, state="dead_lettered")
     requeue = start_old("-m", "django", "backwave_requeue", str(failed.pk))
-    assert (requeue.wait(), "workflow was cancelled" in requeue.log) == (1, True)
+    assert (requeue.wait(), "workflow was restarted" in requeue.log) == (1, True)
     pump.terminate()
     assert pump.wait() == 0
     assert Outcome.objects.filter(job_id=failed.pk).count() == 1
