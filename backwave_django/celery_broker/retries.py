@@ -22,7 +22,6 @@ from backwave_django.celery_broker.task_attempts import HeldMessage, TaskAttempt
 from backwave_django.core.durations import MAX_DURATION
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import NextCall
-from backwave_django.core.limits.kept import remove_slot_marks
 from backwave_django.core.signals import RetryWithCall
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.masking.quotes import JobSecrets
@@ -103,7 +102,7 @@ def _build_next_call(job: LeasedJob, message: Message, retry: HeldMessage, app: 
         priority=job.priority if keeps_priority else -retry.job.priority,
         deadline=job.deadline if keeps_deadline else retry.job.deadline,
         own_timeout_seconds=(job if keeps_timeout else retry.job).own_timeout_seconds,
-        limit_key=retry.job.limit_key and remove_slot_marks(retry.job.limit_key),
+        limit_key=retry.job.limit_key,
         drops_secrets=bool(secrets and secrets - JobSecrets(job.wire_name, payload).forms),
     )
 

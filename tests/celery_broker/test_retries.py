@@ -187,6 +187,25 @@ def test_a_retry_gets_the_limit_key_of_its_arguments(make_app, settings, harness
     assert Job.objects.get().limit_key == "page:5"
 
 
+def test_a_retry_keeps_its_slot_unless_it_needs_another_key(make_app, settings, harness):
+    calls = []
+
+    def visit(self, name, shop, then=None):
+        calls.append((name, shop))
+        if not self.request.retries:
+            raise self.retry(args=(name, then or shop), countdown=60 if then else 600)
+
+    limit = Limit("shop:*", 1, by="shop", until="finished")
+    settings.BACKWAVE = settings.BACKWAVE | {"JOB_OPTIONS": {"celery:*": {"limit": limit}}}
+    task = declare(make_app(), visit, bind=True)
+    for args in (("stays", 1), ("moves", 2, 1), ("follows", 2)):
+        task.delay(*args)
+    harness.advance(seconds=300)
+    assert calls == [("stays", 1), ("moves", 2), ("follows", 2)]
+    harness.advance(seconds=900)
+    assert [name for name, shop in calls[3:] if shop == 1] == ["stays", "moves"]
+
+
 def test_job_options_do_not_limit_the_retries(make_app, settings, harness):
     options = {"celery:forge.*": {"retry": {"MAX_ATTEMPTS": 1}}}
     settings.BACKWAVE = settings.BACKWAVE | {"JOB_OPTIONS": options}

@@ -5,8 +5,8 @@ has ended serves as a note: it still has its ``kept_key``. The pump that first s
 into a change of the slot key, for ``limit_changes`` to pass on, and clears the column. This finds
 every end, however late it commits, and adds nothing to the transaction that ends the job.
 
-A holder that is deleted before a pump has seen its end leaves no note. Beside many full keys, its
-slot is then found by the next refresh; see ``core.claim.queues``.
+A holder that is deleted before a pump has seen its end leaves no note, nor does one that moves to
+another key. Beside many full keys, only the next refresh finds its slot; see ``core.claim.queues``.
 """
 
 from collections.abc import Sequence

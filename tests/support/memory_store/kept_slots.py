@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.limits.kept import remove_slot_marks
+from backwave_django.core.limits.kept import list_marked_keys, remove_slot_marks
 from backwave_django.core.limits.keys import parse_slot_key, slot_key
 
 
@@ -19,6 +19,16 @@ def keep_slot(tables, *, lease_id, key):
     job.new = replace(job.new, limit_key=lease.limit_key)
     job.kept_key = key
     return True
+
+
+def keep_or_free_slot(job, new_key):
+    """Return the limit key to store for a job whose next call has ``new_key``."""
+    marked = list_marked_keys(new_key)
+    if job.kept_key in marked:
+        return remove_slot_marks(new_key)
+    if marked:
+        job.kept_key = None
+    return new_key
 
 
 def list_holders(tables, key):

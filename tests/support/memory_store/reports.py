@@ -18,6 +18,7 @@ from backwave_django.core.lifecycle.outcomes import (
 )
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.core.limits.holds import extend_outage
+from tests.support.memory_store.kept_slots import keep_or_free_slot
 from tests.support.memory_store.lease_endings import (
     NextJobState,
     OutcomeFields,
@@ -120,7 +121,7 @@ def _replace_call(job: JobRow, call: NextCall) -> None:
         queue=call.queue,
         priority=-call.priority,
         own_timeout_seconds=call.own_timeout_seconds,
-        limit_key=call.limit_key,
+        limit_key=keep_or_free_slot(job, call.limit_key),
     )
 
 
