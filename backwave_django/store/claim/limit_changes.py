@@ -53,7 +53,7 @@ _SELECT_OLD_CHANGES: Final = Statement(
     " WHERE c.number > %(oldest)s AND c.number <= %(newest)s",
     _ChangeRow,
 )
-_DELETE_CHANGES: Final = chunked_statement("DELETE FROM {limit_change} WHERE {name:key} {any:keys}")
+_DELETE_CHANGE: Final = Statement("DELETE FROM {limit_change} WHERE {name:key} = %(key)s")
 
 
 def try_take_change_number(session: Session, *, now: datetime) -> int | None:
@@ -68,8 +68,8 @@ def save_changes_of_slot_keys(session: Session, keys: Collection[str], *, number
     # The lower bound skips the operators' old changes, which stay.
     bounds = {"oldest": number - 2 * _NUMBERS_KEPT, "newest": number - _NUMBERS_KEPT}
     old = executor.fetch(_SELECT_OLD_CHANGES, bounds)
-    if old_keys := [change.key for change in old if parse_slot_key(change.key)]:
-        executor.execute(_DELETE_CHANGES, {"keys": old_keys})
+    if rows := [{"key": change.key} for change in old if parse_slot_key(change.key)]:
+        executor.execute_many(_DELETE_CHANGE, rows)
 
 
 def record_limit_change(session: Session, key: str) -> None:
