@@ -46,6 +46,7 @@ from backwave_django.core.signals import Cancelled, GiveUp, RetryAfter, Snooze
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import aenqueue, enqueue
+from backwave_django.jobs.enqueue.batches import Batch
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.enqueue.owners import NOBODY, current_owner, owned_by
@@ -76,6 +77,7 @@ __all__ = [
     "Actor",
     "Alert",
     "BackwaveError",
+    "Batch",
     "BoundOptions",
     "Cancelled",
     "Cause",

@@ -190,7 +190,7 @@ def warn_of_mistake(text: str, subject: str, *values: object) -> None:
 def warn_in_job(text: str, *values: object) -> None:
     """Log the warning ``text % values``, prefixed with the running job's ID and name."""
     ctx = current_job_context.get()
-    job = (ctx.job_id, ctx.wire_name) if ctx else ("?", "?")
+    job = (ctx.job_ids[0], ctx.wire_name) if ctx else ("?", "?")
     SafeLogger("backwave.job").warning(f"job %s (%s): {text}", *job, *values)
 
 

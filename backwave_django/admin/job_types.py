@@ -1,7 +1,7 @@
 """Job types: how often each runs and fails, how long that takes, and the actions on a type."""
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
 
@@ -33,6 +33,11 @@ from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job, JobType, OperatorAction
 lazy from backwave_django.admin.display import charts, history
 lazy from backwave_django.admin.run_form import RunJobForm, bind_form_arguments
+lazy from backwave_django.monitor.call_sizes import (
+    describe_call_size,
+    explain_small_calls,
+    read_usual_call_size,
+)
 lazy from backwave_django.monitor.isolation import describe_isolation
 
 #: The maximum number of types in the list.
@@ -161,7 +166,7 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
                 self.row_url(view.name),
                 history.format_attempt_stats(view.history.total),
                 charts.attempts_sparkline(view.history),
-                RUN_NOW_ACTION.applies_to(view),
+                list(_list_short_notes(view)),
                 [
                     Button(
                         action.label, self.url(action.name, view.name), view.name, destructive=False
@@ -204,13 +209,18 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
         """Return the template context of a job type's page: its description and charts."""
         query = urlencode({"type": target.name})
         jobs_url = f"{self.url('changelist', model='job')}?{query}"
+        description = _describe_job_type(target)
+        notes = [
+            *_describe_pause(target, clock=clock),
+            *describe_isolation(target.name, clock=clock),
+        ]
+        if target.declared and (size := read_usual_call_size(target.declared)):
+            description.append(_("It runs %(size)s.") % {"size": describe_call_size(size)})
+            notes += explain_small_calls(target.declared, size)
         return {
             "title": readable_job_name(target.name),
-            "description": _describe_job_type(target),
-            "notes": [
-                *_describe_pause(target, clock=clock),
-                *describe_isolation(target.name, clock=clock),
-            ],
+            "description": description,
+            "notes": notes,
             **history.history_charts_context(target.history),
             "buttons": self.get_action_buttons(request, target, JobType(pk=target.name)),
             "jobs_url": jobs_url if has_perm(request, "view_job") else "",
@@ -223,6 +233,13 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
         if parse_id_or_none(key) is not None and has_perm(request, "view_job"):
             return self.url("change", key, model="job")
         return super().url_after_action(request, key)
+
+
+def _list_short_notes(view: monitor.JobTypeView) -> Iterator[str]:
+    if view.declared and (size := read_usual_call_size(view.declared)):
+        yield describe_call_size(size)
+    if RUN_NOW_ACTION.applies_to(view):
+        yield _("can be run from the admin")
 
 
 def _describe_pause(view: monitor.JobTypeView, *, clock: datetime) -> list[str]:

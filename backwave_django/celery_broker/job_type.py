@@ -34,6 +34,7 @@ class CeleryTaskJobType(JobType[..., Any]):
     """The job type that runs one Celery task."""
 
     _takes_typed_values = False
+    _kind_without_batches = "a task of Celery"
 
     def __init__(self, task: Any) -> None:
         super().__init__(_make_job_function(task), _build_task_declaration(task))

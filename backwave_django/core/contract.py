@@ -168,6 +168,12 @@ class Store(Protocol):
         - A slot that is reserved for other jobs is not free. Jobs that might starve reserve slots
           as ``core.limits.reservations`` describes.
 
+        Calls:
+
+        - Jobs of a type in ``request.batch_sizes`` are merged as ``core.claim.calls`` describes.
+          The result has only their leaders, and limits count only the leaders' leases.
+        - ``charges`` may include those of followers, which the pump must give back.
+
         Skipped jobs:
 
         - No two claims get the same run of a job.
@@ -246,13 +252,14 @@ class Store(Protocol):
         """
 
     def report_in_transaction(
-        self, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
+        self, outcome: Outcome, *others: Outcome, max_wait: timedelta | None, now: datetime
     ) -> ReportedOutcome:
         """Record an atomic job's success in the open transaction that holds the job's writes.
 
         This works like ``report`` for one outcome, but waits for locked rows. After ``max_wait``,
         it raises ``StoreUnavailable``. The caller must roll the transaction back if this raises, or
-        if the result is not ``applied``.
+        if the result is not ``applied``. ``others`` are the successes of the rest of its call, and
+        the result is ``applied`` only if they all are.
         """
 
     def has_run_succeeded(self, *, job_id: UUID, run: int) -> bool:
@@ -807,6 +814,11 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     would still take over a twentieth of the time, it waits longer. ``next_due`` is then no later
     than the next complete search. The store may also overlook those jobs for this long while its
     claims find the dependents that its own reports have made due.
+
+    ``batch_sizes`` has the most items per call of the job types with batches. Their calls get up to
+    ``max_followers`` further jobs, which ``limit`` does not count. The job types in ``passed_over``
+    are skipped as if they were paused. With ``ends_batch_waits``, a claim that finds nothing makes
+    the jobs due that only wait for their batches, and is then not exhausted.
     """
 
     pump_id: UUID
@@ -822,6 +834,10 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     awaiting_rekeying: frozenset[tuple[str, int, str | None]] = frozenset()
     may_overlook_for: timedelta = timedelta(0)
     announced: tuple[tuple[str, int], ...] = ()
+    batch_sizes: Mapping[str, int] = {}
+    max_followers: int = 0
+    passed_over: tuple[str, ...] = ()
+    ends_batch_waits: bool = False
 
     @property
     def size(self) -> int:

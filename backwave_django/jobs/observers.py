@@ -255,6 +255,7 @@ def _validate_chain(chain: object, patterns: Sequence[str]) -> None:
 
 
 def _validate_observer(job_type: JobType[..., Any]) -> None:
+    job_type._refuse_batches("an observer")  # noqa: SLF001 - not for users
     try:
         job_type.parameters.bind(job_type.label, (None,), {})
     except WrongArguments as error:

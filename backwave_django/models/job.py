@@ -43,6 +43,9 @@ class Job(PartiallyIndexedModel):
     ``owner`` says whose work the job is. With an ``exemption``, the job runs even if that owner is
     closed: it is ``marked``, or it is a ``cleanup``, such as an observer.
 
+    A job of a type with ``batch`` has ``batch_items`` items. Its ``batch_key`` is the same for the
+    jobs that can share its call.
+
     >>> from backwave_django.models import Job
     >>> handle = add.enqueue(1, 2)
     >>> Job.objects.filter(wire_name="add", state="scheduled").count()
@@ -100,6 +103,8 @@ class Job(PartiallyIndexedModel):
     about = models.CharField(_("about"), max_length=255, null=True)  # noqa: DJ001
     owner = models.CharField(_("owner"), max_length=200, null=True)  # noqa: DJ001
     exemption = models.CharField(max_length=8, null=True)  # noqa: DJ001
+    batch_key = models.CharField(max_length=40, null=True)  # noqa: DJ001
+    batch_items = models.SmallIntegerField(null=True)
     trace = models.CharField(_("trace"), max_length=255, null=True)  # noqa: DJ001
     created_at = models.DateTimeField(_("enqueued"))
     terminal_at = models.DateTimeField(_("ended"), null=True)
@@ -231,6 +236,12 @@ class Job(PartiallyIndexedModel):
                 name="backwave_job_kept",
                 fields=["state", "kept_key"],
                 condition=Q(kept_key__isnull=False),
+            ),
+            # The jobs that can share a call.
+            models.Index(
+                name="backwave_job_batch",
+                fields=["batch_key", "queue", "priority", "spent", "lost", "due_at", "id"],
+                condition=Q(state="scheduled", batch_key__isnull=False),
             ),
             # Only failing jobs are in this index, and they are few. With the state, it covers the
             # query.

@@ -41,6 +41,8 @@ class Lease(PartiallyIndexedModel):
     #: The frames of the attempt's last stack sample, and when that was taken.
     stack = models.TextField(null=True)  # noqa: DJ001 - NULL is "not sampled"
     sampled_at = models.DateTimeField(null=True)
+    #: The job whose call this one shares. Only that job's lease counts against limits.
+    leader = models.UUIDField(null=True)
 
     class Meta:
         default_permissions = ("view",)

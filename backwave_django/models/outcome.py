@@ -29,6 +29,10 @@ class Outcome(models.Model):
     fingerprint = models.CharField(max_length=32, null=True)  # noqa: DJ001
     log = models.TextField(null=True)  # noqa: DJ001
     next_due_at = models.DateTimeField(null=True)
+    #: After a shared call, the job that has led it. Only that job's row has the call's log and
+    #: traceback, and the IDs of its ``followers``, in hexadecimal and separated by spaces.
+    leader = models.UUIDField(null=True)
+    followers = models.TextField(null=True)  # noqa: DJ001 - NULL is "led no shared call"
 
     class Meta:
         default_permissions = ("view",)

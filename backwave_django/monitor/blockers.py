@@ -235,7 +235,7 @@ def _describe_rate(view: LimitView) -> str:
 def _read_jobs_holding_limit(key: str) -> list[UUID]:
     """Return up to ``MAX_HOLDERS + 1`` jobs that are running under the limit of ``key``."""
     queue = parse_queue_key(key)
-    leases = Lease.objects.using(get_config().database)
+    leases = Lease.objects.using(get_config().database).filter(leader=None)
     holding_leases = (
         leases.filter(has_limit_key_condition(key)) if queue is None else leases.filter(queue=queue)
     )

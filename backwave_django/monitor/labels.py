@@ -84,6 +84,8 @@ def outcome_label(outcome: Outcome) -> str:
     An example is "failed → scheduled".
     """
     kind = outcome_kind_label(outcome.kind)
+    if outcome.kind == OutcomeKind.RELEASED and outcome.error_class and outcome.leader:
+        kind = _("shared call failed")
     state = state_label(outcome.state)
     return kind if kind == state else f"{kind} → {state}"
 

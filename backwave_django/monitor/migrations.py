@@ -9,7 +9,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 _APP_LABEL = "backwave"
 #: A project's data migration may read jobs before these columns exist.
-RECENT_JOB_COLUMNS = ("owner", "exemption", "kept_key")
+RECENT_JOB_COLUMNS = ("owner", "exemption", "kept_key", "batch_key", "batch_items")
 
 
 def find_unapplied(connection: BaseDatabaseWrapper) -> list[str]:

@@ -173,9 +173,9 @@ def read_pump_view(pump_id: UUID, *, clock: datetime) -> PumpView | None:
 
 
 def count_leases_by_pump() -> Counter[UUID]:
-    """Return how many jobs each pump holds now. A pump's own count is as old as its heartbeat."""
-    leases = Lease.objects.using(get_config().database).order_by().values_list("pump_id")
-    return Counter(dict(leases.annotate(count=Count("pk"))))
+    """Return how many slots each pump uses now. A pump's own count is as old as its heartbeat."""
+    leases = Lease.objects.using(get_config().database).filter(leader=None)
+    return Counter(dict(leases.order_by().values_list("pump_id").annotate(count=Count("pk"))))
 
 
 def find_pumps_of_same_process(pump: Pump, *, clock: datetime) -> list[PumpView]:

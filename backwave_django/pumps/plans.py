@@ -196,6 +196,7 @@ def _job_type_config_fields(group: GroupSettings) -> dict[str, Any]:
         "retries": registry.retry_policies(group.retry),
         "declared": declared_limits(),
         "timeouts": registry.timeouts(),
+        "batch_sizes": registry.batch_sizes(),
         "no_retry_on_timeout": registry.names_not_retried_on_timeout(),
         "own_process": registry.own_process_job_names() - pooled,
         "on_loop": registry.async_job_names() - pooled,

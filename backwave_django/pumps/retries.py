@@ -33,8 +33,9 @@ def decide_retry(
     ``job_type`` is ``None`` for an error outside the job function. ``GiveUp`` and ``RetryAfter``
     from the job function override the retry rules of its type.
     """
+    is_alone = not job.followers  # No failure of a shared call is final.
     if not _can_retry(error, job=job, job_type=job_type):
-        return RetryDecision(final=True, gave_up=True)
+        return RetryDecision(final=is_alone, gave_up=True)
     delay = None
     if isinstance(error, DelaySignal) and not asks_for_backoff(error, now=now):
         delay = error.wait_from(now)
@@ -43,7 +44,7 @@ def decide_retry(
         delay = _compute_retry_delay(error, job=job, job_type=job_type)
         if delay is not None and plan.until is not None:
             delay = min(delay, plan.until - now)
-    return RetryDecision(final=plan.delay is None, retry_after=delay)
+    return RetryDecision(final=is_alone and plan.delay is None, retry_after=delay)
 
 
 def collect_requested_limit_pauses(
@@ -120,6 +121,8 @@ def _can_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
 
 def is_final_timeout(job: LeasedJob, *, started_at: datetime | None, now: datetime) -> bool:
     """Return whether ``job`` gets no further attempt if its current attempt times out ``now``."""
+    if job.followers:
+        return False
     job_type = registry.declared(job.wire_name)
     retries = not job.at_most_once and (job_type is None or job_type.retries(JobTimedOut))
     return not retries or plan_retry(job, started_at=started_at or now, failed_at=now).delay is None

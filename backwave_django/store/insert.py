@@ -8,11 +8,13 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import ENQUEUE_CHUNK
+from backwave_django.core.lifecycle.batches import add_batch_wait
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.job_columns import (
     FIELD_COLUMNS,
     JOB_COLUMNS,
+    batch_wait_sql,
     parameter_sql,
     with_default_sql,
 )
@@ -94,12 +96,15 @@ def build_job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
 
     Without ``now``, the database's clock is used.
     """
+    due_at = job.due_at or now
+    if due_at and job.batch_key:
+        due_at = add_batch_wait(due_at, job.batch_key)
     return dict(
         zip(FIELD_COLUMNS, _read_fields(job), strict=True),
         state=JobState.SCHEDULED.value,
         # Urgent jobs sort first this way, so one ascending index has the order of the claim.
         priority=-job.priority,
-        due_at=job.due_at or now,
+        due_at=due_at,
         # ``None`` keeps the column out of the INSERT, and its default is the empty share.
         share=job.share or None,
         exemption=job.exemption and job.exemption.value,
@@ -176,7 +181,7 @@ def _build_single_insert(columns: tuple[str, ...]) -> Statement[Any]:
     values = {name: parameter_sql(name) for name in columns}
     values.setdefault("pending_parents", "0")
     values.setdefault("created_at", "{now}")
-    values.setdefault("due_at", values["created_at"])
+    values.setdefault("due_at", values["created_at"] + batch_wait_sql(columns))
     return Statement(
         f"INSERT INTO {{job}} ({', '.join(values)}, run, spent)\n"
         f"VALUES ({', '.join(values.values())}, 0, 0)"
@@ -261,8 +266,9 @@ def _build_bulk_insert_sql(columns: tuple[str, ...], varying: tuple[str, ...]) -
         values[name] = with_default_sql(name, f"{source}::{sql_type}")
     values.setdefault("pending_parents", "0")
     created_at = values.setdefault("created_at", "statement_timestamp()")
+    default_due_at = created_at + batch_wait_sql(columns, values.get("batch_key", ""))
     due_at = values.get("due_at")
-    values["due_at"] = created_at if due_at is None else f"COALESCE({due_at}, {created_at})"
+    values["due_at"] = f"COALESCE({due_at}, {default_due_at})" if due_at else default_due_at
     return (
         f"INSERT INTO {{job}} ({', '.join(values)}, run, spent)\n"
         f"SELECT {', '.join(values.values())}, 0, 0\n"

@@ -4,6 +4,7 @@ A *debounce* gives a waiting job the arguments of a newer enqueue with the same 
 *restart* of a workflow, and a *rerun* of a job, enqueue copies of finished jobs.
 """
 
+from collections.abc import Collection
 from typing import Any, Final, NamedTuple, cast, get_type_hints
 
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
@@ -49,6 +50,8 @@ JOB_COLUMNS: Final = {
     "own_attempts": _option("int"),
     "own_timeout_seconds": _option("float8"),
     "about": _option("text"),
+    "batch_key": _option("text"),
+    "batch_items": _option("smallint"),
     # A debounce keeps these two. If the waiting job has no owner, it may serve other owners too.
     "owner": JobColumn("text", is_copied=True),
     "exemption": JobColumn("text", is_copied=True),
@@ -81,6 +84,13 @@ def with_default_sql(name: str, value: str) -> str:
     But a debounce, or a batch in which another job has a share, names it, and it cannot be NULL.
     """
     return f"COALESCE({value}, '')" if name == "share" else value
+
+
+def batch_wait_sql(columns: Collection[str], key: str = "%(batch_key)s") -> str:
+    """Return PostgreSQL's SQL that adds a new job's wait for its batch to the time before it."""
+    if "batch_key" not in columns:
+        return ""
+    return f" + COALESCE(split_part({key}, ':', 1)::int, 0) * interval '1 millisecond'"
 
 
 #: The assignments with which a debounce overwrites a job, apart from its due time.
@@ -125,6 +135,7 @@ _LEASE_FIELDS: Final = (
     "has_progressed",
     "is_exclusive",
     "is_owner_closed",
+    "followers",
 )
 #: The columns of the job ``j`` that a claim returns. ``RUNS_ALONE_SQL`` needs ``unique_key``.
 LEASED_COLUMNS_SQL: Final = ", ".join(
@@ -154,6 +165,7 @@ def leased_job_sql(**computed: str) -> str:
         "has_progressed": "{false}",
         "is_exclusive": RUNS_ALONE_SQL,  # The claim's search adds the jobs under limits.
         "is_owner_closed": IS_OWNER_CLOSED_SQL,
+        "followers": "NULL",
     } | computed
     return ", ".join(
         f"{values[name]} AS {name}" if name in values else f"j.{name}" for name in LeasedJob._fields

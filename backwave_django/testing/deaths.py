@@ -37,9 +37,10 @@ class WorkerDeaths:
     ) -> End | e.AttemptReleased:
         """Return a release in place of a job's first success, and any other end as it is."""
         is_spared = not self.is_enabled or job.at_most_once or job.wire_name in _SPARED_TYPES
-        if is_spared or job.job_id in self._victims or not isinstance(ended, e.AttemptSucceeded):
+        job_ids = {each.job_id for each in job.jobs}
+        if is_spared or job_ids <= self._victims or not isinstance(ended, e.AttemptSucceeded):
             return ended
-        self._victims.add(job.job_id)
+        self._victims |= job_ids
         return e.AttemptReleased(
             lease_id=job.lease_id, started_at=ended.started_at, ran=True, log=ended.log
         )

@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Final, Self
 from uuid import UUID
 
@@ -216,9 +217,15 @@ class Harness:
 
         This includes jobs that these jobs enqueue, if they are due now too. Raises ``RuntimeError``
         if jobs keep enqueuing each other, and re-raises the first exception from a job function.
+
+        As with ``runpumps --drain``, jobs that only wait for their batches run too. A call of a
+        batch function counts as one attempt.
         """
+        return self._run_until_idle(ends_batch_waits=True)
+
+    def _run_until_idle(self, *, ends_batch_waits: bool) -> int:
         self._run_commit_callbacks()
-        attempt_count = self._run_due_jobs(self._attempts.run)
+        attempt_count = self._run_due_jobs(self._attempts.run, ends_batch_waits=ends_batch_waits)
         if not (attempt_count or self._has_run) and self._hooks.count_pre_harness_callbacks():
             logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS_HINT)
         self._has_run = True
@@ -248,14 +255,14 @@ class Harness:
 
     def _advance_until(self, step: timedelta, should_stop: Callable[[], bool]) -> int:
         target = self.now + step
-        attempt_count = self.run_until_idle()
+        attempt_count = self._run_until_idle(ends_batch_waits=False)
         while self.now < target and not should_stop():
             instant = find_next_due_time(
                 after=self.now, using=self._using, schedules=self._store.chosen
             )
             erasure = self._store.find_next_erasure_time()
             self._clock.move_to(min(instant or target, erasure or target, target))
-            attempt_count += self.run_until_idle()
+            attempt_count += self._run_until_idle(ends_batch_waits=False)
         return attempt_count
 
     def enqueued(self, job: Any = None) -> list[JobRecord]:
@@ -374,7 +381,7 @@ class Harness:
         attempt. It comes before the job functions start: for one after them, use ``run_twice``.
         """
         self._run_commit_callbacks()
-        return self._run_due_jobs(_simulate_pump_crash)
+        return self._run_due_jobs(_simulate_pump_crash, ends_batch_waits=True)
 
     def _run_commit_callbacks(self) -> None:
         """Run the ``on_commit`` callbacks of the test, which may enqueue jobs."""
@@ -385,7 +392,7 @@ class Harness:
         if first_failure := next(self._hooks.run(), None):
             raise first_failure.error
 
-    def _run_due_jobs(self, run: AttemptFunction) -> int:
+    def _run_due_jobs(self, run: AttemptFunction, *, ends_batch_waits: bool) -> int:
         if self._is_running:
             raise RuntimeError(
                 "a job waits for another job, but a harness runs one job at a time; "
@@ -393,20 +400,23 @@ class Harness:
             )
         self._store.check_selected_schedules_exist()
         self._align_stored_rows()
+        run_pumps = partial(self._run_pumps, run, ends_batch_waits=ends_batch_waits)
         self._is_running = True
         try:
-            attempt_count = self._run_pumps(run, attempt_count=0)
+            attempt_count = run_pumps(attempt_count=0)
             # The jobs may have enqueued work for closed owners, or may have held up an erasure.
             while run is not _simulate_pump_crash and self._store.make_visits_due():
                 previous_count = attempt_count
-                attempt_count = self._run_pumps(run, attempt_count=attempt_count)
+                attempt_count = run_pumps(attempt_count=attempt_count)
                 if attempt_count == previous_count:
                     break
             return attempt_count
         finally:
             self._is_running = False
 
-    def _run_pumps(self, run: AttemptFunction, *, attempt_count: int) -> int:
+    def _run_pumps(
+        self, run: AttemptFunction, *, attempt_count: int, ends_batch_waits: bool
+    ) -> int:
         """Run each group's pump until it is idle. Return ``attempt_count`` plus their attempts."""
         while True:
             previous_count = attempt_count
@@ -419,6 +429,7 @@ class Harness:
                     attempts=attempt_count,
                     run=run,
                     progress=self._attempts.progress,
+                    ends_batch_waits=ends_batch_waits,
                 ).run()
             # A job of one group may have enqueued a job for another, so go round again until
             # nothing runs. That is needless with only one group, or if the pumps only crash.

@@ -204,7 +204,7 @@ class InlineAttemptRunner:
 
         The last is how it ended.
         """
-        self.attempted_jobs[job.job_id] = job
+        self.attempted_jobs.update({each.job_id: each for each in job.jobs})
         tenants = import_tenants_module()
         # A pump does not inherit the tenant of the test or its last request.
         with tenants.in_public_schema() if tenants else nullcontext():

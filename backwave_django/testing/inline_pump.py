@@ -84,12 +84,14 @@ class InlinePump:
         attempts: int,
         run: AttemptFunction,
         progress: ProgressBuffer,
+        ends_batch_waits: bool,
     ) -> None:
         info = pump_info(group, get_process_identity(), now=clock.now())
         info = structs.replace(info, node="harness", boot_id="", pid_namespace="", settings={})
         config = build_driver_config(group, pump_id=info.id, stop=PumpStopConditions())
         # As under a debugger, nothing times out: the driver does not run beside a job function.
         config = replace(config, is_debugging=True, progress_interval=None, runs_in_real_time=False)
+        config = replace(config, ends_batch_waits=ends_batch_waits)
         self._driver = Driver(config, now=clock.now())
         self._client = StoreClient(
             store=store,

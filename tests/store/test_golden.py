@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from backwave_django.store.backends import DATABASES
+from backwave_django.store.claim.followers_postgresql import LEASE_FOLLOWERS
 from backwave_django.store.claim.postgresql import LEASE_JOBS_PER_SUBQUEUE, LEASE_UNLIMITED_JOBS
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.maintenance.heartbeat import (
@@ -28,6 +29,7 @@ GOLDEN = Path(__file__).parent / "golden"
 HOT = {
     "claim": (LEASE_UNLIMITED_JOBS,),
     "claim_under_limits": (LEASE_JOBS_PER_SUBQUEUE,),
+    "claim_of_followers": (LEASE_FOLLOWERS,),
     "heartbeat": (
         RENEW_LEASES,
         UPDATE_PUMP_STATUS,

@@ -19,7 +19,7 @@ from tests.system.released.project.keeper.surface import INTERNAL, MODULES, RECE
 
 #: The title of each page, and its names. A name that begins with a dot is a whole module.
 PAGES = {
-    "declare": ("Declarations", "job context service Retry Limit job_options"),
+    "declare": ("Declarations", "job context service Retry Limit Batch job_options"),
     "enqueue": (
         "Job types",
         "JobType BoundOptions enqueue aenqueue job_of Signature owned_by current_owner NOBODY",

@@ -35,6 +35,7 @@ from backwave_django.jobs.runtime.carried import import_tenants_module
 from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.models import Job
 from backwave_django.monitor import redaction
+from backwave_django.monitor.jobs.calls import SharedCall
 from backwave_django.monitor.jobs.checkpoints import MAX_RESULT_PREVIEW_CHARS
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 from backwave_django.monitor.jobs.lines import read_line_labels
@@ -75,6 +76,7 @@ class AttemptRow(Struct, frozen=True):
     message: str
     traceback: str
     log: str
+    call: object
 
 
 class StepRow(Struct, frozen=True):
@@ -330,6 +332,8 @@ class JobPageBuilder:
             return
         yield _("Pump"), lease.pump_id if pump is None else f"{pump.pump} ({pump.label})"
         yield _("Running since"), cells.relative_time_html(lease.acquired_at, now=clock)
+        if call := self._detail.running_call:
+            yield _("Call"), self._link_to_call(call, is_running=True)
 
     def _build_attempt_row(self, attempt: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
         job = self._detail.job
@@ -353,7 +357,21 @@ class JobPageBuilder:
             message=message,
             traceback=traceback,
             log=log,
+            call=attempt.call and self._link_to_call(attempt.call),
         )
+
+    def _link_to_call(self, call: SharedCall, *, is_running: bool = False) -> object:
+        text = ngettext("Ran with %(count)d other", "Ran with %(count)d others", call.others)
+        if is_running:
+            text = ngettext("Runs with %(count)d other", "Runs with %(count)d others", call.others)
+        url = f"{self._admin.url('changelist')}?{urlencode({'call': call.name})}"
+        link = format_html('<a href="{}">{}</a>', url, text % {"count": call.others})
+        if call.leader == self._detail.job.pk:
+            return link
+        log_url = (
+            f"{self._admin.row_url(call.leader)}#{'bw-lease' if is_running else 'bw-attempts'}"
+        )
+        return format_html('{} · <a href="{}">{}</a>', link, log_url, _("Log of the call"))
 
     def _build_dependency_row(
         self, relative: monitor.RelatedJob, labels: Mapping[UUID, str]

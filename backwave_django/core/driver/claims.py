@@ -16,6 +16,7 @@ from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.driver.commands import Claim
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import JobsDueHinted
+from backwave_django.core.driver.follower_budget import FollowerBudget
 from backwave_django.core.housekeeping import Housekeeping, HousekeepingBudget
 from backwave_django.core.lifecycle.job import LeasedJob
 
@@ -109,6 +110,7 @@ class ClaimBuilder:
         #: The time of the last turn at housekeeping, which has several claims if there are weights.
         self._housekeeping_took = timedelta(0)
         self._awaiting_rekeying: frozenset[tuple[str, int, str | None]] = frozenset()
+        self.follower_budget = FollowerBudget()
         self._jobs_claimed = 0
         #: With ``once``, this becomes the size of the first poll, which may take several claims.
         self._max_jobs = config.stop.max_jobs
@@ -158,8 +160,13 @@ class ClaimBuilder:
             size = min(size, self._max_jobs - self._jobs_claimed)
         return max(0, size)
 
-    def build_claims(self, size: int, *, is_idle: bool, now: datetime) -> tuple[Claim, ...]:
-        """Return the claims that fill ``size`` slots. A pump ``is_idle`` if it holds no jobs."""
+    def build_claims(
+        self, size: int, *, is_idle: bool, followers: int = 0, now: datetime
+    ) -> tuple[Claim, ...]:
+        """Return the claims that fill ``size`` slots.
+
+        A pump ``is_idle`` if it holds no jobs. ``followers`` counts its leases beyond its slots.
+        """
         may_be_last = self._config.stop.once or (self._stops_when_idle and is_idle)
         # A claim may leave hard-to-find jobs to a later poll, but only if there will be one. The
         # test harness, which does not run in real time, cannot wait for a later poll either.
@@ -179,6 +186,9 @@ class ClaimBuilder:
         if housekeeping is not Housekeeping.NONE:
             self._housekeeping_took = timedelta(0)
             self._awaiting_rekeying = frozenset()
+        batch_sizes = self._config.batch_sizes
+        allowance = self.follower_budget.allow(size, held=followers, sizes=batch_sizes)
+        ends_batch_waits = self._stops_when_idle or self._config.ends_batch_waits
         return tuple(
             Claim(
                 request=ClaimRequest(
@@ -195,9 +205,13 @@ class ClaimBuilder:
                     housekeeping=housekeeping,
                     may_overlook_for=overlook_for,
                     announced=announced,
+                    batch_sizes=batch_sizes,
+                    max_followers=allowance.followers * quota.limit // allowance.jobs,
+                    passed_over=allowance.passed_over,
+                    ends_batch_waits=ends_batch_waits and bool(batch_sizes),
                 )
             )
-            for quota in self._dispatcher.allocate_slots(size)
+            for quota in self._dispatcher.allocate_slots(allowance.jobs)
         )
 
     def record_rekeying(self, job: LeasedJob, took: timedelta, *, now: datetime) -> None:

@@ -21,6 +21,9 @@ class DriverConfig(GroupSettings):
     - ``no_retry_on_timeout``: the job types that are not retried after a timeout.
     - ``own_process``, ``on_loop``: the job types that get a new process for each attempt, and
       those that run on the event loop.
+    - ``batch_sizes``: the most items per call, for the job types with batches.
+    - ``ends_batch_waits``: true if jobs never wait for their batches while the pump is idle. A pump
+      that stops when idle behaves so anyway.
     - ``job_versions``: the newest payload version of each job type whose scheduled runs this pump
       enqueues. With ``None``, it enqueues none.
     - ``purges``: false if everything is kept forever.
@@ -40,6 +43,8 @@ class DriverConfig(GroupSettings):
     no_retry_on_timeout: frozenset[str] = frozenset()
     own_process: frozenset[str] = frozenset()
     on_loop: frozenset[str] = frozenset()
+    batch_sizes: Mapping[str, int] = field(default_factory=dict)
+    ends_batch_waits: bool = False
     job_versions: Mapping[str, int] | None = None
     purges: bool = True
     runs_in_real_time: bool = True

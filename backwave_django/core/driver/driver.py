@@ -19,7 +19,7 @@ from uuid import UUID
 from zlib import crc32
 
 from backwave_django.core.bounds import DRAIN_CANCEL_LEAD_TIME, EXIT_GRACE, SHORT_DRAIN_GRACE
-from backwave_django.core.contract import ClaimResult, ReportResult, SweepResult
+from backwave_django.core.contract import ClaimRequest, ClaimResult, ReportResult, SweepResult
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
@@ -140,7 +140,8 @@ class Driver:
     @property
     def unrecorded_job_ids(self) -> tuple[UUID, ...]:
         """The IDs of the jobs whose outcomes the store has not confirmed yet."""
-        return tuple(outcome.job_id for outcome in self._held.outcomes())
+        list_job_ids = self._held.calls.list_job_ids
+        return tuple(job_id for each in self._held.outcomes() for job_id in list_job_ids(each))
 
     @property
     def has_left_leases(self) -> bool:
@@ -299,6 +300,8 @@ class Driver:
         self._contact.record_result(now=self._now)
         self._pacing.record_claim_result(result, limit=request.limit, now=self._now)
         self._permits.record_charges(result.charges)
+        if request.batch_sizes:
+            self._hold_calls(request, result)
         self._pacing.poll_by(self._claiming.record_housekeeping(result, now=self._now))
         has_no_slot = bool(result.jobs) and self._is_blocked_by_callbacks()
         if self.draining or has_no_slot:
@@ -340,6 +343,26 @@ class Driver:
             self._trials.add(suspects, result, on_loop=self._config.on_loop, now=self._now)
             jobs = tuple(job for job in jobs if job.lease_id not in self._held.waiting)
         return self._start_attempts(jobs, result.strict_rates, urgent=result.start_immediately)
+
+    def _hold_calls(self, request: ClaimRequest, result: ClaimResult) -> None:
+        for job in result.jobs:
+            if job.batch_key and job.wire_name in request.batch_sizes:
+                self._held.calls.add(job)
+        # The search has charged some jobs under their rates before they became followers.
+        leaders = {job.lease_id for job in result.jobs}
+        for lease_id in result.charges:
+            if lease_id not in leaders:
+                self._permits.refund(lease_id, now=self._now)
+        budget = self._claiming.follower_budget
+        budget.record_result(request, result, now=self._now)
+        rests_until = budget.find_end_of_rest(
+            held=self._held.calls.follower_count,
+            sizes=request.batch_sizes,
+            interval=self._config.poll_interval,
+            now=self._now,
+        )
+        if rests_until is not None:
+            self._pacing.rest_until(rests_until)
 
     def _release_jobs_of_closed_owners(self, jobs: tuple[LeasedJob, ...]) -> tuple[LeasedJob, ...]:
         """Give back the jobs whose owners are closed, and return the others.
@@ -416,19 +439,13 @@ class Driver:
     def _on_report_returned(self, result: ReportResult) -> None:
         self._in_flight.pop_completed(c.Report, c.Release)
         self._contact.record_result(now=self._now)
-        buffered = self._held.buffered
-        busy = self._held.busy
         locked_leases = [row.lease_id for row in result.rows if row.verdict is ReportStatus.BUSY]
         if locked_leases:
             self._busy_retry.record_locked_rows(
-                is_repeat=busy.keys() >= set(locked_leases), now=self._now
+                is_repeat=self._held.busy.keys() >= set(locked_leases), now=self._now
             )
-        applied = False
-        for row in result.rows:
-            outcome = buffered.pop(row.lease_id, None) or busy.pop(row.lease_id, None)
-            if row.verdict is ReportStatus.BUSY and outcome is not None:
-                busy[row.lease_id] = outcome
-            applied = applied or row.verdict is ReportStatus.APPLIED
+        self._held.end_reported(result.rows)
+        applied = any(row.verdict is ReportStatus.APPLIED for row in result.rows)
         # A recorded outcome frees its slot. Poll for it, unless a claim is already on its way.
         if applied and not self._in_flight.reserved:
             self._pacing.request_poll(now=self._now)
@@ -442,7 +459,7 @@ class Driver:
         # If the store has leases of this pump that it does not know of, it must release them.
         self._contact.recover = self._contact.recover or bool(result.unlisted)
         commands: tuple[c.Command, ...] = ()
-        for renewal in result.renewals:
+        for renewal in self._held.calls.merge_renewals(result.renewals):
             if renewal.health is RenewalStatus.LOST:
                 commands += self._slots.handle_lost_lease(renewal.lease_id)
             elif renewal.cancel_requested:
@@ -656,8 +673,12 @@ class Driver:
         timeouts = self._held.pending_timeouts()
         self._slots.release_running_attempts(now=self._now)
         refunds = self._permits.build_last_request(now=self._now)
-        commands = self._in_flight.issue((c.Release(outcomes=self._held.outcomes()), *refunds))
-        if left := tuple(self._held.left_to_expire):
+        calls = self._held.calls
+        outcomes = tuple(
+            each for outcome in self._held.outcomes() for each in calls.expand(outcome)
+        )
+        commands = self._in_flight.issue((c.Release(outcomes=outcomes), *refunds))
+        if left := calls.with_followers(self._held.left_to_expire):
             # Unless a heartbeat has recorded the shutdown, these jobs would count as lost.
             timeouts = tuple(each for each in timeouts if each.lease_id in left)
             heartbeat = c.Heartbeat(leases=left, timeouts=timeouts, renews=False, is_stopping=True)
@@ -846,15 +867,19 @@ class Driver:
 
     def _build_claim_commands(self, report: tuple[c.Report, ...]) -> tuple[c.Claim, ...]:
         # Outcomes in this report free their slots before the claim. Busy outcomes had no slot.
-        leaving = sum(
-            outcome.lease_id in self._held.buffered
-            for command in report
-            for outcome in command.outcomes
-        )
-        size = self._claiming.claimable_count(self._count_free_slots(leaving=leaving))
+        reported = report[0].outcomes if report else ()
+        leaving = [each.lease_id for each in reported if each.lease_id in self._held.buffered]
+        size = self._claiming.claimable_count(self._count_free_slots(leaving=len(leaving)))
         # A report is a round trip anyway, so a claim goes with it even if no poll is due.
         is_time_to_claim = leaving or self._pacing.poll_at <= self._now
         if not (size and is_time_to_claim):
             return ()
-        self._pacing.record_poll(now=self._now, leaving=leaving > 0)
-        return self._claiming.build_claims(size, is_idle=self._held.is_empty(), now=self._now)
+        self._pacing.record_poll(now=self._now, leaving=bool(leaving))
+        calls = self._held.calls
+        leaving_followers = len(calls.with_followers(leaving)) - len(leaving)
+        return self._claiming.build_claims(
+            size,
+            is_idle=self._held.is_empty(),
+            followers=calls.follower_count - leaving_followers,
+            now=self._now,
+        )

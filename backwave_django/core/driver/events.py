@@ -66,8 +66,15 @@ class Claimed(Struct, frozen=True, kw_only=True):
     answer: ClaimResult
 
 
-class AttemptSucceeded(Struct, frozen=True):
-    """An event that says a job function returned. ``output`` and ``tags`` are JSON strings."""
+class _AttemptEnd(Struct, frozen=True, tag=True, tag_field="kind"):
+    """The base of the events that end an attempt. A job's process sends them with their kinds."""
+
+
+class AttemptSucceeded(_AttemptEnd, frozen=True):
+    """An event that says a job function returned. ``output`` and ``tags`` are JSON strings.
+
+    ``own_ends`` are those of the jobs of a batch whose items have failed, and may include its own.
+    """
 
     lease_id: UUID
     started_at: datetime
@@ -75,9 +82,10 @@ class AttemptSucceeded(Struct, frozen=True):
     output: str | None = None
     tags: str | None = None
     log: str | None = None
+    own_ends: tuple[OwnEnd, ...] = ()
 
 
-class UnsuccessfulAttemptEnd(Struct, frozen=True, kw_only=True):
+class UnsuccessfulAttemptEnd(_AttemptEnd, frozen=True, kw_only=True):
     """The fields of each event for a job function that ran, but did not succeed."""
 
     lease_id: UUID
@@ -93,6 +101,7 @@ class AttemptFailed(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
 
     ``retry_after`` replaces the wait of the retry policy. With ``gave_up``, the job is not retried.
     ``holds`` lists limit keys under which no job may start, each with a duration.
+    ``is_retry_request`` means that the function has raised ``RetryAfter``.
     """
 
     failure: Failure
@@ -100,6 +109,7 @@ class AttemptFailed(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
     gave_up: bool = False
     holds: tuple[HoldRequest, ...] = ()
     next_call: NextCall | None = None
+    is_retry_request: bool = False
 
 
 class AttemptOutputRefused(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
@@ -123,7 +133,7 @@ class AttemptSnoozed(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
     holds: tuple[HoldRequest, ...] = ()
 
 
-class AttemptUnroutable(Struct, frozen=True, kw_only=True):
+class AttemptUnroutable(_AttemptEnd, frozen=True, kw_only=True):
     """The job function did not start, because this process cannot run the job."""
 
     lease_id: UUID
@@ -132,7 +142,7 @@ class AttemptUnroutable(Struct, frozen=True, kw_only=True):
     failure: Failure
 
 
-class AttemptUndecodable(Struct, frozen=True, kw_only=True):
+class AttemptUndecodable(_AttemptEnd, frozen=True, kw_only=True):
     """The job function did not start, because the payload cannot be decoded."""
 
     lease_id: UUID
@@ -140,7 +150,7 @@ class AttemptUndecodable(Struct, frozen=True, kw_only=True):
     failure: Failure
 
 
-class AttemptReleased(Struct, frozen=True, kw_only=True):
+class AttemptReleased(_AttemptEnd, frozen=True, kw_only=True):
     """A job was released without using an attempt.
 
     If ``ran`` is true, its function may have begun. ``failure`` is the cause, unless that is a
@@ -161,9 +171,11 @@ class AttemptReleased(Struct, frozen=True, kw_only=True):
     #: The time spent on rekeying this job and those behind it, if the rest of
     #: them can wait, because they stand in no other job's way.
     rekeying_took: timedelta | None = None
+    #: The ends of the jobs of a shared call that have kept it from beginning.
+    own_ends: tuple[OwnEnd, ...] = ()
 
 
-class AttemptCrashed(Struct, frozen=True, kw_only=True):
+class AttemptCrashed(_AttemptEnd, frozen=True, kw_only=True):
     """The job function ran in a process of its own, and killed that process."""
 
     lease_id: UUID
@@ -171,7 +183,7 @@ class AttemptCrashed(Struct, frozen=True, kw_only=True):
     failure: Failure
 
 
-class AttemptLost(Struct, frozen=True, kw_only=True):
+class AttemptLost(_AttemptEnd, frozen=True, kw_only=True):
     """The attempt's process died along with other processes, so the cause is unknown."""
 
     lease_id: UUID
@@ -230,7 +242,7 @@ class CallbacksBegan(Struct, frozen=True, kw_only=True):
     lease_id: UUID
 
 
-class AttemptCommitted(Struct, frozen=True, kw_only=True):
+class AttemptCommitted(_AttemptEnd, frozen=True, kw_only=True):
     """An atomic job has committed its success with its writes, and its callbacks have ended."""
 
     lease_id: UUID
@@ -350,6 +362,8 @@ ReportableAttemptEnd = (
     | AttemptCrashed
     | AttemptLost
 )
+#: The end of one job of a call, which differs from that of the others.
+type OwnEnd = ReportableAttemptEnd
 #: For ``isinstance``, which would otherwise build a union for each attempt.
 SUCCESS_EVENTS: Final = (AttemptSucceeded, AttemptCommitted)
 AttemptEnded = ReportableAttemptEnd | AttemptCommitted

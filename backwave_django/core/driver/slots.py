@@ -7,19 +7,25 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.core.bounds import TIMEOUT_GRACE_PERIOD
+from backwave_django.core.bounds import MAX_BATCH, TIMEOUT_GRACE_PERIOD
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.batching import ShortJobBatcher
 from backwave_django.core.driver.callbacks import CallbackWait
+from backwave_django.core.driver.calls import HeldCalls
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.crashes import CrashSuspectTracker, ProcessKind
 from backwave_django.core.lifecycle.interruptions import NOT_BEGUN_FAILURE
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
+from backwave_django.core.lifecycle.outcomes import (
+    Outcome,
+    OutcomeKind,
+    ReportedOutcome,
+    ReportStatus,
+)
 from backwave_django.core.lifecycle.trials import TrialLimits
 from backwave_django.core.limits.permits import StrictRate
 from backwave_django.core.limits.refunds import Charge
@@ -98,6 +104,8 @@ class HeldLeases:
         self.left_to_expire: list[UUID] = []
         #: The atomic jobs whose leases have ended, but whose callbacks may be running.
         self.callbacks = CallbackWait()
+        #: The other jobs for which a lease above stands, if it leads the call of a batch.
+        self.calls = HeldCalls()
 
     def pop_running(self, lease_id: UUID) -> RunningAttempt | None:
         """Remove and return an ended attempt, or ``None`` if it has already lost its slot.
@@ -111,10 +119,11 @@ class HeldLeases:
             self.replaced.discard(lease_id)
         return attempt
 
-    def drop_outcome(self, lease_id: UUID) -> None:
+    def drop_outcome(self, lease_id: UUID, *, has_succeeded: bool = False) -> None:
         """Forget the unrecorded outcome of a lease that has ended, if there is one."""
         for outcomes in (self.withheld, self.buffered, self.busy):
             outcomes.pop(lease_id, None)
+        self.calls.remove(lease_id, has_succeeded=has_succeeded)
 
     def buffer_withheld(self, lease_id: UUID) -> None:
         """Let the next report record the withheld outcome of a lease, if it has one."""
@@ -122,8 +131,12 @@ class HeldLeases:
             self.buffered[lease_id] = withheld.outcome
 
     def pending_timeouts(self) -> tuple[Outcome, ...]:
-        """Return the withheld timeouts, which go into the leases in case this pump ends first."""
-        return tuple(each.outcome for each in self.withheld.values())
+        """Return the withheld timeouts, which go into the leases in case this pump ends first.
+
+        That of a shared call is left out, because it must not count against its leader.
+        """
+        timeouts = (each.outcome for each in self.withheld.values())
+        return tuple(each for each in timeouts if not self.calls.is_shared(each.lease_id))
 
     def release_waiting(
         self, lease_ids: Iterable[UUID], *, due_at: datetime | None = None, now: datetime
@@ -152,22 +165,48 @@ class HeldLeases:
     def leases_to_renew(self) -> tuple[UUID, ...]:
         """Return the leases to renew: those of the jobs in slots, and of unconfirmed outcomes."""
         active = [lease_id for lease_id, attempt in self.running.items() if not attempt.discarded]
-        return (*active, *self.waiting, *self.withheld, *self.buffered, *self.busy)
+        leases = (*active, *self.waiting, *self.withheld, *self.buffered, *self.busy)
+        return self.calls.with_followers(leases)
 
     def all_known_leases(self) -> tuple[UUID, ...]:
         """Return every lease that this pump knows of.
 
         This includes the leases of jobs whose result will be discarded.
         """
-        return tuple(dict.fromkeys((*self.running, *self.leases_to_renew(), *self.left_to_expire)))
+        left = self.calls.with_followers(self.left_to_expire)
+        return tuple(dict.fromkeys((*self.running, *self.leases_to_renew(), *left)))
 
     def iter_active_attempts(self) -> Iterator[RunningAttempt]:
         """Iterate over the running attempts whose result will not be discarded."""
         return (attempt for attempt in self.running.values() if not attempt.discarded)
 
     def oldest_outcomes(self, size: int) -> tuple[Outcome, ...]:
-        """Return the oldest ``size`` unrecorded outcomes, except those whose rows were locked."""
-        return tuple(islice(self.buffered.values(), size))
+        """Return the oldest ``size`` unrecorded outcomes, except those whose rows were locked.
+
+        A call counts as one, and brings the outcomes of all its jobs, until the report is large.
+        """
+        oldest = islice(self.buffered.values(), size)
+        if not self.calls:
+            return tuple(oldest)
+        outcomes: list[Outcome] = []
+        for outcome in oldest:
+            if len(outcomes) >= MAX_BATCH:
+                break
+            outcomes += self.calls.expand(outcome)
+        return tuple(outcomes)
+
+    def end_reported(self, rows: Iterable[ReportedOutcome]) -> None:
+        """Forget the reported outcomes, except those whose rows were locked."""
+        of_calls: dict[UUID, Outcome] = {}
+        for row in rows:
+            outcome = self.buffered.pop(row.lease_id, None) or self.busy.pop(row.lease_id, None)
+            if outcome is not None and self.calls:
+                of_calls |= {each.lease_id: each for each in self.calls.expand(outcome)}
+                self.calls.remove(row.lease_id)
+            if row.verdict is ReportStatus.BUSY:
+                outcome = of_calls.get(row.lease_id, outcome)
+                if outcome is not None:
+                    self.busy[row.lease_id] = outcome
 
     def outcomes(self) -> tuple[Outcome, ...]:
         """Return every outcome that the store has not confirmed yet."""
@@ -319,6 +358,8 @@ class Slots:
         if outcome.kind is OutcomeKind.CRASHED:
             self._suspect_tracker.note_crash(job.wire_name, now=now)
         self._held.buffered[event.lease_id] = outcome
+        if job.batch_key:
+            self._held.calls.record_end(event)
 
     def request_cancel(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:
         """Return the command that asks a job to stop, if one is needed.
@@ -352,14 +393,14 @@ class Slots:
 
     def record_commit(self, lease_id: UUID) -> None:
         """Let an atomic job that has committed run its callbacks, without a lease or an outcome."""
-        self._held.drop_outcome(lease_id)
+        self._held.drop_outcome(lease_id, has_succeeded=True)
         self._held.callbacks.committed.add(lease_id)
         if attempt := self._held.running.get(lease_id):  # It may have lost its slot.
             attempt.discarded = True
 
     def forget_committed(self, lease_id: UUID) -> None:
         """Forget an atomic job that has committed its success, and any other outcome for it."""
-        self._held.drop_outcome(lease_id)
+        self._held.drop_outcome(lease_id, has_succeeded=True)
         self._held.pop_running(lease_id)
 
     def update_failure_counts(self, lease_id: UUID, *, failure_counts: FailureCounts) -> None:
@@ -443,7 +484,8 @@ class Slots:
             self.next_progress_at = oldest.started_at + interval
             return ()
         self.next_progress_at = now + interval
-        leases = tuple(attempt.job.lease_id for attempt in self._held.iter_active_attempts())
+        active = (attempt.job.lease_id for attempt in self._held.iter_active_attempts())
+        leases = self._held.calls.with_followers(active)
         return (c.Heartbeat(leases=leases, renews=False, is_stopping=is_stopping),)
 
     def shift_deadlines(self, delta: timedelta) -> None:

@@ -109,8 +109,8 @@ class TrialScheduler:
         request = TrialRequest(
             pump_id=config.pump_id,
             lease_duration=config.lease_duration,
-            waiting=tuple(suspect.job.lease_id for suspect in unmarked),
-            starting=tuple(suspect.job.lease_id for suspect in starting),
+            waiting=self._held.calls.with_followers(each.job.lease_id for each in unmarked),
+            starting=self._held.calls.with_followers(each.job.lease_id for each in starting),
             stage=TrialStage.RUNNING_ALONE if is_alone else TrialStage.RUNNING,
             windows=config.declared.windows,
         )
@@ -124,7 +124,7 @@ class TrialScheduler:
         for suspect in filter(None, map(held.waiting.get, request.waiting)):
             suspect.is_marked = True
         if result.refused:
-            held.release_waiting(result.refused, now=now)
+            held.release_waiting(held.calls.find_leaders(result.refused), now=now)
             self.check_at = now
         if result.blocked_since and now - result.blocked_since >= MAX_TRIAL_WAIT:
             self._postpone(list(held.waiting), blocked_since=result.blocked_since, now=now)

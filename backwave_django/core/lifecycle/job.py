@@ -96,6 +96,8 @@ class NewJob(Struct, frozen=True, kw_only=True):
     - ``debounce``: needs ``IfDuplicate.WAIT``.
     - ``is_copy``: an operator repeats a stored job, and is told if its key is taken. Not stored.
     - ``is_after_commit``: the caller has committed, so an error would lose the job. Not stored.
+    - ``batch_key``, ``batch_items``: see ``core.lifecycle.batches``. The store adds the key's wait
+      to ``due_at``.
     """
 
     id: UUID
@@ -128,6 +130,8 @@ class NewJob(Struct, frozen=True, kw_only=True):
     debounce: Debounce | None = None
     is_copy: bool = False
     is_after_commit: bool = False
+    batch_key: str | None = None
+    batch_items: int | None = None
 
     def __post_init__(self) -> None:
         if self.share and self.limit_key is None:
@@ -168,6 +172,7 @@ class LeasedJob(NamedTuple):
     - ``is_exclusive`` means that the lease is also a lock; see ``core.lifecycle.exclusivity``.
     - ``progress`` is the last that an earlier attempt reported, from ``Progress.encode``.
     - ``is_owner_closed`` means that the job must not start; see ``core.lifecycle.owners``.
+    - ``followers`` are the other jobs of the call that it leads; see ``core.lifecycle.batches``.
     """
 
     lease_id: UUID
@@ -204,12 +209,20 @@ class LeasedJob(NamedTuple):
     owner: str | None = None
     exemption: Exemption | None = None
     is_owner_closed: bool = False
+    batch_key: str | None = None
+    batch_items: int | None = None
+    followers: tuple[LeasedJob, ...] | None = None
 
     def __repr__(self) -> str:
         return (
             f"{type(self).__name__}(lease_id={self.lease_id!s}, job_id={self.job_id!s}, "
             f"wire_name={self.wire_name!r}, run={self.run}, spent={self.spent})"
         )
+
+    @property
+    def jobs(self) -> tuple[LeasedJob, ...]:
+        """The jobs of its call: itself, and then its followers."""
+        return (self, *(self.followers or ()))
 
     @property
     def attempt(self) -> int:

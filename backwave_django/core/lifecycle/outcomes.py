@@ -186,6 +186,12 @@ class Outcome(NamedTuple):
     retrying_since: datetime | None = None
     retry_until: datetime | None = None
     next_call: NextCall | None = None
+    #: After a shared call, the job that has led it. Only that job's outcome has the call's log and
+    #: traceback, and the IDs of its ``followers``, in hexadecimal and separated by spaces.
+    leader: UUID | None = None
+    followers: str | None = None
+    #: Replaces the job's key, if its next call must have another size.
+    batch_key: str | None = None
 
     def __repr__(self) -> str:
         return (

@@ -32,6 +32,7 @@ from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.enqueue.about import AboutFunction
+from backwave_django.jobs.enqueue.batches import Batch
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.limits import Limit, limits_as_tuple
 from backwave_django.jobs.enqueue.options import OptionValues, UniquenessOptions
@@ -55,6 +56,7 @@ from backwave_django.jobs.runtime.function import FirstArgumentFactory, JobFunct
 from backwave_django.jobs.runtime.parameters import Call, JobParameters
 from backwave_django.jobs.tags import TagsFunction, TagValue, encode_tags
 from backwave_django.jobs.validators import derive_wire_name
+lazy from backwave_django.jobs.declare.batches import check_batch
 lazy from backwave_django.jobs.payload.typed.arguments import TypedArguments
 lazy from backwave_django.jobs.runtime.direct_call import direct_call_context
 
@@ -125,6 +127,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     even_if_closed: bool = False
     secret: tuple[str, ...] = ()
     unique: UniquenessOptions | None = None
+    batch: Batch | None = None
 
     @property
     def needs_own_process(self) -> bool:
@@ -162,6 +165,8 @@ class JobType[**P, R]:
     #: Whether each payload says how many arguments came by position, even without a decorator. The
     #: job types of Django's tasks set this, because their results show ``args`` and ``kwargs``.
     _stores_positions = False
+    #: What the job type is, if that rules out ``batch``.
+    _kind_without_batches = ""
 
     def __init__(
         self,
@@ -205,6 +210,9 @@ class JobType[**P, R]:
 
         ``overridden_by`` maps each overridden option to the ``JOB_OPTIONS`` key that set it.
         """
+        if declaration.batch is not None:
+            check_batch(declaration, self._function, kind=self._kind_without_batches)
+        self.batch = declaration.batch
         self._declared = declaration
         self.overridden_by = overridden_by
         self.queue = declaration.queue
@@ -219,6 +227,11 @@ class JobType[**P, R]:
         self.memory_limit = declaration.memory_limit
         self.owner = declaration.owner
         self.even_if_closed = declaration.even_if_closed
+
+    def _refuse_batches(self, kind: str) -> None:
+        """Rule out ``batch`` from now on, also in the settings, because this is such a ``kind``."""
+        self._kind_without_batches = kind
+        self.apply_settings(self._declared, self.overridden_by)
 
     def option(self, name: str) -> object:
         """Return the current value of an option of ``job``.

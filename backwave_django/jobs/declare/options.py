@@ -18,6 +18,7 @@ from backwave_django.core.settings.validators import allow_none, integer_validat
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.declare.job_type import Declaration, JobType, RetryDelay, TimeoutMode
 from backwave_django.jobs.enqueue.about import AboutFunction
+from backwave_django.jobs.enqueue.batches import Batch
 from backwave_django.jobs.enqueue.limits import Limit, check_limits
 from backwave_django.jobs.enqueue.options import build_unique_rule, check_priority, check_timeout
 from backwave_django.jobs.enqueue.owners import NOBODY, Nobody, OwnerFunction
@@ -39,7 +40,7 @@ type OptionValidator = Callable[[Any, str], object]
 class TaskOptions(TypedDict, total=False):
     """The options of ``@job_options``.
 
-    These are all options of ``@backwave.job`` except ``queue`` and ``priority``.
+    These are all options of ``@backwave.job`` except ``queue``, ``priority`` and ``batch``.
     """
 
     retry: Retry | None
@@ -73,6 +74,7 @@ class JobOptions(TaskOptions, total=False):
 
     queue: str
     priority: int
+    batch: Batch | None
 
 
 class OptionSpec(NamedTuple):
@@ -143,7 +145,7 @@ def _import_dotted_paths(value: object, name: str) -> object:
 
 
 def _parse_retry_setting(value: object, name: str) -> object:
-    if not isinstance(value, dict):
+    if not isinstance(value, Mapping):
         return value
     retry_options = {str(key).lower(): item for key, item in value.items()}
     valid_keys = [item.attribute for item in get_declared_settings(Retry)]
@@ -222,6 +224,13 @@ OPTIONS: Final[Mapping[str, OptionSpec]] = {
     "debounce": OptionSpec(_accept_unchecked),
     "max_wait": OptionSpec(_accept_unchecked),
     "secret": OptionSpec(_check_secret_names),
+    "batch": OptionSpec(
+        _make_predicate_validator(
+            lambda value: isinstance(value, Batch), "a Batch, such as backwave.Batch(200, wait=1)"
+        ),
+        _accept_unchecked,
+        is_needed_for_claim=True,
+    ),
 }
 SETTINGS_PARSERS_BY_OPTION: Final = {
     name: each.settings_parser for name, each in OPTIONS.items() if each.settings_parser

@@ -259,6 +259,10 @@ class JobTypeRegistry:
             if job_type.timeout is not None
         }
 
+    def batch_sizes(self) -> Mapping[str, int]:
+        """Return the most items per call of the job types with ``batch``, by name and alias."""
+        return {name: each.batch.size for name, each in self._iter_by_name() if each.batch}
+
     def names_not_retried_on_timeout(self) -> frozenset[str]:
         """Return the names and aliases of the job types that do not retry timeouts."""
         return frozenset(

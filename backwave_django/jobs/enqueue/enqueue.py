@@ -23,6 +23,7 @@ from backwave_django.jobs.enqueue.about import (
     format_about_subject,
     unwrap_enum_member,
 )
+from backwave_django.jobs.enqueue.batches import Batch, prepare_for_batch
 from backwave_django.jobs.enqueue.limits import Limit, compute_limit_key
 from backwave_django.jobs.enqueue.options import (
     NO_OPTIONS,
@@ -99,6 +100,8 @@ class _EnqueueableJobType(Protocol):
     def even_if_closed(self) -> bool: ...
     @property
     def unique(self) -> UniquenessOptions | None: ...
+    @property
+    def batch(self) -> Batch | None: ...
     @property
     def parameters(self) -> JobParameters: ...
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str: ...
@@ -286,16 +289,21 @@ class BoundOptions[**P, R]:
         job = self._build_job(args, kwargs, now=now, include_carried_values=include_carried_values)
         job_type = self._target
         options = self._options
-        if options.owner is None and job_type.owner is None and current_owner() is None:
+        if not (options.owner is None and job_type.owner is None and current_owner() is None):
+            even_if_closed = options.even_if_closed
+            if even_if_closed is None and job_type.even_if_closed:
+                even_if_closed = True
+            job = add_owner(
+                job,
+                _compute_stated_owner(job_type, options, args, kwargs),
+                even_if_closed=even_if_closed,
+                may_inherit=include_carried_values,
+            )
+        if job_type.batch is None:
             return job
-        even_if_closed = options.even_if_closed
-        if even_if_closed is None and job_type.even_if_closed:
-            even_if_closed = True
-        return add_owner(
-            job,
-            _compute_stated_owner(job_type, options, args, kwargs),
-            even_if_closed=even_if_closed,
-            may_inherit=include_carried_values,
+        parameter = job_type.parameters.ordered[0]
+        return prepare_for_batch(
+            job, job_type.batch, parameter=parameter, now=now or _read_database_clock
         )
 
     def _build_job(

@@ -70,8 +70,14 @@ _secrets_of_attempts: Final[WeakValueDictionary[tuple[UUID, str, str], JobSecret
 
 def get_attempt_secrets(job: LeasedJob) -> JobSecrets:
     """Return the secrets of a running attempt. Its log keeps them, with those of its steps."""
-    key = (job.lease_id, job.wire_name, job.payload)
-    return _secrets_of_attempts.setdefault(key, JobSecrets(job.wire_name, job.payload))
+    if job.followers:
+        return share_attempt_secrets(_SecretsOfCall(job), job)
+    return share_attempt_secrets(JobSecrets(job.wire_name, job.payload), job)
+
+
+def share_attempt_secrets(secrets: JobSecrets, job: LeasedJob) -> JobSecrets:
+    """Make ``secrets`` those of a job's attempt, unless it has some. Return those that it has."""
+    return _secrets_of_attempts.setdefault((job.lease_id, job.wire_name, job.payload), secrets)
 
 
 class JobSecrets:
@@ -234,6 +240,22 @@ class JobSecrets:
         for name, value in iter_masked_items(arguments):
             secrets += _iter_likely_secrets(value, is_credential=names_a_credential(name))
         return list_forms(secrets)
+
+
+class _SecretsOfCall(JobSecrets):
+    """The secrets of all jobs of a shared call.
+
+    They are masked before anything is stored, because a page knows only those of its own job.
+    """
+
+    def __init__(self, leader: LeasedJob) -> None:
+        super().__init__(leader.wire_name, leader.payload)
+        self._leader = leader
+
+    @cached_property
+    def _declared_forms(self) -> list[str]:
+        payloads = filter(may_have_masked_items, (job.payload for job in self._leader.jobs))
+        return [form for each in payloads for form in JobSecrets(self._wire_name, each).forms]
 
 
 def _may_have_secrets(name: str, value: object) -> bool:

@@ -63,7 +63,7 @@ def _copy_without_globals(function: Any) -> FunctionType:
 
 
 def is_annotated_as(parameter: inspect.Parameter, cls: type) -> bool:
-    """Return whether a parameter's annotation names ``cls``, without evaluating it."""
+    """Return whether a parameter's annotation is ``cls`` or ``cls[...]``, without evaluating it."""
     annotation = parameter.annotation
     if isinstance(annotation, _Unevaluated):
         if _get_globals(annotation.function).get(annotation.text) is cls:
@@ -72,7 +72,7 @@ def is_annotated_as(parameter: inspect.Parameter, cls: type) -> bool:
     elif isinstance(annotation, ForwardRef):
         annotation = annotation.__forward_arg__
     if isinstance(annotation, str):
-        return annotation.rpartition(".")[2] == cls.__name__
+        return annotation.partition("[")[0].rpartition(".")[2] == cls.__name__
     return annotation is cls
 
 

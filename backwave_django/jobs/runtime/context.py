@@ -113,12 +113,17 @@ class JobContext:
         self.task_result: TaskResult[..., Any] | None = None
 
     def __repr__(self) -> str:
-        return f"<JobContext of {self.wire_name} {self.job_id}, attempt {self.attempt}>"
+        return f"<JobContext of {self.wire_name} {self._job.job_id}, attempt {self.attempt}>"
 
     @property
     def job_id(self) -> UUID:
-        """The ID of the job."""
+        """The ID of the job. With ``batch``, this raises ``UsageError``."""
         return self._job.job_id
+
+    @property
+    def job_ids(self) -> tuple[UUID, ...]:
+        """The IDs of the jobs that this call serves. Only with ``batch`` are there several."""
+        return (self._job.job_id,)
 
     @property
     def wire_name(self) -> str:
@@ -327,6 +332,20 @@ class JobContext:
     async def aspend(self, limit: HasLimitKey | str, amount: float | Decimal) -> None:
         """``spend`` for async job functions."""
         await sync_to_async(self.spend)(limit, amount)
+
+    def fail(self, item: object, error: BaseException) -> None:  # noqa: ARG002 - See ``BatchContext``.
+        """With ``batch``, fail the jobs that have given an item equal to ``item``.
+
+        Once the function has returned, each of them ends as if it had raised ``error`` alone, which
+        may be ``GiveUp``, ``RetryAfter`` or ``Snooze``. The other jobs succeed. If several items of
+        one job fail, the first error counts. If you call the function directly, this raises
+        ``error`` at once.
+
+        Raises ``UsageError`` for an item that is not in the call, and in an atomic job.
+        """
+        if not self._is_stored:
+            raise error
+        raise UsageError("ctx.fail() needs a job type with batch: raise the error instead")
 
     def progress(
         self,

@@ -96,6 +96,8 @@ def _build_task_declaration(wire_name: str | None, options: Mapping[str, Any]) -
     for option, task_option in (("queue", "queue_name"), ("priority", "priority")):
         if option in options:
             raise InvalidOption(option, options[option], f"set it with @task({task_option}=...)")
+    if options.get("batch") is not None:
+        raise InvalidOption("batch", options["batch"], "does not work on a task: use @backwave.job")
     return build_declaration(wire_name, **options)
 
 

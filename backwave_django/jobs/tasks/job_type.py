@@ -35,6 +35,7 @@ class DjangoTaskJobType[**P, R](JobType[P, R]):
 
     _stores_positions = True
     _takes_typed_values = False
+    _kind_without_batches = "a task of Django"
 
     def __init__(self, task: Task[P, R], declaration: Declaration) -> None:
         first_argument = self._build_task_context if task.takes_context else None

@@ -8,11 +8,13 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import cache, cached_property
+from math import ceil
 from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.limits.kept import keys_needed_to_start, list_marked_keys
 from backwave_django.core.limits.keys import job_limit_keys, slot_key
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
 from backwave_django.monitor.health.running_jobs import RunningJobReader
@@ -42,6 +44,19 @@ class DueJobGroup(NamedTuple):
     due_at: datetime
     created_at: datetime
     jobs: int
+    #: Of the jobs with a batch: their number, their items, their merge keys, and one's type.
+    batch_jobs: int
+    batch_items: int
+    batch_keys: int
+    batch_type: str | None
+
+    def estimate_calls(self) -> int:
+        """Return how many slots these jobs need, given that those with a batch share calls."""
+        job_type = registry.declared(self.batch_type) if self.batch_type else None
+        if job_type is None or job_type.batch is None:
+            return self.jobs
+        calls = max(self.batch_keys, ceil(self.batch_items / job_type.batch.size))
+        return self.jobs - self.batch_jobs + calls
 
 
 class GroupWithLimits(NamedTuple):
@@ -87,7 +102,7 @@ def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> 
         key_condition = "limit_key IS NULL"
         order = "priority, due_at"
     due_jobs = (
-        "SELECT id, run, queue, limit_key, wire_name, due_at, created_at"  # noqa: S608 - constants
+        "SELECT id, run, queue, limit_key, wire_name, due_at, created_at, batch_key, batch_items"  # noqa: S608 - constants
         f" FROM {{job}}{{index:{index}}}"
         f" WHERE state = 'scheduled' AND {key_condition} AND queue = %(queue{number})s"
         f" AND due_at <= %(now)s AND (wire_name {{any:paused{number}}}) IS NOT TRUE {condition}"
@@ -96,7 +111,9 @@ def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> 
     return (
         "SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
         f" min(CASE WHEN run = 0 THEN due_at ELSE {WAITING_SINCE} END) AS due_at,"
-        " min(created_at) AS created_at, count(*) AS jobs"
+        " min(created_at) AS created_at, count(*) AS jobs, count(batch_key) AS batch_jobs,"
+        " COALESCE(sum(batch_items), 0) AS batch_items, count(DISTINCT batch_key) AS batch_keys,"
+        " min(CASE WHEN batch_key IS NOT NULL THEN wire_name END) AS batch_type"
         f" FROM ({due_jobs}) AS due GROUP BY queue, limit_key"
     )
 
@@ -248,7 +265,7 @@ def _take_up_to_count_limit(job_groups: Iterable[GroupWithLimits]) -> Iterator[G
 
 
 def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
-    """Return how many of the due jobs could start together under the holds and limits."""
+    """Return how many calls of the due jobs could start together under the holds and limits."""
     taken: Counter[str] = Counter()
     total = 0
     for job_group in job_groups:
@@ -270,7 +287,7 @@ def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
             for limit in job_group.kept_limits
         }
         free_slots += [slots - taken[key] for key, slots in unkept_slots.items()]
-        count = max(0, min([group.jobs, *free_slots, *starts]))
+        count = max(0, min([group.estimate_calls(), *free_slots, *starts]))
         taken.update(dict.fromkeys(unkept_slots, count))
         taken.update({limit.key: count for limit in limits})
         total += count

@@ -166,6 +166,7 @@ def _read_longest_running_leases(alias: str) -> list[tuple[Lease, JobProgress | 
     job = Job.objects.filter(pk=OuterRef("job_id"))
     leases = (
         Lease.objects.using(alias)
+        .filter(leader=None)
         .defer("log", "stack")
         .annotate(
             wire_name=Subquery(job.values("wire_name")),

@@ -27,7 +27,7 @@ _MAX_RUNNING_JOBS_READ: Final = 20_000
 
 
 class RunningJob(NamedTuple):
-    """A running job, with the times of its last signs of progress.
+    """A running job, or the leader of a call, with the times of its last signs of progress.
 
     ``active_at`` is when it last reported progress or logged a line. ``saved_at`` is when it last
     saved a checkpoint.
@@ -79,7 +79,7 @@ class RunningJobReader:
         ]
         saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
         leases = Lease.objects.using(self._alias).filter(
-            pump_id__in=live_pump_ids, expires_at__gt=self._clock
+            pump_id__in=live_pump_ids, expires_at__gt=self._clock, leader=None
         )
         rows = leases.annotate(
             wire_name=F("job__wire_name"),

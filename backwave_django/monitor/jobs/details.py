@@ -29,6 +29,7 @@ from backwave_django.models import (
     Pump,
 )
 from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
+from backwave_django.monitor.jobs.calls import SharedCall, read_ended_calls, read_running_call
 from backwave_django.monitor.jobs.checkpoints import SavedSteps, read_saved_steps
 from backwave_django.monitor.jobs.durations import measure_attempt
 from backwave_django.monitor.jobs.explain import (
@@ -62,10 +63,11 @@ SENSITIVE_JOB_COLUMNS = ("payload", "output")
 
 
 class AttemptDetail(NamedTuple):
-    """One outcome with the pump that produced it, if that is still known."""
+    """One outcome with the pump that produced it and the call that it shared, if still known."""
 
     outcome: Outcome
     pump: Pump | FormerPump | None
+    call: SharedCall | None
 
     @property
     def ran_for(self) -> timedelta | None:
@@ -109,6 +111,7 @@ class JobDetail(NamedTuple):
     parts: PartsProgress | None
     #: The first job of the line in which this one waits.
     first_in_line: Job | None
+    running_call: SharedCall | None
 
     @property
     def main_state_reason(self) -> str:
@@ -173,13 +176,17 @@ def read_job(
     if job.has_children:
         children = _read_related_jobs(job_id, own_column="parent_id", relative_column="child_id")
     is_in_line = any(reason.code == "line" for reason in reasons)
+    calls = read_ended_calls(attempts)
     return JobDetail(
         job=job,
         reasons=reasons,
         first_in_line=context.read_line(job.unique_key).first if is_in_line else None,
         lease=lease,
         pump=build_pump_view(lease_holder, clock=clock) if isinstance(lease_holder, Pump) else None,
-        attempts=tuple(AttemptDetail(outcome, pumps.get(outcome.pump_id)) for outcome in attempts),
+        running_call=read_running_call(lease) if lease and job.batch_key else None,
+        attempts=tuple(
+            AttemptDetail(each, pumps.get(each.pump_id), calls.get(each.pk)) for each in attempts
+        ),
         actions=tuple(actions.order_by("-id")[:MAX_ACTIONS]) if job.has_actions else (),
         parents=parents,
         children=children,

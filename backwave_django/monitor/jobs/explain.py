@@ -21,6 +21,7 @@ from django.utils.translation import ngettext
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.celery_names import readable_job_name
+from backwave_django.core.lifecycle.batches import BatchKey, add_batch_wait
 from backwave_django.core.lifecycle.job import EdgeMode, to_job_type_version
 from backwave_django.core.lifecycle.states import (
     REQUEUEABLE_STATES,
@@ -171,6 +172,7 @@ def iter_job_state_reasons(
         if not blocked:
             yield _explain_why_not_yet_claimed(job, context)
         yield from _explain_fair_share_wait(job, clock)
+        yield from _explain_smaller_call(job)
     yield from _explain_lost_processes(job, clock)
 
 
@@ -435,10 +437,31 @@ def _describe_not_due(job: Job, clock: datetime) -> str:
         return _("The next attempt is due %(time)s.") % {"time": due}
     if outcome_kind == "snoozed":
         return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
+    if not job.run and job.due_at <= add_batch_wait(clock, _get_batch_key(job)):
+        text = _("The job waits for others to join its batch. It is due %(time)s at the latest.")
+        return text % {"time": due}
     if outcome_kind == "unroutable":
         text = _("No pump has been able to run this job yet. It will be offered again %(time)s.")
         return text % {"time": due}
     return _("The job is due %(time)s.") % {"time": due}
+
+
+def _get_batch_key(job: Job) -> str | None:
+    # See ``RECENT_JOB_COLUMNS``.
+    return None if "batch_key" in job.get_deferred_fields() else job.batch_key
+
+
+def _explain_smaller_call(job: Job) -> Iterator[Reason]:
+    """Yield a note if a call of the job has failed, and is being narrowed down."""
+    key = _get_batch_key(job)
+    if max_items := key and BatchKey.decode(key).max_items:
+        text = ngettext(
+            "A call that this job shared has failed. To find the cause, it runs alone next.",
+            "A call that this job shared has failed. To find the cause, its next call has at most "
+            "%(count)d items.",
+            max_items,
+        )
+        yield Reason("batch", text % {"count": max_items}, blocks=False)
 
 
 def describe_jobs_held_by_type_pause(name: str) -> Iterator[str]:
@@ -618,7 +641,9 @@ def _explain_waiting_for_unique_key(
 
 
 def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
-    leases = Lease.objects.using(get_config().database).defer("log", "stack", "sampled_at")
+    leases = Lease.objects.using(get_config().database).defer(
+        "log", "stack", "sampled_at", "leader"
+    )
     lease = leases.filter(job_id=job.pk).first()
     if lease is None:
         yield Reason(

@@ -24,6 +24,7 @@ from backwave_django.jobs.ids import parse_id
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
 from backwave_django.models.queue import ParkedJob
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.jobs.calls import call_condition
 from backwave_django.monitor.jobs.lines import stopped_by_condition
 from backwave_django.monitor.jobs.unique_keys import unique_key_condition
 from backwave_django.monitor.limits import has_limit_key_condition
@@ -239,6 +240,12 @@ FILTERS: Final = {
         "The ID of the job that has gathered them.",
         label=gettext_lazy("Part of job"),
         condition=_part_of_condition,
+        is_indexed=True,
+    ),
+    "call": JobFilter(
+        "A call of a batch that they have shared, as the ID of its first job and that job's run.",
+        label=gettext_lazy("Call"),
+        condition=call_condition,
         is_indexed=True,
     ),
     "limit_key": JobFilter(

@@ -96,7 +96,7 @@ def read_histories(
             Outcome.objects.using(using)
             .filter(job_id__in=by_id)
             .order_by("job_id", "run")
-            .defer("log")
+            .defer("log", "leader", "followers")
         ):
             outcomes[row.job_id].append(row)
         events = read_awaited_events(jobs, using=using)
@@ -143,8 +143,10 @@ def jobs_with_leases(using: str, *, with_logs: bool = False) -> QuerySet[Job]:
     An attempt's end moves its progress from the lease to the job, so two reads could miss it.
     """
     jobs = Job.objects.using(using).select_related("lease")
-    # A project's data migration may read jobs before the columns of stack samples exist.
-    return jobs if with_logs else jobs.defer("lease__log", "lease__stack", "lease__sampled_at")
+    if with_logs:
+        return jobs
+    # A project's data migration may read jobs before the last three columns exist.
+    return jobs.defer("lease__log", "lease__stack", "lease__sampled_at", "lease__leader")
 
 
 def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAttempt:

@@ -144,7 +144,7 @@ def _build_queue_counts_query(
     due_condition: str, *, paused_count: str = "0"
 ) -> Statement[_QueueCountsRow]:
     unkeyed, keyed = _select_queue_jobs_sql(due_condition, columns="id, due_at")
-    leases = "SELECT id FROM {lease} WHERE queue = {queue_name}"
+    leases = "SELECT id FROM {lease} WHERE queue = {queue_name} AND leader IS NULL"
     waiting_leases = f"{leases} AND trial = '{TrialStage.WAITING}'"
     select = f"""
 SELECT {{queue_name}} AS name,

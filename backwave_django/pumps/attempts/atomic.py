@@ -21,6 +21,7 @@ from msgspec import Struct, field
 
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.call_outcomes import repeat_for_each_job
 from backwave_django.core.errors import StoreError
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
@@ -175,8 +176,9 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         if CARRY_TAG_PREFIX in assignment.job.tags:
             check_carried_values()
         (outcome,) = self.progress.attach_progress([outcome])
+        outcomes = repeat_for_each_job(assignment.job, outcome)
         try:
-            row = store.report_in_transaction(outcome, max_wait=self.max_wait, now=now)
+            row = store.report_in_transaction(*outcomes, max_wait=self.max_wait, now=now)
         except StoreError as error:
             is_fault_of_job = self._is_transaction_timeout(
                 error, reporting_for=self.clock.now() - now

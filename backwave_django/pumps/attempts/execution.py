@@ -18,6 +18,7 @@ from backwave_django.core.lifecycle.retries import RetryDecision
 from backwave_django.core.signals import (
     AttemptSignal,
     Cancelled,
+    DelaySignal,
     Released,
     RetryWithCall,
     SavedByNewerVersion,
@@ -26,7 +27,7 @@ from backwave_django.core.signals import (
     Suspended,
 )
 from backwave_django.jobs.declare.job_type import TimeoutMode
-from backwave_django.jobs.declare.registry import AnyJobType
+from backwave_django.jobs.declare.registry import AnyJobType, UnrunnableJob
 from backwave_django.jobs.observer_chains import check_chain
 from backwave_django.jobs.observers import observers
 from backwave_django.jobs.runtime.context import (
@@ -116,7 +117,10 @@ class JobExecution(Struct, kw_only=True, eq=False):
             if not (has_hooks or self._should_debug(error)):
                 return self.on_error(error)
             return await sync_to_async(self.on_error)(error)
-        if listener is None:
+        return await self._abuild_event_for_return()
+
+    async def _abuild_event_for_return(self) -> e.ReportableAttemptEnd:
+        if self.job_type.listener is None:
             return self._build_event_for_return()
         return await sync_to_async(self._build_event_and_notify_success)()
 
@@ -427,9 +431,23 @@ def make_failure_event(
         gave_up=decision.gave_up,
         holds=holds,
         next_call=next_call,
+        is_retry_request=bool(holds) or isinstance(error, DelaySignal),
         tags=tags,
         output=output,
         log=log_text,
+    )
+
+
+def make_unroutable_event(
+    job: LeasedJob, unrunnable: UnrunnableJob, *, started_at: datetime
+) -> e.AttemptUnroutable | e.AttemptUndecodable:
+    """Return the event for a job whose type, version or payload this process cannot read."""
+    reason = unrunnable.reason
+    failure = failure_from_exception(unrunnable.error, job)
+    if reason is None:
+        return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)
+    return e.AttemptUnroutable(
+        lease_id=job.lease_id, started_at=started_at, reason=reason, failure=failure
     )
 
 

@@ -142,6 +142,7 @@ def rekey_jobs(
         key = _keep_former_keys(key, job.wire_name, job, pumps)
         key = _unmark_jobs_under_way(store, {job.job_id: key})[job.job_id]
         if _try_store_own_key(store, assignment, key, clock, deadline=deadline):
+            _rekey_followers(store, job, pumps)
             can_wait = not _holds_up_other_jobs(store, job, clock)
             _take_turn_at_rekeying(store, job, pumps, clock, can_wait=can_wait, deadline=deadline)
     except database_errors() as error:
@@ -165,6 +166,16 @@ def _try_store_own_key(
             return False
         delay *= 2
     return True
+
+
+def _rekey_followers(store: Session, leader: LeasedJob, pumps: Sequence[RunningPump]) -> None:
+    """Store the keys of the other jobs of a call, which are released with its leader."""
+    keys = {
+        job.job_id: _keep_former_keys(key, job.wire_name, job, pumps)
+        for job in leader.followers or ()
+        if (key := _compute_new_key(job, job.limit_key))
+    }
+    set_limit_keys(store, keys)
 
 
 def _holds_up_other_jobs(store: Session, job: LeasedJob, clock: Clock) -> bool:

@@ -40,6 +40,7 @@ from backwave_django.jobs.declare.registry import (
     resolve_stored_job,
 )
 from backwave_django.jobs.enqueue.owners import Scope, owner_scope, scope_of_job, this_thread
+from backwave_django.jobs.runtime.batch_context import BatchContext
 from backwave_django.jobs.runtime.carried import (
     NoEntry,
     aapply_carried_values,
@@ -57,6 +58,7 @@ from backwave_django.jobs.tags import (
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.pumps.attempts.batches import BatchExecution, JoinedCall, join_jobs
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
 from backwave_django.pumps.attempts.execution import (
     Handler,
@@ -64,6 +66,7 @@ from backwave_django.pumps.attempts.execution import (
     Middleware,
     apply_middleware,
     make_failure_event,
+    make_unroutable_event,
 )
 from backwave_django.pumps.attempts.kept_slots import needs_preparing, prepare_limits
 from backwave_django.pumps.attempts.permits import CallNotPermitted, CallPermit, has_one_writer
@@ -505,20 +508,29 @@ class AttemptRunner:
             owner_scope.set(scope_of_job(job, attempt=log))
         if OBSERVER_TAG_PREFIX in job.tags:
             causing_observers.set(get_causing_observer_names(job.wire_name, job.tags))
+        lists = None
         try:
             resolved = resolve_stored_job(job.wire_name, job.payload, job.payload_version)
+            if job.followers or (isinstance(resolved, tuple) and resolved[0].batch):
+                joined = join_jobs(job, started_at=started_at)
+                if not isinstance(joined, JoinedCall):
+                    return joined
+                resolved, lists = (joined.job_type, joined.call), joined.lists
         except BaseException as error:  # an upcast is the author's code
             return self._fail_outside_job_function(
                 assignment, error, started_at=started_at, log=log
             )
         if isinstance(resolved, UnrunnableJob):
-            return _make_unroutable_event(job, resolved, started_at=started_at)
+            return make_unroutable_event(job, resolved, started_at=started_at)
         job_type, call = resolved
-        return JobExecution(
+        context = self._build_job_context(assignment, services, job_type, log)
+        if lists and isinstance(context, BatchContext):
+            context.begin_call(lists, is_atomic=job_type.atomic)
+        return (BatchExecution if lists else JobExecution)(
             assignment=assignment,
             job_type=job_type,
             call=call,
-            context=self._build_job_context(assignment, services, job_type, log),
+            context=context,
             handler=handler,
             clock=self._clock,
             started_at=started_at,
@@ -543,7 +555,7 @@ class AttemptRunner:
                 mask_secrets=log.secrets.mask_encrypted,
             )
 
-        return JobContext(
+        return (BatchContext if job_type.batch else JobContext)(
             job,
             max_attempts=Retry.decode(job.retry).max_attempts,
             signals=assignment.signals,
@@ -589,16 +601,3 @@ class AttemptRunner:
             attempt_logger=self.attempt_logger,
             log=log,
         )
-
-
-def _make_unroutable_event(
-    job: LeasedJob, unrunnable: UnrunnableJob, *, started_at: datetime
-) -> e.AttemptUnroutable | e.AttemptUndecodable:
-    """Return the event for a job whose type, version or payload this process cannot read."""
-    reason = unrunnable.reason
-    failure = failure_from_exception(unrunnable.error, job)
-    if reason is None:
-        return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)
-    return e.AttemptUnroutable(
-        lease_id=job.lease_id, started_at=started_at, reason=reason, failure=failure
-    )

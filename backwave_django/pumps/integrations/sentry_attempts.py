@@ -148,7 +148,7 @@ class SentryAttempt:
 
 
 def _build_span_attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | int | float]:
-    return spans.messaging_attributes([job]) | {
+    return spans.messaging_attributes(job.jobs) | {
         "messaging.message.id": str(job.job_id),
         "messaging.message.retry.count": job.attempt - 1,
         "messaging.message.receive.latency": (now - job.waiting_since(now)).total_seconds() * 1000,
@@ -174,4 +174,4 @@ def _send_failure_without_exception(end: AttemptEnd) -> None:
 
 def _is_final_outcome(event: e.ReportableAttemptEnd, end: AttemptEnd) -> bool:
     outcome = decide_outcome(event, job=end.job, signalled=None, now=end.finished_at)
-    return outcome.state is not JobState.SCHEDULED
+    return outcome.state is not JobState.SCHEDULED and not end.job.followers

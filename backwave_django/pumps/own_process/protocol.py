@@ -28,7 +28,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, Final, get_args
+from typing import Any, Final
 
 from msgspec import ValidationError, convert, structs
 
@@ -40,9 +40,6 @@ _RECV_BUFFER_BYTES: Final = 65_536
 _DONT_WAIT: Final = getattr(socket, "MSG_DONTWAIT", 0)
 #: Unlike the default one, this needs no file descriptor, of which jobs may have left none.
 _Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
-_END_EVENT_CLASSES_BY_NAME: Final[dict[str, Any]] = {
-    kind.__name__: kind for kind in get_args(e.AttemptEnded) if isinstance(kind, type)
-}
 
 
 class Channel:
@@ -115,15 +112,17 @@ def decode_leased_job(fields: list[Any]) -> LeasedJob:
 
 def encode_end_event(event: e.AttemptEnded) -> dict[str, object]:
     """Return the event that ended an attempt as a dict, to send it to the pump as JSON."""
-    return {"kind": type(event).__name__, **structs.asdict(event)}
+    fields = structs.asdict(event)
+    if own_ends := fields.get("own_ends"):
+        fields["own_ends"] = list(map(encode_end_event, own_ends))
+    return {"kind": type(event).__name__, **fields}
 
 
 def decode_end_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:
     """Return the event that ``encode_end_event`` encoded as ``fields``, or ``None`` if invalid."""
     try:
-        kind = _END_EVENT_CLASSES_BY_NAME[fields["kind"]]
-        event: e.AttemptEnded = convert(fields, kind, strict=False)
-    except KeyError, ValidationError:
+        event: e.AttemptEnded = convert(fields, e.AttemptEnded, strict=False)
+    except ValidationError:
         return None
     return event
 

@@ -147,7 +147,7 @@ class AttemptLogger(AttemptObserver):
         limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
         if not phrase or not limiter.try_acquire():
             return
-        reason = ""
+        reason = f", in a call for {len(job.jobs)} jobs" if job.followers else ""
         stack = ""
         fields = self.fields(job)
         if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
@@ -323,6 +323,8 @@ def _describe_next_attempt(end: AttemptEnd, decision: RetryDecision | None) -> s
     """Return the words about the job's next attempt, or ``""`` if its retries are over."""
     if decision is None or decision.final:
         return ""
+    if end.job.followers:
+        return f"the {len(end.job.jobs)} jobs of its call run again"
     plan = plan_retry(
         end.job,
         started_at=end.started_at,

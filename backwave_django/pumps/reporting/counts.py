@@ -3,6 +3,8 @@
 import threading
 from collections.abc import Iterable
 
+from backwave_django.core.driver.events import AttemptSucceeded
+from backwave_django.core.driver.verdicts import decide_outcome
 from backwave_django.core.lifecycle.attempt_counts import (
     UNKNOWN_TYPE,
     AttemptCount,
@@ -25,6 +27,9 @@ class AttemptCounter(AttemptObserver):
     def on_attempt_ended(self, end: AttemptEnd) -> None:
         """Count one attempt."""
         job = end.job
+        if job.batch_key and end.kind is OutcomeKind.SUCCEEDED:
+            self._count_jobs_of_call(end)
+            return
         kind = end.kind
         name = UNKNOWN_TYPE if kind is OutcomeKind.UNROUTABLE else job.wire_name
         with self._lock:
@@ -36,6 +41,26 @@ class AttemptCounter(AttemptObserver):
                 started_at=end.started_at,
                 finished_at=end.finished_at,
             )
+
+    def _count_jobs_of_call(self, end: AttemptEnd) -> None:
+        """Count each job of a call that has returned, with an equal part of the call's time."""
+        jobs = end.job.jobs
+        own_ends = end.event.own_ends if isinstance(end.event, AttemptSucceeded) else ()
+        kinds = {
+            own.lease_id: decide_outcome(own, job=end.job, signalled=None, now=end.finished_at).kind
+            for own in own_ends
+        }
+        finished_at = end.started_at + (end.finished_at - end.started_at) / len(jobs)
+        with self._lock:
+            for job in jobs:
+                self._counts.add(
+                    job.wire_name,
+                    job.queue,
+                    kinds.get(job.lease_id, end.kind),
+                    due_at=job.waiting_since(end.started_at),
+                    started_at=end.started_at,
+                    finished_at=finished_at,
+                )
 
     def put_back(self, counts: Iterable[AttemptCount]) -> None:
         """Restore counts that were taken but could not be stored."""

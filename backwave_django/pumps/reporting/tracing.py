@@ -78,14 +78,15 @@ class TracingObserver(AttemptObserver):
         context.attach(trace.set_span_in_context(span))
 
     def _start_span(self, tracer: Tracer, job: LeasedJob) -> Span:
-        enqueue_context = context_from_traceparent(job.trace)
-        enqueue_span = trace.get_current_span(enqueue_context).get_span_context()
+        enqueue_contexts = [context_from_traceparent(each.trace) for each in job.jobs]
+        enqueues = [trace.get_current_span(each).get_span_context() for each in enqueue_contexts]
         return tracer.start_span(
             f"process {job.queue}",
-            context=enqueue_context,
+            # A shared call belongs to none of its jobs' traces, and only links to them.
+            context=context.Context() if job.followers else enqueue_contexts[0],
             kind=trace.SpanKind.CONSUMER,
-            links=[trace.Link(enqueue_span)] if enqueue_span.is_valid else [],
-            attributes=build_span_attributes("process", [job])
+            links=[trace.Link(each) for each in enqueues if each.is_valid],
+            attributes=build_span_attributes("process", job.jobs)
             | {
                 "messaging.message.id": str(job.job_id),
                 "messaging.consumer.group.name": self._group,

@@ -12,7 +12,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.store import checkpoints, insert
-from backwave_django.store.claim import lease
+from backwave_django.store.claim import calls, lease
 from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import BackendOperations
@@ -60,6 +60,7 @@ class Database(BackendOperations):
 
     insert = staticmethod(insert.insert_jobs_one_by_one)
     lease = staticmethod(lease.lease_step_by_step)
+    lease_followers = staticmethod(calls.lease_followers_step_by_step)
     apply_outcomes = staticmethod(portable.apply_outcomes)
     lock_lease = staticmethod(portable.lock_lease)
     save_checkpoint_row = staticmethod(checkpoints.upsert_checkpoint_row)

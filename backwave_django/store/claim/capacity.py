@@ -90,7 +90,7 @@ SELECT 'reservation', r.key, 0, r.until, NULL, NULL, NULL, NULL, NULL, NULL FROM
 WHERE r.key {any:keys}
 UNION ALL
 SELECT 'lease', {key_of:l.queue}, count(*), NULL, l.queue, NULL, NULL, NULL, NULL, NULL
-FROM {leases} l WHERE l.queue {any:queues} GROUP BY l.queue
+FROM {leases} l WHERE l.queue {any:queues} AND l.leader IS NULL GROUP BY l.queue
 UNION ALL
 SELECT 'lease', l.limit_key, count(*), NULL, l.queue, NULL, NULL, NULL, NULL, NULL FROM {leases} l
 WHERE l.limit_key {any:keys} AND l.limit_key IS NOT NULL GROUP BY l.limit_key, l.queue

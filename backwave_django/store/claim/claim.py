@@ -5,12 +5,14 @@ from datetime import datetime
 
 from msgspec.structs import replace
 
+from backwave_django.core.claim.calls import form_calls
 from backwave_django.core.claim.memory import ClaimCache
 from backwave_django.core.claim.search import ClaimSearch
 from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.calls import SqlCallTables, end_batch_waits
 from backwave_django.store.claim.fast_path import FastPathCache, try_postpone_survey
 from backwave_django.store.claim.partial_survey import PartialSurveys
 from backwave_django.store.claim.tables import SqlClaimTables
@@ -44,7 +46,6 @@ def claim(
     )
 
 
-@repair_edited_jobs_and_retry
 def finish_claim(
     session: Session,
     request: ClaimRequest,
@@ -53,6 +54,33 @@ def finish_claim(
     now: datetime,
     has_freed_slots: bool,
     may_postpone_survey: bool = False,
+) -> ClaimResult:
+    """Return the result of a claim that has leased ``jobs``, with more jobs, and their calls."""
+    result = _search_if_needed(
+        session,
+        request,
+        jobs,
+        now=now,
+        has_freed_slots=has_freed_slots,
+        may_postpone_survey=may_postpone_survey,
+    )
+    if not request.batch_sizes:
+        return result
+    may_end_waits = request.ends_batch_waits and result.exhausted and not result.jobs
+    if may_end_waits and end_batch_waits(session, request.queues, now=now):
+        return replace(result, exhausted=False, next_due=now)
+    return form_calls(SqlCallTables(session, request, now=now), request, result, now=now)
+
+
+@repair_edited_jobs_and_retry
+def _search_if_needed(
+    session: Session,
+    request: ClaimRequest,
+    jobs: Sequence[LeasedJob],
+    *,
+    now: datetime,
+    has_freed_slots: bool,
+    may_postpone_survey: bool,
 ) -> ClaimResult:
     """Return the result of a claim that has leased ``jobs``, after searching for more if needed.
 

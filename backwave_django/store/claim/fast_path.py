@@ -52,6 +52,10 @@ class FastPathCache(Struct):
         self.idle = False
         self.last_claimed = dict.fromkeys(hinted_levels, FIRST_POSITION) | self.last_claimed
 
+    def forget_positions(self) -> None:
+        """Have the next claim read each level from its start."""
+        self.last_claimed = dict.fromkeys(self.last_claimed, FIRST_POSITION)
+
     def list_subqueues(self, queues: Sequence[str]) -> list[Subqueue]:
         """Return the cached plain subqueues of ``queues``, in claim order."""
         subqueues = [Subqueue(*level) for level in self.last_claimed if level[0] in queues]

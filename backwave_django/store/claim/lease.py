@@ -44,7 +44,7 @@ def lease_step_by_step(
             parameters = {**subqueue._asdict(), **common_parameters, "limit": lock_limit}
             rows = executor.fetch(statement, parameters)
             locked |= {row.id: subqueue for row in rows}
-        jobs = _lease_locked_jobs(session, request, list(locked), now=now) if locked else []
+        jobs = lease_locked_jobs(session, request, list(locked), now=now)
     leased: dict[Subqueue, list[LeasedJob]] = {}
     for job in jobs:
         leased.setdefault(locked[job.job_id], []).append(job)
@@ -60,7 +60,7 @@ class _JobToLeaseRow(NamedTuple):
 
 
 # The lease does not exist yet, so ``lease_id``, ``retry`` and ``expires_at`` get dummy values of
-# the right types. ``_lease_locked_jobs`` replaces them.
+# the right types. ``lease_locked_jobs`` replaces them.
 _LEASED_JOB_SQL: Final = leased_job_sql(
     lease_id="j.id", run="j.run + 1", retry="''", expires_at="j.due_at"
 )
@@ -85,17 +85,27 @@ WHERE id {any:job}
 _INSERT_LEASE: Final = Statement(
     """
 INSERT INTO {lease} (id, job_id, queue, limit_key, pump_id, run, acquired_at, expires_at,
-  cancel_requested, retry)
+  cancel_requested, retry, leader)
 VALUES (%(lease)s, %(job)s, %(queue)s, %(key)s, %(pump)s, %(run)s, %(now)s, %(expires)s, {false},
-  %(retry)s)
+  %(retry)s, %(leader)s)
 """
 )
 
 
-def _lease_locked_jobs(
-    session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
+def lease_locked_jobs(
+    session: Session,
+    request: ClaimRequest,
+    ids: Sequence[UUID],
+    *,
+    leaders: Mapping[UUID, UUID] = frozendict(),
+    now: datetime,
 ) -> list[LeasedJob]:
-    """Lease jobs that this transaction has locked, in the order of ``ids``."""
+    """Lease jobs that this transaction has locked, in the order of ``ids``.
+
+    ``leaders`` maps the jobs that follow a call to the job that leads it.
+    """
+    if not ids:
+        return []
     parameters = {"ids": list(ids), **environment_sql_parameters(session)}
     rows = session.executor.fetch(_SELECT_JOBS_TO_LEASE, parameters)
     if not rows:
@@ -122,7 +132,8 @@ def _lease_locked_jobs(
             "lease": job.lease_id,
             "job": job.job_id,
             "queue": job.queue,
-            "key": job.limit_key,
+            "key": None if leaders else job.limit_key,
+            "leader": leaders.get(job.job_id),
             "pump": request.pump_id,
             "run": job.run,
             "now": now,

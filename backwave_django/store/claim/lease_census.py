@@ -45,7 +45,8 @@ leases AS MATERIALIZED (
     UNION ALL
     SELECT '{_LOWEST_ID}', '{_HIGHEST_ID}' WHERE NOT (SELECT is_session FROM known)) r
   CROSS JOIN LATERAL (
-    SELECT l.id, l.job_id, l.queue, l.limit_key, l.pump_id, l.expires_at, l.cancel_requested
+    SELECT l.id, l.job_id, l.queue, l.limit_key, l.pump_id, l.expires_at, l.cancel_requested,
+      l.leader
     FROM {{lease}} l WHERE l.id BETWEEN r.first_id AND r.last_id OFFSET 0) l)
 """  # noqa: S608 - constants
 

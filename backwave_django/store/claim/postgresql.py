@@ -20,11 +20,9 @@ from backwave_django.store.claim.buckets import build_bucket_row
 from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
 from backwave_django.store.claim.floors import Floors, floor_parameters
 from backwave_django.store.claim.lease_census import NEW_LEASE_ID_SQL
-from backwave_django.store.claim.paused_types import PausedJobTypeCache
-from backwave_django.store.claim.subqueues import keyed_subqueue_sql
+from backwave_django.store.claim.subqueues import claimable_parameters, keyed_subqueue_sql
 from backwave_django.store.job_columns import LEASED_COLUMNS_SQL, leased_job_sql
 from backwave_django.store.report.postgresql import build_report_query, parse_report_rows
-from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.blocking import (
     KNOWS_ALL_PAUSED_TYPES,
     MAY_QUEUE_START,
@@ -128,17 +126,17 @@ claimed AS (  -- the numbers that govern an attempt are the job's own, its type'
   UPDATE {job} j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1, shelf = NULL,
     max_attempts = COALESCE(j.own_attempts, split_part(
       {retry_policy}, ';', 1)::int),
-    at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
+    at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE{more_changes}
   WHERE j.id = ANY ((SELECT b.ids FROM batch b)::uuid[])
   RETURNING {new_lease_id} AS lease_id, j.id,
-    ((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)] AS ord,
+    {ord_of_job} AS ord,
     {leased_columns}, j.max_attempts || ltrim(
       {retry_policy}, '0123456789'
     ) AS retry),
 leased AS (
-  INSERT INTO {lease} (id, job_id, queue, limit_key, pump_id, run, acquired_at, expires_at,
+  INSERT INTO {lease} (id, job_id, queue, {lease_column}, pump_id, run, acquired_at, expires_at,
     cancel_requested, retry)
-  SELECT c.lease_id, c.id, c.queue, c.limit_key, %(pump)s, c.run, %(now)s, %(expires)s, false,
+  SELECT c.lease_id, c.id, c.queue, {lease_value}, %(pump)s, c.run, %(now)s, %(expires)s, false,
     c.retry FROM claimed c)
 SELECT {leased_job}, j.ord, clock_timestamp() AS clock
 FROM claimed j ORDER BY j.ord, j.due_at, j.id
@@ -148,11 +146,31 @@ FROM claimed j ORDER BY j.ord, j.due_at, j.id
     leased_columns=LEASED_COLUMNS_SQL,
     leased_job=leased_job_sql(expires_at="%(expires)s::timestamptz"),
 )
+_ORD_IN_BATCH_SQL: Final = (
+    "((SELECT b.ords FROM batch b))[array_position((SELECT b.ids FROM batch b), j.id)]"
+)
+
+
+def lease_picked_sql(
+    *,
+    ord_of_job: str = _ORD_IN_BATCH_SQL,
+    more_changes: str = "",
+    lease_column: str = "limit_key",
+    lease_value: str = "c.limit_key",
+) -> str:
+    """Return the second half of a statement that leases jobs. Followers differ in these parts."""
+    return fill_sql(
+        _LEASE_PICKED_JOBS_SQL,
+        ord_of_job=ord_of_job,
+        more_changes=more_changes,
+        lease_column=lease_column,
+        lease_value=lease_value,
+    )
 
 
 LEASE_UNLIMITED_JOBS: Final = Statement(
     fill_sql(
-        _PICK_UNLIMITED_JOBS_SQL + _LEASE_PICKED_JOBS_SQL,
+        _PICK_UNLIMITED_JOBS_SQL + lease_picked_sql(),
         may_queue_start=MAY_QUEUE_START,
         knows_all_paused_types=KNOWS_ALL_PAUSED_TYPES,
         is_claimable=is_claimable_sql("b"),
@@ -161,7 +179,7 @@ LEASE_UNLIMITED_JOBS: Final = Statement(
 )
 LEASE_JOBS_PER_SUBQUEUE: Final = Statement(
     fill_sql(
-        _PICK_JOBS_PER_SUBQUEUE_SQL + _LEASE_PICKED_JOBS_SQL,
+        _PICK_JOBS_PER_SUBQUEUE_SQL + lease_picked_sql(),
         is_own=IS_OWN,
         jobs_of_subqueue=keyed_subqueue_sql("j.ctid", queue="s.queue", priority="s.priority"),
         is_claimable=is_claimable_sql("b"),
@@ -226,7 +244,7 @@ def build_claim_query(
             max(memory.last_claimed_position(each), floors.of_subqueue(each)) for each in subqueues
         ),
         "keyed_after": keyed_after,
-        **_lease_parameters(session, request, limit=limit, now=now),
+        **lease_parameters(session, request, limit=limit, now=now),
     }
 
 
@@ -249,7 +267,7 @@ def lease(
         "keys": keys,
         "counts": list(counts.values()),
         **floor_parameters(map(session.get_state(Floors).of_subqueue, subqueues)),
-        **_lease_parameters(session, request, limit=limit, now=now),
+        **lease_parameters(session, request, limit=limit, now=now),
     }
     leased: dict[Subqueue, list[LeasedJob]] = {}
     for row in session.executor.fetch(LEASE_JOBS_PER_SUBQUEUE, parameters):
@@ -290,7 +308,7 @@ def _unpack_claimed_rows(session: Session, rows: Sequence[ClaimedRow]) -> list[L
     return [row.job for row in rows]
 
 
-def _lease_parameters(
+def lease_parameters(
     session: Session, request: ClaimRequest, *, limit: int, now: datetime
 ) -> dict[str, Any]:
     """Return the parameters for leasing jobs.
@@ -302,13 +320,12 @@ def _lease_parameters(
     if policies:
         encoded = tuple((name, policies[name].encode()) for name in policies)
         policies_by_job_type_json = _retry_policies_to_json(encoded)
-    skipped_types = session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now)
+    skipped = claimable_parameters(session, request, now=now)
     return {
         **environment_sql_parameters(session),
         "size": limit,
-        # The job types that this pump leaves to other pumps, because it cannot run them.
-        "others": skipped_types or None,
-        "paused": session.get_state(PausedJobTypeCache).names or None,
+        "others": skipped["others"] or None,
+        "paused": skipped["paused"] or None,
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,

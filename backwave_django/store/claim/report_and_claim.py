@@ -32,6 +32,9 @@ def report_and_claim(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportResult, ClaimResult]:
     """Record ``outcomes``, and then claim jobs; see ``Store.report_and_claim``."""
+    if request.batch_sizes and any(outcome.batch_key for outcome in outcomes):
+        # The jobs of a failed call keep their places, which the fast path has passed.
+        session.get_state(FastPathCache).forget_positions()
     with postpone_due_hints(session) as now_due:
         combined = _try_report_and_claim_together(session, outcomes, request, now=now)
         reported, jobs = combined or (report(session, outcomes, now=now), None)
@@ -70,9 +73,9 @@ def _try_report_and_claim_together(
     """Record outcomes and claim in one transaction, or return ``None`` if that is impossible."""
     # If a batch has two outcomes for one lease, only ``report`` can tell that the second is stale.
     has_unique_leases = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
-    # Unroutable and snoozed jobs, holds, next calls and closed owners need statements of their own.
+    # These need statements of their own.
     are_simple = all(
-        not (candidate.unroutable or candidate.holds or candidate.next_call)
+        not (candidate.unroutable or candidate.holds or candidate.next_call or candidate.batch_key)
         and not candidate.is_owner_closed
         and candidate.kind is not OutcomeKind.SNOOZED
         for candidate in outcomes

@@ -148,7 +148,7 @@ def claimable_parameters(
     """Return the parameters of the conditions that say whether a pump may claim a job."""
     return {
         "others": session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now),
-        "paused": session.get_state(PausedJobTypeCache).names,
+        "paused": [*session.get_state(PausedJobTypeCache).names, *request.passed_over],
         "now": now,
     }
 

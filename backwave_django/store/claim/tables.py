@@ -101,7 +101,8 @@ class SqlClaimTables(ClaimTables):
         has_more_to_park = park_paused_jobs(session, result, self.housekeeping, now=now)
         self.is_moving_paused_jobs = has_more_to_park or pauses.has_more_to_restore
         others = session.get_state(SkippedJobTypes).list_for_pump(self._request.pump_id, now=now)
-        return result._replace(skipped_types=frozenset((*pauses.names, *others)))
+        skipped = frozenset((*pauses.names, *others, *self._request.passed_over))
+        return result._replace(skipped_types=skipped)
 
     def read_newest(self, level: Level, *, since: datetime, size: int) -> JobsPage:
         """Read the newest unshelved keyed jobs of a level."""

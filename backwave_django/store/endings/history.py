@@ -11,10 +11,10 @@ from backwave_django.store.sql.statements import Statement
 INSERT_OUTCOME: Final = Statement(
     """
 INSERT INTO {outcome} (job_id, run, attempt, kind, state, cause, pump_id, started_at, finished_at,
-  error_class, message, traceback, fingerprint, log, next_due_at)
+  error_class, message, traceback, fingerprint, log, next_due_at, leader, followers)
 VALUES (%(job)s, %(run)s, %(attempt)s, %(kind)s, %(state)s, %(cause)s, %(pump)s, %(started)s,
   %(finished)s, %(error_class)s, %(message)s, %(traceback)s, %(fingerprint)s, %(log)s,
-  %(next_due)s)
+  %(next_due)s, %(leader)s, %(followers)s)
 """
 )
 
@@ -33,6 +33,8 @@ def build_outcome_row(
     failure: Failure | None = None,
     log: str | None = None,
     next_due: datetime | None = None,
+    leader: UUID | None = None,
+    followers: str | None = None,
 ) -> dict[str, object]:
     """Return the SQL parameters that insert one outcome row."""
     return {
@@ -48,6 +50,8 @@ def build_outcome_row(
         **build_failure_columns(failure),
         "log": log,
         "next_due": next_due,
+        "leader": leader,
+        "followers": followers,
     }
 
 

@@ -28,7 +28,7 @@ from backwave_django.store.enqueue.fallback_keys import build_fallback_key
 from backwave_django.store.enqueue.owned_keys import check_holders_owner
 from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import build_keyed_job_row, non_null_columns
-from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL, parameter_sql
+from backwave_django.store.job_columns import OVERWRITE_COLUMNS_SQL, batch_wait_sql, parameter_sql
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.faults import is_privilege_error
 from backwave_django.store.sql.scripts import can_run_scripts, run_script, stop_running_scripts
@@ -72,7 +72,7 @@ ORDER BY j.unique_key DESC, j.id DESC LIMIT 1"""
 _UNIQUE_SQL: Final = fill_sql(
     """
 INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
-SELECT {values}, 0, 0, began_at, COALESCE({instant:due_at}, began_at)
+SELECT {values}, 0, 0, began_at, COALESCE({instant:due_at}, began_at{batch_wait})
 FROM COALESCE({instant:now}, {now}) began_at
 WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
   AND (SELECT {is_blocking} {from_newest_ended}) IS NOT TRUE
@@ -179,4 +179,5 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
 def _build_script(sql: str, columns: tuple[str, ...]) -> Statement[_ResultRow]:
     names = [name for name in columns if name != "due_at"]
     values = ", ".join(map(parameter_sql, names))
+    sql = sql.replace("{batch_wait}", batch_wait_sql(columns))  # A debounce has no such wait.
     return Statement(fill_sql(sql, columns=", ".join(names), values=values), _ResultRow)

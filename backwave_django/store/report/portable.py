@@ -177,6 +177,8 @@ def _outcome_to_column_values(
         failure=outcome.failure,
         log=outcome.log,
         next_due=None if has_ended else outcome.due_at or now,
+        leader=outcome.leader,
+        followers=outcome.followers,
     )
     since = lease.unroutable_since
     if not fence.keeps_unroutable_since:

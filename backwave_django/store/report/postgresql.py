@@ -87,9 +87,10 @@ UPDATE {job} j SET state = v.final, cause = v.reason, shelf = NULL,
 """
 _INSERT_HISTORY_SQL: Final = """
 INSERT INTO {outcome} (job_id, run, attempt, kind, state, cause, pump_id, started_at,
-  finished_at, error_class, message, traceback, fingerprint, log, next_due_at)
+  finished_at, error_class, message, traceback, fingerprint, log, next_due_at, leader, followers)
 SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.started_at,
-  v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at
+  v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at,
+  v.leader, v.followers
 """
 _DO_LEASE_AND_JOB_EXIST_SQL: Final = """(SELECT true FROM {lease} l WHERE l.id = {lease_id}
     AND (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NOT NULL)"""
@@ -102,10 +103,11 @@ WITH input AS MATERIALIZED (
     %(started)s::timestamptz[], %(finished)s::timestamptz[], %(error_classes)s::text[],
     %(messages)s::text[], %(tracebacks)s::text[], %(fingerprints)s::text[], %(logs)s::text[],
     %(progress)s::text[], %(interruptions)s::boolean[], %(blamed)s::boolean[],
-    %(retrying_since)s::timestamptz[], %(retry_until)s::timestamptz[])
+    %(retrying_since)s::timestamptz[], %(retry_until)s::timestamptz[], %(leaders)s::uuid[],
+    %(followers)s::text[])
     WITH ORDINALITY AS i(lease_id, kind, state, cause, due_at, output, tags, started_at,
       finished_at, error_class, message, traceback, fingerprint, log, progress, is_interruption,
-      is_blamed, retrying_since, retry_until, ord)),
+      is_blamed, retrying_since, retry_until, leader, followers, ord)),
 -- Nothing is applied in part: these are the leases that can be had at once,
 held AS MATERIALIZED (
   SELECT h.id, h.job_id FROM (SELECT i.lease_id FROM input i ORDER BY i.lease_id) o
@@ -186,6 +188,7 @@ _VERDICT_OF_SUCCESS: Final = {
     "pump_id": "(SELECT r.pump_id FROM released r)",
     **dict.fromkeys(("is_interruption", "is_blamed"), "false"),
     **dict.fromkeys(("error_class", "message", "traceback", "fingerprint"), "NULL"),
+    **dict.fromkeys(("leader", "followers"), "NULL"),
     **dict.fromkeys(
         ("next_due_at", "unroutable_since", "retrying_since", "retry_until"), "NULL::timestamptz"
     ),
@@ -275,7 +278,7 @@ def build_report_query(
 ) -> Query:
     """Return the statement that records ``outcomes``, and its parameters."""
     is_one_success = len(outcomes) == 1 and outcomes[0].kind is OutcomeKind.SUCCEEDED
-    if is_one_success and fence in _SUCCESS_STATEMENTS:
+    if is_one_success and not outcomes[0].leader and fence in _SUCCESS_STATEMENTS:
         return _SUCCESS_STATEMENTS[fence], _build_success_parameters(outcomes[0], now=now)
     return APPLY_OUTCOMES, _build_batch_parameters(outcomes, fence=fence, now=now)
 
@@ -323,6 +326,8 @@ def _build_batch_parameters(
         "blamed": _list_unless_all_null([outcome.is_blamed or None for outcome in outcomes]),
         "retrying_since": _list_unless_all_null([outcome.retrying_since for outcome in outcomes]),
         "retry_until": _list_unless_all_null([outcome.retry_until for outcome in outcomes]),
+        "leaders": _list_unless_all_null([outcome.leader for outcome in outcomes]),
+        "followers": _list_unless_all_null([outcome.followers for outcome in outcomes]),
         "lapsed_by": fence.expired_by,
         "keeps_clock": fence.keeps_unroutable_since,
         "now": now,

@@ -41,6 +41,9 @@ from backwave_django.store.endings.sentry import REFUSED_OUTPUT_ERROR_CLASS
 from backwave_django.store.endings.settle_queue import delete_settle_queue_rows
 from backwave_django.store.endings.settling import settle_dependents
 from backwave_django.store.endings.waits import update_snoozed_jobs_from_waits
+from backwave_django.store.job_locks import lock_job_ids
+from backwave_django.store.lease_locks import LOCK_LEASES
+from backwave_django.store.report.batch_keys import save_batch_keys
 from backwave_django.store.report.closed_jobs import stop_jobs
 from backwave_django.store.report.holds import save_holds
 from backwave_django.store.report.next_calls import save_next_calls
@@ -156,7 +159,10 @@ def _record_outcomes_and_follow_ups(
     snoozed = [item.job_id for item in outcomes if item.kind is OutcomeKind.SNOOZED]
     has_follow_ups = (
         snoozed
-        or any(item.holds or item.next_call or item.is_owner_closed for item in outcomes)
+        or any(
+            item.holds or item.next_call or item.is_owner_closed or item.batch_key
+            for item in outcomes
+        )
         or may_need_follow_ups(session, outcomes)
     )
     if not has_follow_ups:
@@ -169,6 +175,7 @@ def _record_outcomes_and_follow_ups(
             if result.reported.verdict is ReportStatus.APPLIED
         ]
         save_holds(session, applied)
+        save_batch_keys(session, applied)
         # This comes first, because an observer's event is masked by the job's present payload.
         follow_up_outcomes(session, outcomes, results)
         save_next_calls(session, applied, now=now)
@@ -221,30 +228,45 @@ def _record_without_output_tags_log(
 
 
 def report_in_transaction(
-    session: Session, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
+    session: Session, outcome: Outcome, *others: Outcome, max_wait: timedelta | None, now: datetime
 ) -> ReportedOutcome:
     """Record an atomic job's success in its open transaction; see ``Store.report_in_transaction``.
 
     If the database refuses the output or the tags, this raises. Unlike ``report``, it does not
     record a failure instead, because the job function's writes would be committed with it.
     """
-    session.database.lock_lease(session, outcome.lease_id, max_wait=max_wait)
+    _lock_leases_and_jobs(session, [outcome, *others], max_wait=max_wait)
     plain = _with_ascii_evidence(outcome)
     if plain != outcome:
         # The database's encoding may lack a character of the log. The savepoint keeps the job's
         # writes in that case.
         try:
             with session.executor.transaction():
-                return _record_one(session, outcome, now=now)
+                return _record_locked(session, [outcome, *others], now=now)
         except Exception as error:
             if not is_invalid_value_error(error):
                 raise
-    return _record_one(session, plain, now=now)
+    return _record_locked(session, [plain, *others], now=now)
 
 
-def _record_one(session: Session, outcome: Outcome, *, now: datetime) -> ReportedOutcome:
-    (row,), _clock = record_and_update_dependents(session, [outcome], fence=LOCKED_LEASE, now=now)
-    return row
+def _lock_leases_and_jobs(
+    session: Session, outcomes: Sequence[Outcome], *, max_wait: timedelta | None
+) -> None:
+    """Lock the leases in the order of their IDs, as operators do, and each before its job."""
+    # This one also limits the waits of the statements that follow.
+    session.database.lock_lease(session, min(each.lease_id for each in outcomes), max_wait=max_wait)
+    if len(outcomes) > 1:
+        job_ids = [each.job_id for each in outcomes]
+        session.executor.fetch(LOCK_LEASES, {"jobs": job_ids})
+        lock_job_ids(session, job_ids, may_wait=True)
+
+
+def _record_locked(
+    session: Session, outcomes: Sequence[Outcome], *, now: datetime
+) -> ReportedOutcome:
+    """Record outcomes. Return the result of the first that was refused, or else of the first."""
+    rows, _clock = record_and_update_dependents(session, outcomes, fence=LOCKED_LEASE, now=now)
+    return next((row for row in rows if row.verdict is not ReportStatus.APPLIED), rows[0])
 
 
 def has_run_succeeded(session: Session, *, job_id: UUID, run: int) -> bool:

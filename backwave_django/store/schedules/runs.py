@@ -29,6 +29,8 @@ from backwave_django.core.schedules.schedule import (
     ScheduleSpec,
     UnfinishedJob,
 )
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.batches import add_batch_key
 from backwave_django.jobs.schedule_options import recompute_schedule_job_options
 from backwave_django.logs import SafeLogger
 from backwave_django.store.closed_owners import read_closed_owners
@@ -200,8 +202,15 @@ def _log_skipped_runs(decision: ScheduleDecision, result: ScheduledRunStatus) ->
 def insert_and_announce_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
     """Insert jobs of schedules, and notify the pumps once that is committed."""
     if jobs:
-        enqueue(session, [telemetry.add_creation_span(job) for job in jobs])
+        enqueue(session, [telemetry.add_creation_span(_add_batch_key(job)) for job in jobs])
         open_check_ins(session, jobs)
+
+
+def _add_batch_key(job: NewJob) -> NewJob:
+    job_type = registry.declared(job.wire_name)
+    if job_type is None or job_type.batch is None:
+        return job
+    return add_batch_key(job, parameter=job_type.parameters.ordered[0])
 
 
 def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:

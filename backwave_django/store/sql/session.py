@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
+from backwave_django.core.claim.calls import OpenCall
 from backwave_django.core.claim.tables import Survey
 from backwave_django.core.claim.tuning import DEFAULT_TUNING, ClaimTuning
 from backwave_django.core.contract import ClaimRequest
@@ -114,6 +115,12 @@ class BackendOperations(Dialect, ABC):
         """Lease up to ``limit`` jobs from plain subqueues whose queues have no limit, in order."""
         leased = self.lease(session, request, dict.fromkeys(subqueues, limit), limit=limit, now=now)
         return [job for subqueue in subqueues for job in leased.get(subqueue, ())]
+
+    @abstractmethod
+    def lease_followers(
+        self, session: Session, request: ClaimRequest, calls: Sequence[OpenCall], *, now: datetime
+    ) -> None:
+        """Fill up the calls of batch functions; see ``CallTables.lease_followers``."""
 
     def claim_by_fast_path(
         self, session: Session, request: ClaimRequest, *, now: datetime

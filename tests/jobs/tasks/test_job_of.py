@@ -49,7 +49,7 @@ def test_job_options_declare_what_the_decorator_of_tasks_cannot():
 
 def test_job_options_take_all_options_of_jobs_that_tasks_do_not_have():
     of_jobs = set(OPTIONS)
-    assert set(TaskOptions.__annotations__) == of_jobs - {"queue", "priority"}
+    assert set(TaskOptions.__annotations__) == of_jobs - {"queue", "priority", "batch"}
 
 
 @pytest.mark.parametrize(

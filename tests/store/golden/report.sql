@@ -4,10 +4,11 @@ WITH input AS MATERIALIZED (
     %(started)s::timestamptz[], %(finished)s::timestamptz[], %(error_classes)s::text[],
     %(messages)s::text[], %(tracebacks)s::text[], %(fingerprints)s::text[], %(logs)s::text[],
     %(progress)s::text[], %(interruptions)s::boolean[], %(blamed)s::boolean[],
-    %(retrying_since)s::timestamptz[], %(retry_until)s::timestamptz[])
+    %(retrying_since)s::timestamptz[], %(retry_until)s::timestamptz[], %(leaders)s::uuid[],
+    %(followers)s::text[])
     WITH ORDINALITY AS i(lease_id, kind, state, cause, due_at, output, tags, started_at,
       finished_at, error_class, message, traceback, fingerprint, log, progress, is_interruption,
-      is_blamed, retrying_since, retry_until, ord)),
+      is_blamed, retrying_since, retry_until, leader, followers, ord)),
 held AS MATERIALIZED (
   SELECT h.id, h.job_id FROM (SELECT i.lease_id FROM input i ORDER BY i.lease_id) o
   CROSS JOIN LATERAL (
@@ -67,9 +68,10 @@ applied AS (
   FROM verdict v WHERE j.id = v.job_id AND j.id = ANY (ARRAY(SELECT w.job_id FROM verdict w))),
 history AS (
   INSERT INTO "backwave_outcome" (job_id, run, attempt, kind, state, cause, pump_id, started_at,
-  finished_at, error_class, message, traceback, fingerprint, log, next_due_at)
+  finished_at, error_class, message, traceback, fingerprint, log, next_due_at, leader, followers)
 SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.started_at,
-  v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at
+  v.finished_at, v.error_class, v.message, v.traceback, v.fingerprint, v.log, v.next_due_at,
+  v.leader, v.followers
   FROM verdict v ORDER BY v.ord),
 waited_for AS MATERIALIZED (
   SELECT v.job_id FROM verdict v CROSS JOIN LATERAL (

@@ -31,9 +31,10 @@ applied AS (
   WHERE j.id = (SELECT r.job_id FROM released r) RETURNING j.id, j.spent),
 history AS (
   INSERT INTO "backwave_outcome" (job_id, run, attempt, kind, state, cause, pump_id, started_at,
-  finished_at, error_class, message, traceback, fingerprint, log, next_due_at)
+  finished_at, error_class, message, traceback, fingerprint, log, next_due_at, leader, followers)
 SELECT j.id, (SELECT r.run FROM released r), LEAST(j.spent, 2147483646) + 1, 'succeeded'::text, 'succeeded'::text, %(cause)s::text, (SELECT r.pump_id FROM released r), %(started)s::timestamptz,
-  %(finished)s::timestamptz, NULL, NULL, NULL, NULL, %(log)s::text, NULL::timestamptz
+  %(finished)s::timestamptz, NULL, NULL, NULL, NULL, %(log)s::text, NULL::timestamptz,
+  NULL, NULL
   FROM applied j),
 queued AS (
   INSERT INTO "backwave_settlequeue" (parent_id) SELECT j.id FROM applied j

@@ -6,6 +6,9 @@ from contextlib import nullcontext
 from itertools import groupby, islice
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
+from backwave_django.core.claim.calls import form_calls
 from backwave_django.core.claim.search import ClaimSearch
 from backwave_django.core.claim.tables import JobsPage, Level, ShelfPosition, Survey
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -23,6 +26,7 @@ from backwave_django.core.limits.keys import (
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 from backwave_django.core.limits.windows import parse_stored_window
 from tests.support.memory_store import kept_slots
+from tests.support.memory_store.calls import MemoryCallTables, end_batch_waits
 from tests.support.memory_store.rows import LeaseRow
 
 if TYPE_CHECKING:
@@ -36,7 +40,12 @@ if TYPE_CHECKING:
 def claim(tables: Tables, request: ClaimRequest, *, now: datetime) -> ClaimResult:
     """Lease due jobs; see the contract."""
     view = MemoryClaimTables(tables, request, now=now)
-    return ClaimSearch(view, tables.claim_cache, request, tuning=tables.tuning, now=now).run()
+    result = ClaimSearch(view, tables.claim_cache, request, tuning=tables.tuning, now=now).run()
+    may_end_waits = request.ends_batch_waits and result.exhausted and not result.jobs
+    if may_end_waits and end_batch_waits(tables, request.queues, now=now):
+        return replace(result, exhausted=False, next_due=now)
+    calls = MemoryCallTables(tables, lambda job: _lease_job(tables, job, request, now=now), now=now)
+    return form_calls(calls, request, result, now=now)
 
 
 class MemoryClaimTables:
@@ -80,7 +89,7 @@ class MemoryClaimTables:
             frozenset(limited),
             clock=tables.clock(),
             opens_at=min(openings, default=None),
-            skipped_types=frozenset(paused | left_to_others),
+            skipped_types=frozenset({*paused, *left_to_others, *request.passed_over}),
         )
 
     def _build_level(self, queue, priority, jobs):
@@ -178,6 +187,7 @@ class MemoryClaimTables:
             job.due_at <= now
             and (job.deadline is None or job.deadline > now)
             and job.new.wire_name not in self._tables.paused_types(now=now)
+            and job.new.wire_name not in self._request.passed_over
             and not _is_type_skipped(self._tables, self._request, job, now=now)
         )
 
@@ -189,6 +199,7 @@ class MemoryClaimTables:
         running = [
             lease.queue
             for lease in tables.leases.values()
+            if lease.leader is None
             if key in queue_and_limit_keys(lease.queue, lease.limit_key)
             or key in map(slot_key, list_marked_keys(lease.limit_key))
         ]
@@ -375,4 +386,6 @@ def _build_leased_job(tables: Tables, job: JobRow, lease: LeaseRow) -> LeasedJob
         owner=job.new.owner,
         exemption=job.new.exemption,
         is_owner_closed=tables.is_owner_closed(job),
+        batch_key=job.new.batch_key,
+        batch_items=job.new.batch_items,
     )

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import UnknownParent
+from backwave_django.core.lifecycle.batches import add_batch_wait
 from backwave_django.core.lifecycle.dependencies import (
     has_parent_ended,
     initial_state_from_parents,
@@ -175,7 +176,7 @@ def _insert_job(
     row = JobRow(
         new=job,
         created_at=at,
-        due_at=job.due_at or at,
+        due_at=add_batch_wait(job.due_at or at, job.batch_key),
         deadline=job.deadline,
         tags=job.tags,
         pending_parents=initial.pending,

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from backwave_django.core.lifecycle.batches import add_batch_wait
 from backwave_django.core.lifecycle.dependencies import has_parent_ended
 from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult
 from backwave_django.core.lifecycle.states import JobState
@@ -18,6 +19,7 @@ def enqueue_in_key_order(tables, job, *, at):
         last.due_at = job.debounce.due_at(first=last.created_at, last=at)
         return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
     due_at = job.debounce.due_at(first=at, last=at) if job.debounce else job.due_at or at
+    due_at = add_batch_wait(due_at, job.batch_key)
     row = JobRow(new=job, created_at=at, due_at=due_at, deadline=job.deadline, tags=job.tags)
     if last is not None:
         release_key(tables, last.id)

@@ -53,10 +53,17 @@ def report(tables: Tables, outcomes: Sequence[Outcome], *, now: datetime) -> Rep
 
 
 def report_in_transaction(
-    tables: Tables, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
+    tables: Tables, outcome: Outcome, *others: Outcome, max_wait: timedelta | None, now: datetime
 ) -> ReportedOutcome:
     """Record the success of an atomic job. A locked row counts as a lock wait that timed out."""
+    for each in others:  # The caller would roll the rest back.
+        if each.lease_id not in tables.leases:
+            return ReportedOutcome(each.lease_id, ReportStatus.STALE)
+        if tables.is_held(each.lease_id, each.job_id):
+            raise StoreUnavailable(f"job {each.job_id} is held, for longer than {max_wait}")
     (row,) = report(tables, [outcome], now=now).rows
+    if row.verdict is ReportStatus.APPLIED:
+        report(tables, others, now=now)
     if row.verdict is ReportStatus.BUSY:
         raise StoreUnavailable(f"job {outcome.job_id} is held, for longer than {max_wait}")
     return row
@@ -90,6 +97,8 @@ def _record_outcome(
     job.retrying_since = outcome.retrying_since if outcome.uses_attempt else job.retrying_since
     clear_unroutable_if_started(job, outcome.kind)
     _save_holds(tables, outcome)
+    if outcome.batch_key is not None:
+        job.new = replace(job.new, batch_key=outcome.batch_key)
     if outcome.next_call is not None:
         _replace_call(job, outcome.next_call)
     if state in TERMINAL_JOB_STATES:

@@ -72,6 +72,7 @@ class LeaseRow:
     progress: tuple[int, int | None, str] | None = None
     trial: str | None = None
     pending_timeout: Outcome | None = None
+    leader: UUID | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -169,10 +169,12 @@ class MemoryStore:
 
     @enqueues_observers
     def report_in_transaction(
-        self, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
+        self, outcome: Outcome, *others: Outcome, max_wait: timedelta | None, now: datetime
     ) -> ReportedOutcome:
         """See ``Store.report_in_transaction``. Nobody would unlock a row meanwhile."""
-        return reports.report_in_transaction(self.tables, outcome, max_wait=max_wait, now=now)
+        return reports.report_in_transaction(
+            self.tables, outcome, *others, max_wait=max_wait, now=now
+        )
 
     def has_run_succeeded(self, *, job_id: UUID, run: int) -> bool:
         """See ``Store.has_run_succeeded``."""

@@ -46,7 +46,9 @@ def _container_of(tables, pump_id):
 def _is_blocked(tables, key, *, now):
     number = tables.effective_limit(key).number
     leases = sum(
-        key in queue_and_limit_keys(each.queue, each.limit_key) for each in tables.leases.values()
+        key in queue_and_limit_keys(each.queue, each.limit_key)
+        for each in tables.leases.values()
+        if each.leader is None
     )
     if tables.current_outage(key, now=now) and leases > 1:
         return True

@@ -83,6 +83,7 @@ class OptionCase:
     base: dict = field(default_factory=dict)
     has_duplicate: bool = False
     needs_pump: bool = False
+    argument: object = "a"
     name: str = ""
 
     @property
@@ -100,8 +101,12 @@ class OptionCase:
         def body(word: str = default, ctx=backwave.context()):
             return {"word": isinstance(word, str) and word, **(self.behaviour(ctx) or {})}
 
-        body.__name__ = body.__qualname__ = self.name.replace(".", "_")
-        return body
+        def batch_body(word: list[str]):
+            pass
+
+        function = body if self.argument == "a" else batch_body
+        function.__name__ = function.__qualname__ = self.name.replace(".", "_")
+        return function
 
     def declared(self, *, without=False):
         return self.base | ({} if without or self.is_per_job else self.values())
@@ -257,6 +262,9 @@ OPTION_CASES = {
     "secret": OptionCase(
         {"secret": "word"},
         lambda seen: '"a"' not in seen.job.payload and seen.output["word"] == "a",
+    ),
+    "batch": OptionCase(
+        {"batch": backwave.Batch(2)}, job_has(batch_items=1, state="succeeded"), argument=["a"]
     ),
     **shared_cases("options."),
     "options.delay": OptionCase({"delay": HOUR}, is_late),

@@ -1,5 +1,6 @@
 """The ways to start a job, and the table of what each makes of each option."""
 
+import json
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -54,6 +55,7 @@ if_duplicate.wait         y y y y R R R R R y R y R R
 debounce                  y y y y R R R R R R R y R R
 max_wait                  y y y y R R R R R R R y R R
 secret                    y y y y y y R y R y y y R R
+batch                     y y y R y y y R R y y y y y
 options.queue             y y y y y y y . . y y . . y
 options.priority          y y y y y y y . . y y . . y
 options.tags              y y y y y y y . . y y . . y
@@ -63,8 +65,8 @@ options.even_if_closed    y y y y y y y . . y y . . y
 options.retry             y y y y y y R . . y y . . R
 options.max_attempts      y y y y y y R . . y y . . R
 options.timeout           y y y y y y R . . y y . . R
-options.delay             y y y y y y R . . - - . . R
-options.due_at            y y y y y y R . . - - . . R
+options.delay             y y y y y y R . . y y . . R
+options.due_at            y y y y y y R . . y y . . R
 options.deadline          y y y y y y R . . - - . . R
 options.after             y y y y y y R . . y y . . R
 options.after_mode        y y y y y y R . . y y . . R
@@ -98,7 +100,7 @@ class Refused(Exception):
 
 @backwave.job("pairs.gathers", queue="critical", retry=backwave.Retry(max_attempts=1))
 def gathers(name, ctx=backwave.context()):
-    ctx.gather("one", [gathered[name].s("a")])
+    ctx.gather("one", [gathered[name].s(OPTION_CASES[name].argument)])
 
 
 class Pair:
@@ -135,21 +137,21 @@ class Pair:
             # The admin's form passes no value that is the parameter's default.
             extra = {"schedulable": True, "default": "b"} if self.way.startswith("admin") else {}
             if self.way == "stored":
-                row.declare(without=True).enqueue("a")
+                row.declare(without=True).enqueue(self.row.argument)
             self.job_type = row.declare(without=self.way == "without", **extra)
         is_given = row.is_per_job and self.way != "without"
         self.bound = self.job_type.options(**row.values() if is_given else {})
 
     def _end_first_run(self):
         if self.way == "requeue":
-            self.ended = self.bound.enqueue("a")
+            self.ended = self.bound.enqueue(self.row.argument)
         else:
-            self.ended = backwave.chain(self.bound.s("a")).enqueue()
+            self.ended = backwave.chain(self.bound.s(self.row.argument)).enqueue()
             self.ids = list(self._jobs().values_list("pk", flat=True))
         self.ended.cancel(actor="test")
 
     def enqueue(self):
-        self.bound.enqueue("a")
+        self.bound.enqueue(self.row.argument)
 
     without = enqueue
 
@@ -157,16 +159,16 @@ class Pair:
         """The job was enqueued before the option was declared."""
 
     def bulk(self):
-        self.bound.enqueue_many([("a",)])
+        self.bound.enqueue_many([(self.row.argument,)])
 
     def commit(self):
-        self.bound.on_commit("a")
+        self.bound.on_commit(self.row.argument)
 
     def task(self):
-        (self.bound if self.row.is_per_job else self.task_).enqueue("a")
+        (self.bound if self.row.is_per_job else self.task_).enqueue(self.row.argument)
 
     def step(self):
-        backwave.chain(parent.s(), self.bound.s("a")).enqueue()
+        backwave.chain(parent.s(), self.bound.s(self.row.argument)).enqueue()
 
     def gather(self):
         gathered[self.row.name] = self.bound
@@ -174,17 +176,19 @@ class Pair:
 
     def schedule(self):
         build_schedule_spec(
-            self.bound.s("a"), name="checked", every=HOUR
+            self.bound.s(self.row.argument), name="checked", every=HOUR
         )  # as the system check does
-        backwave.add_schedule(self.row.name, every=HOUR, job=self.bound.s("a"))
+        backwave.add_schedule(self.row.name, every=HOUR, job=self.bound.s(self.row.argument))
 
     def saved(self):
-        backwave.save_schedule(self.row.name, every=HOUR, job=self.bound.s("a"))
+        backwave.save_schedule(self.row.name, every=HOUR, job=self.bound.s(self.row.argument))
         row = Schedule.objects.get(name=self.row.name)
         times = {name: getattr(row, name) - HOUR for name in ("created_at", "cursor", "next_at")}
         Schedule.objects.filter(name=row.name).update(**times)
 
     def decorator(self):
+        if self.job_type.batch:  # It has no items, which the system check finds.
+            build_schedule_spec(self.job_type.s(), name="checked", every=HOUR)
         backwave.schedule(every=HOUR)(self.job_type)
 
     def observer(self):
@@ -198,10 +202,12 @@ class Pair:
 
     def admin(self):
         page = reverse("admin:backwave_jobtype_run", args=[self.row.wire_name.replace("_", "_5F")])
-        self._expect_accepted(confirm_action(self.client, page, **{"argument-word": "a"}))
+        typed = "a" if self.row.argument == "a" else json.dumps(self.row.argument)
+        self._expect_accepted(confirm_action(self.client, page, **{"argument-word": typed}))
 
     def admin_schedule(self):
-        form = {"name": self.row.name, "wire_name": self.row.wire_name, "arguments": '["a"]'}
+        form = {"name": self.row.name, "wire_name": self.row.wire_name}
+        form["arguments"] = json.dumps([self.row.argument])
         form |= {"every": "1h", "timezone": "UTC", "catch_up": "skip"}
         self._expect_accepted(
             confirm_action(self.client, reverse("admin:backwave_schedule_add"), **form)

@@ -48,6 +48,22 @@ def start():
 def use_store():
     backwave.current().remember_atomic("enqueue", lambda: start.enqueue() and None)
 """
+BATCH_JOBS = """
+import os
+import backwave_django as backwave
+from keeper.settings import *
+
+@backwave.job("index", **({"batch": backwave.Batch(5)} if hasattr(backwave, "Batch") else {}))
+def index(ids: list[int]):
+    with open(os.environ["CALLS"], "a") as file:
+        print(*ids, file=file)
+"""
+ENQUEUE_ITEMS = """
+import django
+django.setup()
+from batch_jobs import index
+index.enqueue_many([([number],) for number in range(600)])
+"""
 
 
 def succeeded() -> int:
@@ -136,6 +152,27 @@ def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner, tmp_p
     pump.terminate()
     assert pump.wait() == 0
     assert Outcome.objects.filter(job_id=failed.pk).count() == 1
+
+
+@pytest.mark.database(each=True)
+def test_old_pump_runs_the_jobs_of_a_batch_alone_beside_a_new_one(runner, tmp_path):
+    def start(code, *arguments):
+        path = os.pathsep.join(map(str, (code, tmp_path, HERE / "project")))
+        environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "batch_jobs", "CALLS": str(calls)}
+        return runner.start(sys.executable, "-P", *arguments, environ=environ)
+
+    calls = tmp_path / "calls"
+    (tmp_path / "batch_jobs.py").write_text(BATCH_JOBS)
+    old = unpack(PREVIOUS_RELEASE, directory=tmp_path)
+    call_command("migrate", verbosity=0)
+    pumps = [start(code, "-m", "django", "runpumps") for code in (old, ROOT)]
+    runner.until(lambda: Pump.objects.count() == 2)
+    assert start(ROOT, "-c", ENQUEUE_ITEMS).wait() == 0
+    runner.until(lambda: succeeded() == 600)
+    assert sorted(map(int, calls.read_text().split())) == list(range(600))
+    old_pump = Pump.objects.get(pid=pumps[0].pid)
+    assert not Outcome.objects.filter(pump_id=old_pump.pk).exclude(leader=None).exists()
+    assert Outcome.objects.count() == 600
 
 
 class Installation:

@@ -144,6 +144,8 @@ class Plan:
     saving: list[str] = field(default_factory=list)
     #: The job types whose jobs have shares.
     sharing: list[str] = field(default_factory=list)
+    #: The job types that have a batch; see ``oracles.calls``.
+    batching: list[str] = field(default_factory=list)
     #: How often clients enqueue a job in line, a debounced job or one that waits, or cancel one.
     waiting: int = 0
     #: The fields of ``ClaimTuning`` that differ from their defaults. Durations are in seconds.

@@ -6,6 +6,7 @@ from random import Random  # noqa: TID251 - seeded here, and nowhere else in a r
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.core.limits.keys import join_keys, queue_key
 from tests.system.simulation.backlogs import with_hard_claims
+from tests.system.simulation.oracles.calls import with_batches
 from tests.system.simulation.oracles.crashes import with_crashing_jobs
 from tests.system.simulation.oracles.deploys import with_deploys
 from tests.system.simulation.oracles.kept_slots import with_kept_limit
@@ -130,9 +131,15 @@ def generate_plan(seed: int, *, level: str | None = None) -> Plan:
     plan = with_atomic(Random(f"atomic bodies of {seed}"), plan)  # noqa: S311 - as above
     plan = with_crashing_jobs(Random(f"deaths of {seed}"), plan)  # noqa: S311 - as above
     plan = with_checkpoints(Random(f"checkpoints of {seed}"), plan)  # noqa: S311 - as above
-    plan = with_deploys(with_released_job(plan))
+    return _with_features(with_deploys(with_released_job(plan)))
+
+
+def _with_features(plan: Plan) -> Plan:
+    seed = plan.seed
     if plan.roll("waiting") < 0.3:
         plan = replace(plan, waiting=18)
+    if plan.roll("batches") < 0.3:
+        plan = with_batches(Random(f"batches of {seed}"), plan)  # noqa: S311 - as above
     plan = with_hard_claims(Random(f"claims of {seed}"), plan)  # noqa: S311 - as above
     plan = with_shares(Random(f"shares of {seed}"), plan)  # noqa: S311 - as above
     if plan.roll("vendor") < 0.1:

@@ -284,6 +284,30 @@ def tick(ctx: backwave.JobContext = _CONTEXT) -> Any:
     return _run_behaviour("sleep", 0.3, ctx)
 
 
+BATCH_SIZE = 5
+
+
+@backwave.job(
+    "torture.index",
+    queue="capped",
+    retry=QUICK,
+    limit=backwave.Limit(GATEWAY, GATEWAY_LIMIT),
+    batch=backwave.Batch(BATCH_SIZE, wait=0.1),
+)
+def index(items: list[tuple[int, str]], shop: int, ctx: backwave.JobContext = _CONTEXT) -> None:
+    """Serve several jobs under two limits. Each item has its shop and a behaviour."""
+    journal, runs = Journal.current(), [(job.job_id, job.run) for job in ctx.leased.jobs]
+    journal.write("call.started", shop=shop, items=items, runs=runs)
+    for job_id, run in runs:
+        journal.write("body.started", job=job_id, run=run, queue=ctx.queue, act="index")
+    _NEVER.wait(0.05)
+    for item in items:
+        if item[1] == "reject":
+            ctx.fail(item, backwave.GiveUp("rejected"))
+        else:
+            BEHAVIOURS[item[1]](0.05, ctx)
+
+
 JOB_TYPES = (work, work, once, inherit, limited, shared, several, brief, pay, awaits, apart)
 OBSERVER_WIRE_NAME = "torture.mourn"
 #: The job types whose dead letters are observed: all but scheduled runs. The observer lists itself

@@ -13,6 +13,7 @@ from backwave_django.store.backends.base import (
     COMMON_PLACEHOLDERS,
     Database,
 )
+from backwave_django.store.claim import followers_postgresql
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.enqueue import postgresql as enqueue_postgresql
 from backwave_django.store.report import postgresql as report_postgresql
@@ -137,6 +138,7 @@ class PostgreSQL(Database):
     claim_by_fast_path = staticmethod(claim_postgresql.claim_by_fast_path)
     lease = staticmethod(claim_postgresql.lease)
     lease_unlimited = staticmethod(claim_postgresql.lease_unlimited)
+    lease_followers = staticmethod(followers_postgresql.lease_followers)
     apply_outcomes = staticmethod(report_postgresql.apply_outcomes)
     lock_lease = staticmethod(report_postgresql.lock_lease)
     time_limit = staticmethod(time_limits.postgresql_time_limit)

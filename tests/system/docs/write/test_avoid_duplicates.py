@@ -1,4 +1,3 @@
-from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import pairwise
@@ -80,63 +79,6 @@ def test_requests_that_share_a_key_neither_take_turns_nor_deadlock(project, cata
 
     in_threads(4, request)
     assert (Row.objects.count(), len(backwave.find_jobs(type=catalog.reindex))) == (5, 1)
-
-
-def test_many_rows_are_sent_in_one_call_and_a_late_one_is_not_lost(project, harness):
-    warehouse = project.module("stats", warehouse=Mock()).warehouse
-    project.module("stats.models", Event=Row)
-    jobs = project.run(GUIDE.block("def send_events"))
-    for burst in (range(3), [3]):
-        for n in burst:
-            jobs.record(Row(n=n))
-        assert harness.advance(seconds=6) == 1
-    assert [[row.n for row in each.args[0]] for each in warehouse.send.mock_calls] == [
-        [0, 1, 2],
-        [3],
-    ]
-    assert not Row.objects.exists()
-
-
-def test_rows_that_arrive_during_a_call_wait_for_the_next_job(project, harness):
-    warehouse = project.module("stats", warehouse=Mock()).warehouse
-    project.module("stats.models", Event=Row)
-    jobs = project.run(GUIDE.block("def send_events"))
-    warehouse.send.side_effect = lambda _rows: Row.objects.count() < 2 and jobs.record(Row(n=1))
-    jobs.record(Row(n=0))
-    assert harness.advance(seconds=6) == warehouse.send.call_count == 1
-    harness.assert_enqueued(jobs.send_events)
-
-
-def test_rows_without_a_job_are_sent_in_one_batch_per_attempt(project, harness):
-    warehouse = project.module("stats", warehouse=Mock()).warehouse
-    project.module("stats.models", Event=Row)
-    jobs = project.run(GUIDE.block("def send_events"))
-    Row.objects.bulk_create(Row(n=n) for n in range(1100))
-    jobs.send_leftover_events()
-    assert harness.advance(seconds=10) == 3
-    assert [len(each.args[0]) for each in warehouse.send.mock_calls] == [500, 500, 100]
-
-
-@pytest.mark.database("postgresql")
-@pytest.mark.django_db(transaction=True)
-def test_transactions_that_record_rows_do_not_wait_for_each_other(project):
-    project.module("stats", warehouse=Mock())
-    project.module("stats.models", Event=Row)
-    record = project.run(GUIDE.block("def send_events")).record
-    first, second = Row.objects.create(n=1), Row.objects.create(n=2)
-
-    def record_second():
-        try:
-            with transaction.atomic():
-                record(second)
-        finally:
-            connection.close()
-
-    with ThreadPoolExecutor() as pool, transaction.atomic():
-        record(first)
-        pool.submit(record_second).result(timeout=20)
-        record(second)
-    assert len(backwave.find_jobs(state="scheduled")) == 1
 
 
 def test_atomic_job_raises_the_price_once(catalog, harness, products):

@@ -18,7 +18,7 @@ from django.contrib.auth.models import Group
 from django.db import connection, transaction
 
 import backwave_django as backwave
-from tests.system.processes.app import ledger
+from tests.system.processes.app import batch_jobs, ledger  # noqa: F401 - declares its jobs
 
 QUICK = backwave.Retry(max_attempts=5, initial=timedelta(0), maximum=timedelta(0), jitter=0)
 ONCE = backwave.Retry(max_attempts=1)

@@ -1,6 +1,7 @@
 """Simulated job functions: what a planned job does in each run, and how that run ends."""
 
-from dataclasses import dataclass
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
@@ -62,6 +63,9 @@ class Execution:
     has_own_process: bool = False
     #: The virtual time at which it starts, if it is held back.
     held_until: float | None = None
+    #: In a call: the job whose behaviour it has, and those whose items it fails if it returns.
+    culprit: LeasedJob | None = None
+    rejected: list[LeasedJob] = field(default_factory=list)
 
     @property
     def is_finalizing(self) -> bool:
@@ -87,7 +91,12 @@ class Execution:
         lease_id = self.job.lease_id
         kind = "cancel" if self.has_started and self.ends_on_request else self.kind
         if kind == "return":
-            return e.AttemptSucceeded(lease_id, self.started_at, now, f'"{self.job.run}"', "{}")
+            ends = tuple(self._end_alone(job, "give up", now=now) for job in self.rejected)
+            output = f'"{self.job.run}"'
+            return e.AttemptSucceeded(lease_id, self.started_at, now, output, "{}", own_ends=ends)
+        if self.job.followers and not self.has_started:
+            ends = (self._end_alone(self.culprit, kind, now=now),)
+            return e.AttemptReleased(lease_id=lease_id, started_at=self.started_at, own_ends=ends)
         if kind == "kill":
             return e.AttemptCrashed(
                 lease_id=lease_id, started_at=self.started_at, failure=SAMPLE_FAILURE
@@ -103,6 +112,9 @@ class Execution:
                 failure=SAMPLE_FAILURE,
             )
         return self._build_other_end_event(kind, now=now)
+
+    def _end_alone(self, job: LeasedJob, kind: str, *, now: datetime) -> e.ReportableAttemptEnd:
+        return replace(self, job=job)._build_other_end_event(kind, now=now)
 
     def _build_other_end_event(self, kind: str, *, now: datetime) -> e.ReportableAttemptEnd:
         lease_id, started_at = self.job.lease_id, self.started_at
@@ -149,6 +161,7 @@ class Execution:
                     output=f'"{FAILURE_OUTPUT_PREFIX} {self.job.run}"',
                     retry_after=timedelta(seconds=1) if kind == "retry after" else None,
                     gave_up=gave_up,
+                    is_retry_request=kind == "retry after",
                     holds=tuple(
                         HoldRequest(key, timedelta(seconds=1))
                         for key in job_limit_keys(self.job.limit_key)[-1:]

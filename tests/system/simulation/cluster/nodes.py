@@ -27,10 +27,11 @@ from tests.system.simulation.cluster.throttling import (
     is_throttling,
 )
 from tests.system.simulation.cluster.transactions import begin_if_atomic
+from tests.system.simulation.oracles import calls
 from tests.system.simulation.oracles.crashes import crash_node_if_fatal
 from tests.system.simulation.oracles.kept_slots import KEPT_PATTERN, try_take_slot
 from tests.system.simulation.oracles.node_checks import NodeObservations
-from tests.system.simulation.plans import Group, NodePlan
+from tests.system.simulation.plans import Behaviour, Group, NodePlan
 
 if TYPE_CHECKING:
     from tests.system.simulation.cluster.world import World
@@ -228,6 +229,9 @@ class Node:
             declared=self.declared,
             timeouts=self.timeouts,
             on_loop=frozenset(self.world.plan.on_loop),
+            batch_sizes={
+                name: calls.BATCH_SIZE for name in self.world.plan.batching if name in group.knows
+            },
             job_versions=dict.fromkeys(group.knows, 1),
             progress_interval=timedelta(seconds=self.world.plan.heartbeat / 2),
             exit_ends_process=self._runs_until_idle() or self.plan.stops == "once",
@@ -446,10 +450,9 @@ class Node:
 
     def _execute(self, job: LeasedJob, command: c.Execute) -> None:
         world, has_own_process = self.world, job.lease_id in command.own_process
-        job_plan, extra_seconds = world.producers.plan_for_job(job)
-        kind, seconds, honors_stop = behaviour_for_run(
-            job_plan, job.run, known_wire_names=self.group.knows, extra_seconds=extra_seconds
-        )
+        behaviours = [self._find_behaviour(each) for each in job.jobs]
+        kind, seconds, honors_stop = calls.behaviour_of_call(behaviours)
+        culprit = job.jobs[[each[0] for each in behaviours].index(kind)]
         if kind != "unknown" and not try_take_slot(self, job):
             kind, seconds = "no slot", 0.05
         execution = Execution(
@@ -459,6 +462,8 @@ class Node:
             self.now(),
             world.time + seconds,
             has_own_process=has_own_process,
+            culprit=culprit,
+            rejected=calls.list_rejected_jobs(world.plan, job),
         )
         if has_own_process:
             self._inbox.append(e.AttemptBegan(lease_id=job.lease_id))
@@ -471,6 +476,12 @@ class Node:
         if execution.has_started and is_throttling(job):
             ThrottlingFunction(self, execution).begin(self.uncalled.used_windows.get(job.lease_id))
         self._schedule_end(execution, seconds)
+
+    def _find_behaviour(self, job: LeasedJob) -> Behaviour:
+        job_plan, extra_seconds = self.world.producers.plan_for_job(job)
+        return behaviour_for_run(
+            job_plan, job.run, known_wire_names=self.group.knows, extra_seconds=extra_seconds
+        )
 
     def _hold_back(self, execution: Execution, *, is_timed: bool) -> float:
         """Delay the start of an execution, and return the delay.

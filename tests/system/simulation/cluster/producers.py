@@ -12,6 +12,7 @@ from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, LeasedJob,
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.schedules.rules import ScheduleRule
 from backwave_django.core.schedules.schedule import ScheduleSpec
+from tests.system.simulation.oracles.calls import with_batch_key
 from tests.system.simulation.oracles.owners import with_planned_owner
 from tests.system.simulation.oracles.shares import share_for_job
 from tests.system.simulation.plans import JobPlan, SchedulePlan
@@ -126,7 +127,8 @@ class Producers:
             if_duplicate=IfDuplicate(plan.if_duplicate),
             parents=self._resolve_parents(plan),
         )
-        return with_planned_owner(self._world.plan, number, job)
+        job = with_planned_owner(self._world.plan, number, job)
+        return with_batch_key(self._world.plan, number, job)
 
     def _resolve_parents(self, plan: JobPlan) -> tuple[tuple[UUID, EdgeMode], ...]:
         return tuple((self.ids[number], EdgeMode(mode)) for number, mode in plan.parents)

@@ -232,11 +232,13 @@ def each_run_ends_once(step: Step) -> Iterator[str]:
 
 @invariant("slot-freed-once")
 def limits_count_what_is_leased(step: Step) -> Iterator[str]:
-    leases = Counter((lease.queue, job_limit_keys(lease.limit_key)) for lease in step.leases)
+    leaders = [lease for lease in step.leases if not lease.leader]
+    leases = Counter((lease.queue, job_limit_keys(lease.limit_key)) for lease in leaders)
+    followers = {lease.job_id for lease in step.leases if lease.leader and not lease.limit_key}
     leased = Counter(
         (job.new.queue, job_limit_keys(job.new.limit_key))
         for job in step.tables.jobs.values()
-        if job.state is JobState.LEASED
+        if job.state is JobState.LEASED and job.id not in followers
     )
     if leases != leased:
         yield f"leases hold {leases}, jobs hold {leased}"
@@ -245,7 +247,7 @@ def limits_count_what_is_leased(step: Step) -> Iterator[str]:
 @invariant("limit-never-exceeded")
 def queue_limits_hold(step: Step) -> Iterator[str]:
     for queue in step.claimed_queues:
-        count = sum(lease.queue == queue for lease in step.leases)
+        count = sum(lease.queue == queue and not lease.leader for lease in step.leases)
         limit = step.effective_limit(queue_key(queue)).number
         if limit is not None and count > limit:
             yield f"queue {queue} has {count} leases of {limit}"

@@ -237,12 +237,12 @@ class NodeChecker:
     def _check_heartbeat_results_handled(self, node: Node) -> None:
         driver, observations = node.driver, node.observations
         assert driver is not None
-        for lease_id, attempt in driver._held.running.items():
-            is_abandoned = attempt.discarded or lease_id not in observations.lost
+        for attempt in driver._held.running.values():
+            leases = {job.lease_id for job in attempt.job.jobs}
+            is_abandoned = attempt.discarded or not leases <= observations.lost
             self._require("lost-lease-abandoned", is_abandoned, f"{node}: {attempt.job.job_id.int}")
-            is_signalled = (
-                attempt.discarded or attempt.signalled or lease_id not in observations.cancelled
-            )
+            is_needed = not leases <= observations.cancelled
+            is_signalled = attempt.discarded or attempt.signalled or is_needed
             self._require(
                 "cancel-heard", bool(is_signalled), f"{node}: job {attempt.job.job_id.int}"
             )
@@ -259,7 +259,8 @@ class NodeChecker:
         for lease_id, execution in node.executions.items():
             self._check_timeout_enforced(node, execution)
             attempt = driver._held.running.get(lease_id)
-            lost = lease_id not in self._world.store.tables.leases
+            leases = self._world.store.tables.leases
+            lost = not any(job.lease_id in leases for job in execution.job.jobs)
             if lost and self._observer.ledger[execution.job.job_id][execution.job.run]:
                 continue  # a committed atomic job has ended its lease itself
             if lost and attempt is not None and not attempt.discarded:
@@ -308,7 +309,7 @@ class NodeChecker:
             if (
                 lease.cancel_requested
                 and execution is not None
-                and not execution.discarded
+                and not (execution.discarded or execution.job.followers)
                 and late
             ):
                 is_signalled = execution.cancel_reason is not None
@@ -393,11 +394,12 @@ class NodeChecker:
             # If the clock was set back, a lease may seem newer than the recovery, which then skips
             # it. It waits for a heartbeat after its acquisition time, or expires.
             latest = world.database_clock() - timedelta(seconds=world.plan.heartbeat)
+            held = node.driver._held
             leftover = [
                 lease
                 for lease in world.store.tables.leases.values()
                 if lease.pump_id == node.pump_id
-                and lease.id not in node.driver._held.left_to_expire
+                and lease.id not in held.calls.with_followers(held.left_to_expire)
                 and (lease.acquired_at <= latest or self._observer.clock_stepped_at < 0)
             ]
             self._require(

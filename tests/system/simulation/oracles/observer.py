@@ -21,6 +21,7 @@ from tests.system.simulation.cluster.executions import Execution
 from tests.system.simulation.cluster.throttling import VENDOR, is_throttling
 from tests.system.simulation.oracles import (
     atomicity,
+    calls,
     crashes,
     deploys,
     fences,
@@ -98,6 +99,7 @@ ORACLE_MODULES = (
     schedules,
     reactions,
     atomicity,
+    calls,
     crashes,
     deploys,
     repeats,
@@ -119,6 +121,8 @@ class RunObserver:
         self.enqueued_runs: set[tuple[str, datetime | None]] = set()
         #: For each lease whose function has ended, the outcome kinds that match its end.
         self.possible_outcomes: dict[UUID, set[OutcomeKind]] = {}
+        #: The leases of the jobs of shared calls, unless their own items have failed.
+        self.blameless_leases: set[UUID] = set()
         #: The runs in which a job function began.
         self.started_runs: set[tuple[UUID, int]] = set()
         self.at_most_once_starts = crashes.AtMostOnceTracker()
@@ -195,7 +199,10 @@ class RunObserver:
             len(tables.actions),
         )
         if kind == "Claim":
-            self.issued_leases.update(job.lease_id for job in answer.jobs)
+            for leader in answer.jobs:
+                leases = {job.lease_id for job in leader.jobs}
+                self.issued_leases |= leases
+                self.blameless_leases |= leases if leader.followers else set()
             self.strict_calls.record_claim(step)
             self._charges.update(answer.charges)
             self.uncalled_charges.update(chain.from_iterable(answer.charges.values()))
@@ -288,7 +295,7 @@ class RunObserver:
             if is_throttling(execution.job):
                 keys.remove(VENDOR)  # Its first call replaces this start.
             self._check_call(execution.job.lease_id, keys)
-            self.started_runs.add((execution.job.job_id, execution.job.run))
+            self.started_runs.update((job.job_id, job.run) for job in execution.job.jobs)
             is_restarted = execution.job.at_most_once and not self.at_most_once_starts.record_start(
                 execution
             )
@@ -332,8 +339,11 @@ class RunObserver:
         return self._world.plan.atomic
 
     def on_execution_ended(self, execution: Execution, event: e.ReportableAttemptEnd) -> None:
-        if not execution.discarded:
-            self.possible_outcomes[execution.job.lease_id] = OUTCOME_KINDS_BY_EVENT[type(event)]
+        own_ends = {end.lease_id: end for end in getattr(event, "own_ends", ())}
+        self.blameless_leases -= own_ends.keys()
+        for job in () if execution.discarded else execution.job.jobs:
+            end = own_ends.get(job.lease_id, event)
+            self.possible_outcomes[job.lease_id] = OUTCOME_KINDS_BY_EVENT[type(end)]
         self.at_most_once_starts.record_end(execution, event)
 
     # The end

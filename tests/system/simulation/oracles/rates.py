@@ -38,7 +38,10 @@ def rates_hold(step: Step) -> Iterator[str]:
         key = queue_key(name) if kind == "queue rate" else name
         start_times += [
             step.now
-            for job in step.answer.jobs
+            for call in step.answer.jobs
+            for job in call.jobs
+            # A follower counts only if it was charged, and until that is refunded.
+            if job is call or job.lease_id in step.answer.charges
             if key in queue_and_limit_keys(job.queue, job.limit_key)
         ]
         if not step.observer.has_faults(CLOCK_FAULTS) and _max_excess_starts(start_times, rate) > 0:

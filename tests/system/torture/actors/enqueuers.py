@@ -87,6 +87,7 @@ class Enqueuer:
             self.enqueue_debounced: 8,
             self.send_event: 6,
             self.enqueue_overrunning: 8,
+            self.enqueue_items: 5,
             **({self.enqueue_fatal: 0.5} if with_fatal_jobs else {}),
         }
 
@@ -183,6 +184,15 @@ class Enqueuer:
         options = {"timeout": 0.1, "retry": jobs.TWICE, "priority": 100, "tags": {"label": label}}
         bound = jobs.work.options(unique=f"reject-{label}", if_duplicate="reject", **options)
         self._journal_commit(label, bound.enqueue("sleep", 1.2))
+
+    def enqueue_items(self) -> None:
+        """Enqueue jobs of a batch for two shops. A few items fail, or spoil their call."""
+        weights = {"return": 20, "reject": 1, "fail": 1, "flaky": 1, "give_up": 1}
+        for _ in range(self._rng.randint(2, 12)):
+            shop, act = self._rng.randrange(2), choose_weighted(self._rng, weights)
+            label = self._journal_request(act=act)
+            bound = jobs.index.options(tags={"label": label})
+            self._journal_commit(label, bound.enqueue([(shop, act)], shop))
 
     def enqueue_bulk(self) -> None:
         """Enqueue many jobs in one statement."""

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from tests.system.torture import logs
 from tests.system.torture.audits import (
+    calls,
     crashes,
     graphs,
     histories,
@@ -26,6 +27,7 @@ Check = Callable[[Evidence], Iterator[tuple[str, str]]]
 
 CHECKS: tuple[Check, ...] = (
     *histories.CHECKS,
+    *calls.CHECKS,
     *crashes.CHECKS,
     *graphs.CHECKS,
     *overlaps.CHECKS,

@@ -16,6 +16,16 @@ def _succeeded_without_a_run(scene):
     scene.add_outcome("late", "succeeded", None, "succeeded", "succeeded")
 
 
+def _call_mixes_shops(scene):
+    scene.add_entry("call.started", shop=1, items=[[2, "return"]], runs=[["parent", 1]])
+
+
+def _shared_call_ends_job(scene):
+    scene.add_job("blameless", ("failed", 1, "dead_lettered", "failed"))
+    items, runs = [[1, "return"], [1, "fail"]], [["blameless", 1], ["other", 1]]
+    scene.add_entry("call.started", shop=1, items=items, runs=runs)
+
+
 def _line_overlaps(scene):
     scene.add_job("first", ("failed", 1, "scheduled"), unique_key="line-1")
     scene.add_job("second", ("succeeded", 1, "succeeded", "succeeded"), unique_key="line-1")
@@ -376,6 +386,8 @@ def _failed_before_it_started(scene):
 
 
 CORRUPTIONS = {
+    "call-mixes-nothing": [_call_mixes_shops],
+    "shared-call-ends-no-job": [_shared_call_ends_job],
     "repeats-bounded": (_released_without_end,),
     "unstarted-unspent": (_failed_before_it_started,),
     "only-killers-crash": (_harmless_job_recorded_as_crashed,),

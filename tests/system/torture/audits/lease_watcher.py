@@ -18,11 +18,12 @@ from tests.system.torture.journal import Journal
 
 # Some jobs are deleted in SQL. Their leases have no job until the next sweep.
 _SELECT_LEASES_AND_LEASED_JOBS = """
-SELECT l.id, l.job_id, l.run, l.queue, l.limit_key, {instant}, j.id, j.run, j.queue, {clock}
+SELECT l.id, l.job_id, l.run, l.queue, l.limit_key, {instant}, j.id, j.run, j.queue, {clock},
+  l.leader
 FROM {lease} l LEFT JOIN {job} j ON j.id = l.job_id AND j.state = 'leased'
 WHERE EXISTS (SELECT 1 FROM {job} g WHERE g.id = l.job_id)
 UNION ALL
-SELECT NULL, NULL, NULL, NULL, NULL, NULL, j.id, j.run, j.queue, NULL FROM {job} j
+SELECT NULL, NULL, NULL, NULL, NULL, NULL, j.id, j.run, j.queue, NULL, NULL FROM {job} j
 WHERE j.state = 'leased' AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
 """
 _ACQUIRED_EPOCH_SQL = {
@@ -83,7 +84,7 @@ def read_lease_snapshot() -> list[tuple[Any, ...]]:
 def find_snapshot_violations(rows: list[tuple[Any, ...]]) -> list[tuple[str, str]]:
     """Return the id and a description of each invariant that one snapshot violates."""
     violations = []
-    for lease_id, job_id, run, queue, _key, _at, leased_id, job_run, job_queue, _seen in rows:
+    for lease_id, job_id, run, queue, _key, _at, leased_id, job_run, job_queue, *_rest in rows:
         if lease_id is None or leased_id is None:
             violations.append(
                 ("lease-iff-leased", f"lease {lease_id} of job {job_id or leased_id}")
@@ -93,7 +94,7 @@ def find_snapshot_violations(rows: list[tuple[Any, ...]]) -> list[tuple[str, str
     holders = [row[1] for row in rows if row[0] is not None]
     if len(holders) != len(set(holders)):
         violations.append(("no-double-lease", f"{len(holders) - len(set(holders))} jobs"))
-    capped = sum(row[3] == "capped" for row in rows)
+    capped = sum(row[3] == "capped" and row[10] is None for row in rows)  # A call counts once.
     if capped > jobs.CAPPED_LIMIT:
         violations.append(("limit-never-exceeded", f"{capped} leases of the queue"))
     keyed = sum(jobs.GATEWAY in job_limit_keys(row[4]) for row in rows)

@@ -10,14 +10,14 @@ from tests.system.torture.audits.lease_watcher import find_snapshot_violations, 
 from tests.system.torture.jobs import CAPPED_LIMIT, GATEWAY, GATEWAY_LIMIT
 
 
-def lease(number, *, queue="plain", key=None, run=1):
-    return (number, f"job-{number}", run, queue, key, 0.0, f"job-{number}", 1, queue, 0.0)
+def lease(number, *, queue="plain", key=None, run=1, leader=None):
+    return (number, f"job-{number}", run, queue, key, 0.0, f"job-{number}", 1, queue, 0.0, leader)
 
 
 def test_watcher_sees_nothing_wrong_with_leases_within_their_limits():
     rows = [lease(number, queue="capped") for number in range(CAPPED_LIMIT)]
     rows += [lease(10 + number, key=GATEWAY) for number in range(GATEWAY_LIMIT)]
-    assert find_snapshot_violations([*rows, lease(99)]) == []
+    assert find_snapshot_violations([*rows, lease(99), lease(98, queue="capped", leader=0)]) == []
 
 
 @pytest.mark.parametrize(

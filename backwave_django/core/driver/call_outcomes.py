@@ -1,0 +1,221 @@
+"""How the end of a shared call becomes an outcome for each of its jobs.
+
+The driver first decides the outcome that the leader would get if it had run alone. Most kinds then
+simply apply to every job. A failure does not, because it may be the fault of a single item:
+
+1. One of the jobs, chosen at random, runs alone. It is the *probe*.
+2. The others are due at once, in calls of half the size, and use no attempt.
+3. But if three different jobs of this key have failed alone since its last success, that is an
+   *outage*. The others then use an attempt, and retry together at full size.
+4. A job that an outcome of a shared call would end runs alone instead.
+
+So no job is dead-lettered for a call that it has shared. Probes tell a bad item from an outage, in
+which halving would only multiply the calls.
+"""
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Final
+from uuid import UUID
+from zlib import crc32
+
+from msgspec import Struct, field
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.verdicts import decide_outcome, outcome_for_release
+from backwave_django.core.lifecycle.batches import BatchKey, with_max_items
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
+from backwave_django.core.lifecycle.retries import plan_retry
+from backwave_django.core.lifecycle.states import Cause, JobState
+
+_FAILURES_ALONE_IN_OUTAGE: Final = 3
+#: A key that has been forgotten only costs some more calls.
+_MAX_REMEMBERED_KEYS: Final = 10_000
+#: A probe goes before the other jobs of its call, whose fate may depend on its result.
+_HEAD_START: Final = timedelta(microseconds=1)
+_CANCELLED_ITSELF: Final = Failure("backwave_django.Cancelled", "the shared call raised Cancelled")
+
+
+class _Streak(Struct):
+    """What has happened to a key since its last success."""
+
+    failed_alone: set[UUID] = field(default_factory=set)
+    #: When the jobs that have failed last in its outage will retry.
+    retry_at: datetime | None = None
+
+    @property
+    def is_outage(self) -> bool:
+        return len(self.failed_alone) >= _FAILURES_ALONE_IN_OUTAGE
+
+    def align_retry(self, outcome: Outcome) -> Outcome:
+        """Give a retry the due time of the previous one if that is close, so that they merge."""
+        if outcome.due_at is None:
+            return outcome
+        tolerance = (outcome.due_at - outcome.finished_at) / 4
+        if self.retry_at is None or abs(self.retry_at - outcome.due_at) > tolerance:
+            self.retry_at = outcome.due_at
+        return outcome._replace(due_at=self.retry_at)
+
+
+class CallJudge:
+    """Decides the outcomes of one pump's calls, and remembers which keys keep failing."""
+
+    def __init__(self) -> None:
+        self._streaks: OrderedDict[str, _Streak] = OrderedDict()
+
+    def decide(
+        self, call: LeasedJob, outcome: Outcome, event: e.AttemptEnded | None
+    ) -> list[Outcome]:
+        """Return the outcomes of a call's jobs, given the ``outcome`` of its leader by itself.
+
+        ``event`` is how the function ended, if that has decided the outcome.
+        """
+        if outcome.kind is OutcomeKind.SUCCEEDED:
+            self.record_success(call)
+        if isinstance(event, e.AttemptFailed) and event.is_retry_request:
+            outcomes = _retry_together(call.jobs, outcome) if call.followers else [outcome]
+        elif not _is_failure(outcome):
+            outcomes = _apply_own_ends(call, repeat_for_each_job(call, outcome), event)
+        elif call.followers:
+            outcomes = self._narrow_down(call, outcome)
+        else:
+            outcomes = [self._record_failure_alone(call, outcome)]
+        # After a requeue, a dead letter is worth a full call again.
+        if outcomes[0].state is JobState.DEAD_LETTERED:
+            outcomes[0] = outcomes[0]._replace(batch_key=_key_for(call, max_items=None))
+        outcomes[0] = _add_evidence_of_call(outcomes[0], call, outcome)
+        return outcomes
+
+    def record_success(self, call: LeasedJob) -> None:
+        """Note that a call has returned, which ends any outage of its key."""
+        if self._streaks:
+            self._streaks.pop(_digest_of(call), None)
+
+    def _record_failure_alone(self, job: LeasedJob, outcome: Outcome) -> Outcome:
+        streak = self._streaks.setdefault(_digest_of(job), _Streak())
+        if len(self._streaks) > _MAX_REMEMBERED_KEYS:
+            self._streaks.popitem(last=False)
+        if not streak.is_outage:
+            streak.failed_alone.add(job.job_id)
+            return outcome
+        # This failure says nothing about the job, so it rejoins the others.
+        return streak.align_retry(outcome)._replace(batch_key=_key_for(job, max_items=None))
+
+    def _narrow_down(self, call: LeasedJob, outcome: Outcome) -> list[Outcome]:
+        others = list(call.jobs)
+        index = crc32(call.lease_id.bytes) % len(others)
+        probe = others.pop(index)._replace(due_at=call.due_at - _HEAD_START)
+        streak = self._streaks.get(_digest_of(call))
+        if streak and streak.is_outage:
+            outcomes = _retry_together(tuple(others), streak.align_retry(outcome), is_outage=True)
+        else:
+            half = (sum(job.batch_items or 1 for job in others) + 1) // 2
+            outcomes = [_give_back(job, outcome, max_items=half) for job in others]
+        outcomes.insert(index, _give_back(probe, outcome, max_items=1))
+        return outcomes
+
+
+def repeat_for_each_job(call: LeasedJob, outcome: Outcome) -> list[Outcome]:
+    """Return the leader's ``outcome`` for each job of its call. Only the leader has the log."""
+    if not call.followers:
+        return [outcome]
+    # Most jobs of a batch pass through here, and ``_replace`` would take five times as long.
+    shared = _without_evidence(outcome)[2:]
+    copies = [Outcome._make((job.lease_id, job.job_id, *shared)) for job in call.followers]
+    if outcome.due_at == call.due_at:  # Each job keeps its own place in the queue.
+        copies = [
+            copy._replace(due_at=job.due_at)
+            for copy, job in zip(copies, call.followers, strict=True)
+        ]
+    return [_add_evidence_of_call(outcome, call, outcome), *copies]
+
+
+def _is_failure(outcome: Outcome) -> bool:
+    return outcome.uses_attempt or outcome.cause is Cause.JOB
+
+
+def _apply_own_ends(
+    call: LeasedJob, outcomes: list[Outcome], event: e.AttemptEnded | None
+) -> list[Outcome]:
+    """Replace the outcomes of the jobs to which the attempt has given an end of their own."""
+    if not isinstance(event, e.AttemptSucceeded | e.AttemptReleased) or not event.own_ends:
+        return outcomes
+    own_ends: Mapping[UUID, e.OwnEnd] = {end.lease_id: end for end in event.own_ends}
+    for index, job in enumerate(call.jobs):
+        if end := own_ends.get(job.lease_id):
+            outcomes[index] = _decide_own_outcome(job, end, call, now=outcomes[index].finished_at)
+    return outcomes
+
+
+def _decide_own_outcome(
+    job: LeasedJob, end: e.OwnEnd, call: LeasedJob, *, now: datetime
+) -> Outcome:
+    # With the leader's ID, jobs that have failed together get the same jitter, and merge again.
+    outcome = decide_outcome(end, job=job._replace(job_id=call.job_id), signalled=None, now=now)
+    outcome = outcome._replace(job_id=job.job_id, leader=call.job_id if call.followers else None)
+    if isinstance(end, e.AttemptReleased):  # It does not belong to this call, despite its key.
+        return outcome._replace(batch_key=_key_for(job, max_items=1))
+    return outcome
+
+
+def _retry_together(
+    jobs: tuple[LeasedJob, ...], outcome: Outcome, *, is_outage: bool = False
+) -> list[Outcome]:
+    """Return the failure for each job that it leaves a retry. The others run alone."""
+    shared = _without_evidence(outcome)
+    if is_outage:
+        shared = shared._replace(batch_key=_key_for(jobs[0], max_items=None))
+    outcomes = []
+    for job in jobs:
+        plan = plan_retry(job, started_at=outcome.started_at, failed_at=outcome.finished_at)
+        ends_at = min(filter(None, (job.deadline, plan.until)), default=None)
+        if outcome.due_at is None or plan.delay is None or (ends_at and ends_at < outcome.due_at):
+            outcomes.append(_give_back(job, outcome, max_items=1))
+        else:
+            own = shared._replace(lease_id=job.lease_id, job_id=job.job_id)
+            outcomes.append(own._replace(retrying_since=plan.since, retry_until=plan.until))
+    return outcomes
+
+
+def _give_back(job: LeasedJob, failed: Outcome, *, max_items: int) -> Outcome:
+    """Return an outcome that keeps the job's place and attempts, and says why its call failed."""
+    failure = failed.failure or _CANCELLED_ITSELF
+    released = outcome_for_release(
+        job, started_at=failed.started_at, ran=False, now=failed.finished_at
+    )
+    return released._replace(
+        failure=failure._replace(
+            traceback="", fingerprint=failure.fingerprint or failed.kind.value
+        ),
+        tags=failed.tags,
+        leader=failed.job_id,
+        batch_key=_key_for(job, max_items=max_items),
+    )
+
+
+def _without_evidence(outcome: Outcome) -> Outcome:
+    failure = outcome.failure and outcome.failure._replace(traceback="")
+    return outcome._replace(failure=failure, log=None, holds=(), leader=outcome.job_id)
+
+
+def _add_evidence_of_call(own: Outcome, call: LeasedJob, of_call: Outcome) -> Outcome:
+    """Add to the leader's outcome what is stored once for the whole call."""
+    own = own._replace(log=of_call.log, holds=own.holds or of_call.holds)
+    if own.failure and of_call.failure:
+        own = own._replace(failure=own.failure._replace(traceback=of_call.failure.traceback))
+    if not call.followers:
+        return own
+    followers = own.followers or " ".join([job.job_id.hex for job in call.followers])
+    return own._replace(leader=call.job_id, followers=followers)
+
+
+def _digest_of(job: LeasedJob) -> str:
+    return BatchKey.decode(job.batch_key or "").digest
+
+
+def _key_for(job: LeasedJob, *, max_items: int | None) -> str | None:
+    """Return the job's key for calls of ``max_items``, or ``None`` if it has that already."""
+    key = job.batch_key and with_max_items(job.batch_key, max_items)
+    return None if key == job.batch_key else key

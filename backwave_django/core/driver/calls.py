@@ -1,0 +1,113 @@
+"""The calls of batch functions that a pump holds; see ``core.lifecycle.batches``.
+
+To the rest of the driver, a call is just the lease of its leader: one slot, one timeout and one
+outcome. This module translates between that view and the store's, in which each job has its own.
+"""
+
+from collections.abc import Iterable, Iterator
+from uuid import UUID
+
+from msgspec import Struct, field
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.call_outcomes import CallJudge
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import LeaseRenewal, RenewalStatus
+from backwave_django.core.lifecycle.outcomes import Outcome
+
+
+class _Call(Struct):
+    """A call from its claim until its outcomes are reported."""
+
+    leader: LeasedJob
+    lease_ids: list[UUID]
+    #: How the function ended, if that has decided the leader's outcome.
+    event: e.AttemptEnded | None = None
+    #: Decided only once, because a failed report is repeated.
+    outcomes: list[Outcome] | None = None
+    lost: set[UUID] = field(default_factory=set)
+
+
+class HeldCalls:
+    """The calls of one pump, by their leaders' leases. A job that runs alone is a call too."""
+
+    def __init__(self) -> None:
+        self._calls: dict[UUID, _Call] = {}
+        self._judge = CallJudge()
+        self.follower_count = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._calls)
+
+    def add(self, job: LeasedJob) -> None:
+        """Hold the call that a claimed job leads."""
+        self._calls[job.lease_id] = _Call(job, [each.lease_id for each in job.jobs])
+        self.follower_count += len(job.followers or ())
+
+    def remove(self, lease_id: UUID, *, has_succeeded: bool = False) -> None:
+        """Forget the call that this lease leads, if any, because its leases have ended."""
+        if call := self._calls.pop(lease_id, None):
+            self.follower_count -= len(call.lease_ids) - 1
+            if has_succeeded:
+                self._judge.record_success(call.leader)
+
+    def is_shared(self, lease_id: UUID) -> bool:
+        """Return whether this lease leads a call with followers."""
+        call = self._calls.get(lease_id)
+        return bool(call and call.leader.followers)
+
+    def record_end(self, event: e.AttemptEnded) -> None:
+        """Note the event from which a leader has just got its outcome."""
+        if call := self._calls.get(event.lease_id):
+            call.event = event
+
+    def with_followers(self, lease_ids: Iterable[UUID]) -> tuple[UUID, ...]:
+        """Return these leases, each followed by those of its followers."""
+        if not self._calls:
+            return tuple(lease_ids)
+        expanded: list[UUID] = []
+        for lease_id in lease_ids:
+            call = self._calls.get(lease_id)
+            expanded += call.lease_ids if call else [lease_id]
+        return tuple(expanded)
+
+    def find_leaders(self, lease_ids: Iterable[UUID]) -> list[UUID]:
+        """Return these leases, and those that lead the calls of any followers among them."""
+        wanted = dict.fromkeys(lease_ids)
+        leaders = [
+            lease_id
+            for lease_id, call in self._calls.items()
+            if not wanted.keys().isdisjoint(call.lease_ids)
+        ]
+        return [*wanted, *leaders]
+
+    def list_job_ids(self, outcome: Outcome) -> list[UUID]:
+        """Return the IDs of the jobs that wait for this outcome to be reported."""
+        call = self._calls.get(outcome.lease_id)
+        return [job.job_id for job in call.leader.jobs] if call else [outcome.job_id]
+
+    def expand(self, outcome: Outcome) -> list[Outcome]:
+        """Return what to report for this outcome: itself, or one for each job of its call."""
+        call = self._calls.get(outcome.lease_id)
+        if call is None:
+            return [outcome]
+        if call.outcomes is None:
+            call.outcomes = self._judge.decide(call.leader, outcome, call.event)
+        return call.outcomes
+
+    def merge_renewals(self, renewals: Iterable[LeaseRenewal]) -> Iterator[LeaseRenewal]:
+        """Yield a heartbeat's results, with one for each call.
+
+        A call goes on while any of its jobs needs it. So it is lost only once all its leases are,
+        and cancelled only once all the others are cancelled.
+        """
+        by_lease = {renewal.lease_id: renewal for renewal in renewals}
+        for leader, call in list(self._calls.items()):
+            if leader not in by_lease:
+                continue
+            results = [by_lease.pop(lease_id) for lease_id in call.lease_ids]
+            call.lost.update(each.lease_id for each in results if each.health is RenewalStatus.LOST)
+            held = [each for each in results if each.lease_id not in call.lost]
+            health = held[0].health if held else RenewalStatus.LOST
+            yield LeaseRenewal(leader, health, all(each.cancel_requested for each in held))
+        yield from by_lease.values()

@@ -1,0 +1,88 @@
+"""Batches: one *call* of a job function serves several jobs.
+
+A call is one attempt of its *leader*, which was claimed like any other job, and which alone counts
+against slots, limits and rates. The other jobs are its *followers*. Each has a lease of its own.
+
+Jobs share a call only if their *merge keys* are equal: all that the function could tell apart,
+except their items. The stored ``BatchKey`` has a digest of that. It is only a hint where to look,
+and the worker compares the jobs themselves. A job without such a key runs alone.
+
+``core.claim.calls`` forms the calls, and ``core.driver.call_outcomes`` decides how their jobs end.
+"""
+
+import re
+from datetime import datetime, timedelta
+from functools import lru_cache
+from math import isqrt
+from typing import Final, NamedTuple, Self
+
+from backwave_django.core.lifecycle.crashes import LOSSES_BEFORE_RUNNING_ALONE
+from backwave_django.core.lifecycle.job import LeasedJob
+
+MAX_BATCH_ITEMS: Final = 1_000
+MAX_BATCH_WAIT: Final = timedelta(hours=1)
+#: The size of the payloads of one call. A single payload has at most a quarter of that.
+MAX_CALL_BYTES: Final = 4 * 1024 * 1024
+#: The leases that a pump holds beyond its slots. With many more, its shutdown would take too long.
+MAX_FOLLOWERS_PER_PUMP: Final = 4_000
+#: After this many interruptions in a row, a job runs alone. It is far from those that end a job.
+INTERRUPTIONS_BEFORE_RUNNING_ALONE: Final = 5
+
+_MILLISECOND: Final = timedelta(milliseconds=1)
+_KEY_PATTERN: Final = re.compile(r"([0-9]{1,7}):(\w+)(?::([0-9]{1,4}))?")
+
+
+class BatchKey(NamedTuple):
+    """What a job stores so that a claim finds the others that can share its call.
+
+    - ``wait`` is how much later the job became due for the sake of its batch. It is stored, so that
+      a deploy with a longer wait starts no delayed job early.
+    - ``digest`` stands for the merge key.
+    - ``max_items`` is set while a failure is being narrowed down. Such a job shares only a call of
+      that size, and only with jobs that have the same number.
+    """
+
+    wait: timedelta
+    digest: str
+    max_items: int | None = None
+
+    def encode(self) -> str:
+        """Return the stored form. SQL reads the milliseconds at its start."""
+        text = f"{self.wait // _MILLISECOND}:{self.digest}"
+        return text if self.max_items is None else f"{text}:{self.max_items}"
+
+    @classmethod
+    @lru_cache(maxsize=1024)
+    def decode(cls, text: str) -> Self:
+        """Parse a stored key. The job of an unreadable one runs alone."""
+        match = _KEY_PATTERN.fullmatch(text)
+        if match is None:
+            return cls(timedelta(0), "unreadable", max_items=1)
+        milliseconds, digest, max_items = match.groups()
+        return cls(int(milliseconds) * _MILLISECOND, digest, int(max_items) if max_items else None)
+
+
+def with_max_items(key: str, max_items: int | None) -> str:
+    """Return a stored key for calls of ``max_items``, or with ``None`` for calls of full size."""
+    return BatchKey.decode(key)._replace(max_items=max_items).encode()
+
+
+def add_batch_wait(at: datetime, key: str | None) -> datetime:
+    """Return when a job with this stored key is due, if it would otherwise be due ``at``."""
+    return at if key is None else at + BatchKey.decode(key).wait
+
+
+def call_size(job: LeasedJob, size: int) -> int:
+    """Return how many items a call with ``job`` may have, if its type allows ``size``.
+
+    A sweep ends the leases of a dead pump one by one, so calls shrink here before their losses or
+    interruptions could dead-letter a job. A first loss is no reason, because most are evictions.
+    """
+    assert job.batch_key is not None, "other jobs share no call"
+    if job.lost >= LOSSES_BEFORE_RUNNING_ALONE:
+        return 1
+    if job.interrupted >= INTERRUPTIONS_BEFORE_RUNNING_ALONE:
+        return 1
+    if job.lost > 1:
+        size = isqrt(size)
+    return min(size, BatchKey.decode(job.batch_key).max_items or size)

@@ -1,0 +1,95 @@
+"""What a job type with ``batch`` must be like."""
+
+import inspect
+from typing import Any, Protocol, get_origin
+
+from backwave_django.core.errors import InvalidDeclaration
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.jobs.enqueue.batches import SINGLE_ATTEMPT_HINT, Batch, refuse_to_ignore_tenant
+from backwave_django.jobs.enqueue.limits import Limit, is_kept, limits_as_tuple
+from backwave_django.jobs.enqueue.shares import Share
+from backwave_django.jobs.payload.annotations import (
+    get_function_parameters,
+    is_annotated_as,
+    read_annotation,
+)
+from backwave_django.jobs.runtime.function import JobFunction
+lazy from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries
+
+
+class _Options(Protocol):
+    """The part of a ``Declaration`` that matters here. A protocol avoids an import cycle."""
+
+    @property
+    def batch(self) -> Batch | None: ...
+    @property
+    def at_most_once(self) -> bool: ...
+    @property
+    def retry(self) -> Retry | None: ...
+    @property
+    def secret(self) -> tuple[str, ...]: ...
+    @property
+    def limit(self) -> Limit | tuple[Limit, ...] | None: ...
+    @property
+    def share(self) -> Share | None: ...
+
+
+def check_batch(options: _Options, function: JobFunction, *, kind: str) -> None:
+    """Raise if a job type cannot have its ``batch``. ``kind`` names a sort that never can."""
+    if kind:
+        raise InvalidDeclaration(
+            f"{function.label}: batch does not work on {kind}: enqueue a @backwave.job with batch "
+            "from it"
+        )
+    if problem := _find_problem_of_options(options) or _find_problem_of_list(options, function):
+        raise InvalidDeclaration(f"{function.label}: {problem}")
+    if options.batch and options.batch.ignore_carried:
+        refuse_to_ignore_tenant(options.batch.ignore_carried, find_tenant_entries(None))
+
+
+def _find_problem_of_options(options: _Options) -> str | None:
+    if options.at_most_once:
+        return "batch repeats the items of a failed call, which at_most_once forbids: remove one"
+    if options.retry and options.retry.max_attempts == 1:
+        return SINGLE_ATTEMPT_HINT
+    if options.secret:
+        return "jobs with a secret share no call: remove batch, or read the secret in the function"
+    if any(map(is_kept, limits_as_tuple(options.limit))):
+        return 'until="finished" counts jobs, but a batch counts calls: remove until'
+    return None
+
+
+def _find_problem_of_list(options: _Options, function: JobFunction) -> str | None:
+    parameters = function.parameters
+    if not parameters.ordered:
+        return "batch needs a first parameter for the items, such as `ids: list[int]`"
+    name = parameters.ordered[0]
+    if not _may_be_list(parameters.signature.parameters[name]):
+        return (
+            f"batch passes a list to the first parameter, but {name} is not annotated as one: "
+            f"put the items first, as in `ids: list[int]`, and enqueue [item]"
+        )
+    key_sources = [("by", limit.by) for limit in limits_as_tuple(options.limit)]
+    for option, source in (*key_sources, ("share", options.share)):
+        if _reads_only(source, name):
+            return (
+                f"{option} must not depend on {name}, because a call joins the lists of many "
+                "jobs: pass the value as a parameter of its own"
+            )
+    return None
+
+
+def _may_be_list(parameter: inspect.Parameter) -> bool:
+    if is_annotated_as(parameter, list):  # The type of the items may be imported lazily.
+        return True
+    annotation = read_annotation(parameter)
+    kind = get_origin(annotation) or annotation
+    if kind in {inspect.Parameter.empty, Any} or not inspect.isclass(kind):
+        return True
+    return kind.__module__ == "typing" or issubclass(list, kind)
+
+
+def _reads_only(source: object, name: str) -> bool:
+    if not callable(source):
+        return source == name
+    return [parameter.name for parameter in get_function_parameters(source)] == [name]

@@ -1,0 +1,68 @@
+"""The followers of all calls of a claim, leased in one statement on PostgreSQL."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+
+from backwave_django.core.claim.calls import CallGroup, OpenCall
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.store.claim.calls import MAY_FOLLOW_SQL
+from backwave_django.store.claim.postgresql import ClaimedRow, lease_parameters, lease_picked_sql
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement, fill_sql
+
+# Each job has at least one item, so ``items_left`` jobs are enough. Those among them that do not
+# fit stay locked only until this statement ends. IS TRUE leaves the planner only the batch index.
+_PICK_FOLLOWERS_SQL: Final = """
+WITH call AS MATERIALIZED (
+  SELECT * FROM unnest(%(batch_key)s::text[], %(queue)s::text[], %(priority)s::smallint[],
+    %(spent)s::int[], %(lost)s::smallint[], %(limit_key)s::text[], %(leaders)s::uuid[],
+    %(after_due)s::timestamptz[], %(latest)s::timestamptz[], %(items_left)s::int[],
+    %(bytes_left)s::int[])
+    WITH ORDINALITY AS c(batch_key, queue, priority, spent, lost, limit_key, leader, after_due,
+      latest, items_left, bytes_left, ord)),
+pick AS MATERIALIZED (
+  SELECT f.id, c.ord FROM call c CROSS JOIN LATERAL (
+    SELECT x.id, sum(x.items) OVER so_far AS items, sum(x.bytes) OVER so_far AS bytes FROM (
+      SELECT t.id, COALESCE(t.batch_items, 1) AS items, octet_length(t.payload) AS bytes
+      FROM {job} t
+      WHERE t.state = 'scheduled' AND t.batch_key = c.batch_key AND t.queue = c.queue
+        AND t.priority = c.priority AND t.spent = c.spent AND t.lost = c.lost
+        AND (t.due_at, t.id) > (c.after_due, c.leader) AND t.due_at <= c.latest
+        AND (t.limit_key IS NOT DISTINCT FROM c.limit_key AND {may_follow}) IS TRUE
+      ORDER BY t.due_at, t.id LIMIT c.items_left FOR UPDATE SKIP LOCKED) x
+    WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)) f
+  WHERE f.items <= c.items_left AND f.bytes <= c.bytes_left),
+"""
+# There are far fewer calls than jobs, and each has a group of its own.
+_CALL_OF_JOB_SQL: Final = """(SELECT c.ord FROM call c WHERE c.batch_key = j.batch_key
+      AND (c.queue, c.priority, c.spent, c.lost) = (j.queue, j.priority, j.spent, j.lost)
+      AND c.limit_key IS NOT DISTINCT FROM j.limit_key LIMIT 1)"""
+LEASE_FOLLOWERS: Final = Statement(
+    fill_sql(_PICK_FOLLOWERS_SQL, may_follow=MAY_FOLLOW_SQL)
+    + lease_picked_sql(
+        ord_of_job=_CALL_OF_JOB_SQL,
+        more_changes=", due_at = LEAST(j.due_at, %(now)s)",
+        lease_column="leader",
+        lease_value="(%(leaders)s::uuid[])[c.ord]",
+    ),
+    ClaimedRow,
+)
+
+
+def lease_followers(
+    session: Session, request: ClaimRequest, calls: Sequence[OpenCall], *, now: datetime
+) -> None:
+    """Fill up the calls; see ``CallTables.lease_followers``."""
+    columns = map(list, zip(*(call.group for call in calls), strict=True))
+    parameters = {
+        **dict(zip(CallGroup._fields, columns, strict=True)),
+        "leaders": [call.leader.job_id for call in calls],
+        "after_due": [call.leader.due_at for call in calls],
+        "latest": [call.latest_due_time(now=now) for call in calls],
+        "items_left": [call.items_left for call in calls],
+        "bytes_left": [call.bytes_left for call in calls],
+        **lease_parameters(session, request, limit=0, now=now),
+    }
+    for job, number, _clock in session.executor.fetch(LEASE_FOLLOWERS, parameters):
+        calls[number - 1].followers.append(job)

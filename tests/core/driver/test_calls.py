@@ -1,0 +1,234 @@
+"""The driver holds a call as one attempt, and reports an outcome for each of its jobs."""
+
+from datetime import timedelta
+
+import pytest
+
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.call_outcomes import CallJudge
+from backwave_django.core.driver.follower_budget import Allowance, FollowerBudget
+from backwave_django.core.driver.verdicts import decide_outcome
+from backwave_django.core.lifecycle.batches import BatchKey, call_size
+from backwave_django.core.lifecycle.outcomes import ReportStatus
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.refunds import Charge
+from tests.core.driver.test_suspects import Pump
+from tests.support.builders import claim_request
+from tests.support.core import drivers as d
+
+SIZES = {"shop.pack": 200}
+
+
+def call(*numbers, **fields):
+    leader, *followers = d.jobs(*numbers, **{"batch_key": "0:a", "batch_items": 1, **fields})
+    return leader._replace(followers=tuple(followers) or None)
+
+
+def start(*calls, **settings):
+    return Pump(*calls, batch_sizes=SIZES, **settings)
+
+
+def list_outcomes(pump, kind=c.Report):
+    return [outcome for command in pump.sent(kind) for outcome in command.outcomes]
+
+
+def answer_heartbeats(pump, *, lost=(), cancelled=()):
+    renewed = {1, 2, 3} - {*lost, *cancelled}
+    pump.heartbeat = d.heartbeat_returned(lost=lost, cancelled=cancelled, renewed=renewed)
+    pump.send(d.TICK, 20)
+
+
+def test_call_starts_once_and_each_job_gets_its_outcome():
+    pump = start(call(1, 2, 3))
+    pump.send(e.AttemptSucceeded(d.lease(1), d.T0, d.T0, log="indexed"), 1)
+    pump.send(d.TICK, 2)
+    assert pump.started == [1]
+    assert [(each.job_id.int, each.kind, each.log) for each in list_outcomes(pump)] == [
+        (1, "succeeded", "indexed"),
+        (2, "succeeded", None),
+        (3, "succeeded", None),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("lost", "cancelled", "stops"),
+    [
+        ((), (1,), []),
+        ((1,), (), []),
+        ((), (1, 2, 3), [c.SignalCancel]),
+        ((1,), (2, 3), [c.SignalCancel]),
+        ((1, 2, 3), (), [c.AbandonAttempt]),
+    ],
+)
+def test_call_goes_on_while_any_job_needs_it(lost, cancelled, stops):
+    pump = start(call(1, 2, 3))
+    answer_heartbeats(pump, lost=lost, cancelled=cancelled)
+    assert pump.sent(c.Heartbeat)[-1].leases == tuple(map(d.lease, (1, 2, 3)))
+    assert [kind for kind in (c.SignalCancel, c.AbandonAttempt) if pump.sent(kind)][-1:] == stops
+
+
+def test_outcome_of_a_locked_follower_is_reported_again():
+    pump = start(call(1, 2, 3))
+    answer, applied = pump._answer, ReportStatus.APPLIED
+
+    def lock_second_job(command):
+        if isinstance(command, c.Report) and len(command.outcomes) == 3:
+            return d.report_returned((1, applied), (2, ReportStatus.BUSY), (3, applied))
+        return answer(command)
+
+    pump._answer = lock_second_job
+    pump.send(d.attempt_succeeded(1), 1)
+    for second in (2, 3):
+        pump.send(d.TICK, second)
+    assert [each.job_id.int for each in list_outcomes(pump)] == [1, 2, 3, 2]
+
+
+def test_shutdown_releases_each_job_in_its_own_place():
+    leader = call(1, 2)
+    leader = leader._replace(followers=(leader.followers[0]._replace(due_at=d.at(-5)),))
+    pump = start(leader, shutdown_timeout=timedelta(seconds=4))
+    pump.send(e.DrainRequested(), 1)
+    for second in range(2, 12):
+        pump.send(d.TICK, second)
+    released = list_outcomes(pump, c.Release)
+    assert [(each.job_id.int, each.kind, each.due_at) for each in released] == [
+        (1, "released", d.T0),
+        (2, "released", d.at(-5)),
+    ]
+
+
+def test_report_takes_no_further_call_once_it_is_large():
+    pump = start(*(call(*range(first, first + 300)) for first in (1, 301, 601)))
+    ends = tuple(d.attempt_succeeded(number) for number in (1, 301, 601))
+    pump.send(e.AttemptsEnded(ends), 1)
+    pump.send(d.TICK, 2)
+    assert [len(command.outcomes) for command in pump.sent(c.Report)] == [600, 300]
+
+
+def test_charge_of_a_job_that_became_a_follower_is_given_back():
+    charges = {d.lease(number): (Charge("k", Rate.parse("9/hour"), d.T0),) for number in (1, 2)}
+    driver = d.new_driver(batch_sizes=SIZES)
+    driver.step(d.TICK, now=d.T0)
+    driver.step(d.heartbeat_returned(), now=d.T0)
+    commands = driver.step(d.claimed(call(1, 2), charges=charges), now=d.T0)
+    commands += driver.step(d.jobs_settled(), now=d.T0)
+    (request,) = [each.request for each in commands if isinstance(each, c.RequestPermits)]
+    assert len(request.refunds) == 1
+
+
+def test_suspects_of_a_call_have_one_trial():
+    pump = start(call(1, 2, 3, lost=1))
+    (trial,) = pump.sent(c.StartTrials)
+    assert (trial.request.starting, pump.started) == (tuple(map(d.lease, (1, 2, 3))), [1])
+
+
+def test_trial_that_is_refused_for_a_follower_gives_back_the_call():
+    pump = start(call(1, 2, lost=1), answer=d.trials_returned(refused=(d.lease(2),)))
+    pump.send(d.TICK, 1)
+    assert (pump.started, sorted(pump.released)) == ([], [1, 2])
+
+
+@pytest.mark.parametrize(
+    ("fields", "size"),
+    [
+        ({}, 200),
+        ({"lost": 1}, 200),
+        ({"lost": 2}, 14),
+        ({"lost": 3}, 1),
+        ({"interrupted": 5}, 1),
+        ({"batch_key": "0:a:50"}, 50),
+        ({"batch_key": "edited"}, 1),
+    ],
+)
+def test_calls_shrink_before_losses_could_end_their_jobs(fields, size):
+    assert call_size(call(1, **fields), 200) == size
+
+
+def fail(judge, leader, **fields):
+    event = d.attempt_failed(leader.job_id.int, **fields)
+    return judge.decide(leader, decide_outcome(event, job=leader, signalled=None, now=d.T0), event)
+
+
+def summarize(outcomes):
+    sizes = (each.batch_key and BatchKey.decode(each.batch_key).max_items for each in outcomes)
+    return sorted(zip((each.kind for each in outcomes), sizes, strict=True), key=repr)
+
+
+def test_failed_call_leaves_one_probe_and_two_halves():
+    outcomes = fail(CallJudge(), call(*range(1, 10)), gave_up=True)
+    assert summarize(outcomes) == [("released", 1), *[("released", 4)] * 8]
+    assert min(outcomes, key=lambda each: each.due_at).batch_key == "0:a:1"
+
+
+def test_three_failures_alone_are_an_outage_until_a_success():
+    judge = CallJudge()
+    for number in (1, 1, 2):
+        fail(judge, call(number))
+    assert {each.kind for each in fail(judge, call(5, 6, 7))} == {"released"}
+    fail(judge, call(3))
+    outcomes = fail(judge, call(5, 6, 7, batch_key="0:a:3"))
+    assert summarize(outcomes) == [("failed", None), ("failed", None), ("released", 1)]
+    assert {each.batch_key for each in outcomes} == {"0:a", "0:a:1"}
+    (alone,) = fail(judge, call(8, batch_key="0:a:1"))
+    assert (alone.batch_key, alone.due_at) == ("0:a", d.at(10))
+    judge.record_success(call(9))
+    assert {each.kind for each in fail(judge, call(5, 6, 7))} == {"released"}
+
+
+def test_outage_ends_no_job_in_a_shared_call():
+    judge = CallJudge()
+    for number in (1, 2, 3):
+        fail(judge, call(number))
+    for fields in ({"spent": 2}, {"deadline": d.at(1)}):
+        assert summarize(fail(judge, call(5, 6, 7, **fields))) == [("released", 1)] * 3
+    assert fail(judge, call(8, spent=2))[0].state == "dead_lettered"
+
+
+def test_judge_forgets_the_oldest_key():
+    judge = CallJudge()
+    for number in (1, 2, 3):
+        fail(judge, call(number))
+    for number in range(10_000):
+        fail(judge, call(4, batch_key=f"0:k{number}"))
+    assert {each.kind for each in fail(judge, call(5, 6, 7))} == {"released"}
+
+
+def test_items_that_failed_have_their_own_outcomes():
+    stranger = e.AttemptReleased(lease_id=d.lease(3), started_at=d.T0)
+    event = e.AttemptSucceeded(
+        d.lease(1), d.T0, d.T0, own_ends=(d.attempt_failed(1, gave_up=True), stranger)
+    )
+    outcomes = CallJudge().decide(call(1, 2, 3), d.success(1), event)
+    assert [(each.job_id.int, each.state, each.batch_key) for each in outcomes] == [
+        (1, "dead_lettered", None),
+        (2, "succeeded", None),
+        (3, "scheduled", "0:a:1"),
+    ]
+
+
+@pytest.mark.parametrize("numbers", [(1,), (1, 2, 3)])
+def test_requested_retry_applies_to_all_jobs(numbers):
+    outcomes = fail(CallJudge(), call(*numbers), is_retry_request=True, retry_after=d.SECOND)
+    assert {(each.kind, each.due_at, each.batch_key) for each in outcomes} == {
+        ("failed", d.at(1), None)
+    }
+
+
+def test_claims_leave_room_for_full_calls_and_then_pass_over_batches():
+    budget = FollowerBudget()
+    assert budget.allow(50, held=0, sizes=SIZES) == Allowance(50, 4_000)
+    budget.record_result(claim_request(), d.claimed(call(1, 2)).answer, now=d.T0)
+    assert budget.allow(50, held=3_000, sizes=SIZES) == Allowance(5, 1_000)
+    assert budget.allow(50, held=3_900, sizes=SIZES) == Allowance(50, 0, ("shop.pack",))
+
+
+def test_full_pump_looks_for_other_jobs_once_per_interval():
+    calls = [call(*range(first, first + 200)) for first in range(1, 4_000, 200)]
+    pump = start(*calls, d.job(9_000, wire_name="shop.mail"))
+    pump.send(d.attempt_succeeded(9_000), 1)
+    for hundredths in range(1, 50):
+        pump.send(e.JobsDueHinted(queue="default", priority=0, jobs=1), 1.1 + hundredths / 100)
+    pump.send(d.TICK, 2.5)
+    passing = [each for each in pump.sent(c.Claim) if each.request.passed_over]
+    assert len(passing) == 2
