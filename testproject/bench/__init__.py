@@ -52,6 +52,10 @@ Situations:
 
 Workloads:
   noop, sleep, orm   the rate of jobs that do nothing, wait, or read and update a row
+  items              orm jobs in calls of 200, with one read and one write for each call; the peers
+                     make a call for each item, except celery-batches
+  items-keys         the same with 5,000 values of a second argument, which keep jobs apart
+  enqueue-item       the time of enqueuing such a job, relative to a plain one
   mail, mixed        jobs that read twice, wait 50 ms and write; nine orm jobs to one of these
   own_process        the CPU time of an orm job that has a process of its own
   enqueue-*          the rate of enqueues: a transaction each, 1,000 in one, or in bulk
@@ -110,6 +114,8 @@ Peers:
   dramatiq           on a private redis-server
   celery             tasks with stored results, on a private redis-server
   celery-tuned       the same without results, with a time limit and with four processes
+  celery-batches     the same for the workload items. It does not allow Celery 5.7 yet, but works:
+                     pip install --no-deps celery-batches
   backwave, processes-on-backwave
                      our own jobs on threads, or with a timeout in a pool of processes
   celery-on-backwave, celery-prefork-on-backwave

@@ -7,6 +7,10 @@ import time
 from testproject.bench.ledger import END, START, Ledger
 
 ROWS = 1_000
+#: The rows of ``items``. Calls that run at the same time must not wait for each other's locks.
+ITEM_ROWS = 20_000
+BATCH_SIZE = 200
+BATCH_WAIT_SECONDS = 0.1
 SLEEP_SECONDS = 0.01
 MAIL_SECONDS = 0.05
 AWAIT_SECONDS = float(os.environ.get("BENCH_AWAIT_SECONDS", "5"))
@@ -78,6 +82,19 @@ def orm(number: int) -> None:
     row.n += 1
     row.save(update_fields=["n"])
     book.write(END, number)
+
+
+def items(numbers: list[int]) -> None:
+    """Do what ``orm`` does for many rows, with one read and one write."""
+    from django.db.models import F
+
+    from testproject.bench.models import Row
+
+    book = ledger()
+    book.write(START, *numbers)
+    rows = Row.objects.in_bulk([number % ITEM_ROWS + 1 for number in numbers])
+    Row.objects.filter(pk__in=rows).update(n=F("n") + 1)
+    book.write(END, *numbers)
 
 
 def insert(number: int) -> None:

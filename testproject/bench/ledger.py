@@ -30,11 +30,12 @@ class Ledger:
         self.path = Path(path or os.environ["BENCH_LEDGER"])
         self._fd: int | None = None
 
-    def write(self, kind: int, job: int) -> None:
-        """Append one record."""
+    def write(self, kind: int, job: int, *others: int) -> None:
+        """Append one record for each job."""
         if self._fd is None:
             self._fd = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
-        os.write(self._fd, RECORD.pack(kind, job, time.clock_gettime(time.CLOCK_MONOTONIC)))
+        now = time.clock_gettime(time.CLOCK_MONOTONIC)
+        os.write(self._fd, b"".join([RECORD.pack(kind, each, now) for each in (job, *others)]))
 
     def clear(self) -> None:
         """Empty the file."""

@@ -24,7 +24,7 @@ from django.utils.module_loading import import_string
 from testproject.bench.durations import rounds_lasting
 from testproject.bench.releases.situations import FEATURES, REQUESTS, SITUATIONS
 
-DRAINS = ("noop", "sleep", "orm", "mail", "mixed", "own_process")
+DRAINS = ("noop", "sleep", "orm", "items", "mail", "mixed", "own_process")
 WORKLOADS = (
     *DRAINS,
     "enqueue-single",
@@ -52,6 +52,8 @@ OURS = (
     "fan-in",
     "wake",
     "compute",
+    "items-keys",
+    "enqueue-item",
 )
 ASYNC_QUERIES = "async-queries"
 #: What queues have that run async functions on an event loop.
@@ -74,6 +76,7 @@ RELEASES = "releases"
 _FUNCTIONS = {
     "await": "testproject.bench.workloads.await_answers",
     "endurance": "testproject.bench.endurance.run.endurance",
+    "enqueue-item": "testproject.bench.workloads.enqueue_item",
     "fan-in": "testproject.bench.releases.fan_in.fan_in",
     "fleet": "testproject.bench.fleet.fleet",
     "snapshot": "testproject.bench.releases.snapshots.snapshot",
@@ -102,7 +105,7 @@ def main() -> None:
 
 def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
     from testproject.bench import workloads
-    from testproject.bench.bodies import ROWS, ledger
+    from testproject.bench.bodies import ITEM_ROWS, ROWS, ledger
     from testproject.bench.contestants.catalogue import load
     from testproject.bench.machine import environment
     from testproject.bench.models import Row
@@ -112,8 +115,8 @@ def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
         raise SystemExit(f"it does not run on {connection.vendor}")
     call_command("migrate", verbosity=0)
     _statements_extension()
-    if not Row.objects.exists():
-        Row.objects.bulk_create([Row() for _ in range(ROWS)])
+    rows = ITEM_ROWS if options.workload.startswith("items") else ROWS
+    Row.objects.bulk_create([Row() for _ in range(rows - Row.objects.count())])
     contestant.prepare()
     contestant.clear()
     bench = workloads.Bench(
@@ -157,7 +160,7 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         return features.measure(bench, workload)
     if workload in KEYS:
         return _keys(bench, options)
-    if workload.startswith("enqueue-"):
+    if workload.startswith("enqueue-") and workload != "enqueue-item":
         found: dict[str, Any] = workloads.enqueue(bench, workload.removeprefix("enqueue-"))
     elif workload in REQUESTS:
         from testproject.bench.releases.enqueues import request
@@ -167,7 +170,7 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         from testproject.bench.contestants.limit import measure
 
         found = measure(bench, workload)
-    elif workload in (*DRAINS, *UNDER_LIMITS, ASYNC_QUERIES, "compute"):
+    elif workload in (*DRAINS, *UNDER_LIMITS, ASYNC_QUERIES, "compute", "items-keys"):
         found = workloads.drain(bench, workload)
     else:
         default = f"testproject.bench.workloads.{workload}"

@@ -29,6 +29,7 @@ __all__ = [
     "await_answers",
     "drain",
     "enqueue",
+    "enqueue_item",
     "gather",
     "idle",
     "latency",
@@ -82,6 +83,8 @@ class Bench:
                 for number in range(count):
                     self.contestant.enqueue("orm" if number % 10 else "mail", number)
             return
+        if body == "items" and body not in self.contestant.batch_bodies:
+            body = "orm"  # A call for each item.
         for first in range(0, count, 10_000):
             numbers = range(first, min(first + 10_000, count))
             if not self.contestant.enqueue_many(body, numbers):
@@ -184,6 +187,19 @@ def enqueue(bench: Bench, shape: str) -> dict[str, Any]:
     took = time.perf_counter() - began
     cpu = time.process_time() - cpu
     return {"jobs": count, "rate": count / took, "client_cpu_s_per_1000": cpu * 1000 / count}
+
+
+def enqueue_item(bench: Bench) -> dict[str, Any]:
+    """The time of enqueuing a job with ``batch``, relative to a plain one, in interleaved pairs."""
+    bench.contestant.clear()
+    times: dict[str, list[float]] = {"items": [], "noop": []}
+    for number in range(min(bench.jobs, 2_000)):
+        for body, found in times.items():
+            began = time.perf_counter()
+            bench.contestant.enqueue(body, number)
+            found.append(1000 * (time.perf_counter() - began))
+    item, plain = map(statistics.median, times.values())
+    return {"item_ms": item, "plain_ms": plain, "of_plain": item / plain}
 
 
 def _enqueue_singly(bench: Bench, count: int, *, size: int) -> None:

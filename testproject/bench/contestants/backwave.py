@@ -7,7 +7,7 @@ from django.db import connection
 
 import backwave_django as backwave
 from testproject.bench.contestants import protocol
-from testproject.bench.ours.jobs import KEYED_CALLS, TYPES
+from testproject.bench.ours.jobs import BATCHES, KEYED_CALLS, TYPES
 
 TABLES = ("outcome", "lease", "dependency", "settlequeue", "checkpoint", "workflow", "job", "pump")
 
@@ -17,6 +17,7 @@ class Contestant(protocol.Contestant):
 
     vendors = ("postgresql", "sqlite", "mysql")
     keyed_calls = KEYED_CALLS
+    batch_bodies = BATCHES
 
     def prepare(self) -> None:
         """Migrations were all there is to do."""
@@ -34,11 +35,19 @@ class Contestant(protocol.Contestant):
 
     def enqueue(self, body: str, number: int) -> None:
         """Enqueue one job."""
-        TYPES[body].enqueue(number)
+        if body in BATCHES:
+            job_type, arguments_of = BATCHES[body]
+            job_type.enqueue(*arguments_of(number))
+        else:
+            TYPES[body].enqueue(number)
 
     def enqueue_many(self, body: str, numbers: Sequence[int]) -> bool:
         """Enqueue in one call."""
-        TYPES[body].enqueue_many([(number,) for number in numbers])
+        if body in BATCHES:
+            job_type, arguments_of = BATCHES[body]
+            job_type.enqueue_many(map(arguments_of, numbers))
+        else:
+            TYPES[body].enqueue_many([(number,) for number in numbers])
         return True
 
     def enqueue_chain(self, numbers: Sequence[int]) -> None:

@@ -18,6 +18,7 @@ MODULES = {
     "dramatiq": "dramatiq",
     "celery": "celery",
     "celery-tuned": "celery_tuned",
+    "celery-batches": "celery_batches",
     "celery-on-backwave": "celery_on_backwave",
     "celery-prefork-on-backwave": "celery_on_backwave",
 }
@@ -28,7 +29,7 @@ VARIANTS = {
     for suffix in ("pool", "async-orm")
 }
 PEERS = [*MODULES, *VARIANTS]
-ON_REDIS = ("celery", "celery-tuned", "dramatiq")
+ON_REDIS = ("celery", "celery-tuned", "celery-batches", "dramatiq")
 
 
 def settings_of(name: str) -> dict[str, Any]:
@@ -95,9 +96,10 @@ def settings_of(name: str) -> dict[str, Any]:
         "CELERY_TASK_TIME_LIMIT": 60,
         "CELERY_WORKER_CONCURRENCY": int(os.environ.get("BENCH_CELERY_PROCESSES", "4")),
     }
+    extra["celery-batches"] = extra["celery-tuned"] | {"CELERY_WORKER_PREFETCH_MULTIPLIER": 0}
     if name.startswith("celery") and (count := os.environ.get("BENCH_MAX_TASKS")):
         extra[name]["CELERY_WORKER_MAX_TASKS_PER_CHILD"] = int(count)
-    if name in {"celery", "celery-tuned"} and int(os.environ.get("BENCH_CONN_MAX_AGE", "0")):
+    if name in ON_REDIS and "celery" in name and int(os.environ.get("BENCH_CONN_MAX_AGE", "0")):
         # Celery ignores CONN_MAX_AGE, and closes Django's connections around each task.
         extra[name]["CELERY_DB_REUSE_MAX"] = 1000
     return extra.get("backwave" if name == "limit" else VARIANTS.get(name, name), {})

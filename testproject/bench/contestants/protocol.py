@@ -1,6 +1,6 @@
 """What the runner asks of a contestant."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
 
@@ -15,6 +15,8 @@ class Contestant(Protocol):
     can_be_suspended: bool = True
     #: Its calls for the ``request-*`` workloads, by kind. Each takes a key.
     keyed_calls: Mapping[str, Callable[[str], object]] = {}
+    #: The bodies that it calls once for many jobs.
+    batch_bodies: Collection[str] = ()
 
     def prepare(self) -> None:
         """Make what it stores its jobs in. Called for each workload, after ``migrate``."""

@@ -7,8 +7,9 @@ from typing import Any
 import backwave_django as backwave
 from testproject.bench import bodies
 from testproject.bench.models import Row
-from testproject.bench.ours import mix  # noqa: F401 - declares its job types
+from testproject.bench.ours import batches, mix  # noqa: F401 - declares its job types
 
+BATCHES = batches.declare()
 NOOP = backwave.job("bench.noop", queue="bench")(bodies.noop)
 SLEEP = backwave.job("bench.sleep", queue="bench")(bodies.sleep)
 AWAIT = backwave.job("bench.await", queue="bench")(bodies.await_answer)

@@ -46,7 +46,7 @@ from testproject.bench.report import HEADLINE, medians, ratio, table
 
 ROOT = Path(__file__).resolve().parents[4]
 #: The first round of these does not count: it starts the workers, or compiles modules.
-_WARMED = (*DRAINS, ASYNC_QUERIES, "keys-insert", "start", "setup")
+_WARMED = (*DRAINS, ASYNC_QUERIES, "items-keys", "keys-insert", "start", "setup")
 _GROUPS = {"all": WORKLOADS, "flat": FLAT, "requests": tuple(REQUESTS)}
 
 
@@ -219,7 +219,7 @@ def _check_workload(workload: str, contestants: list[str], *, seconds: float | N
         return
     if not 0 < seconds < math.inf:
         raise CommandError("--seconds must be a positive number.")
-    if HEADLINE[workload] != "rate_to_body":
+    if HEADLINE[workload] not in {"rate_to_body", "rate_to_commit"}:
         raise CommandError(f"--seconds does not apply to the workload {workload}. Use --jobs.")
 
 
