@@ -93,6 +93,8 @@ class Workflow(models.Model):
     cancelled_at = models.DateTimeField(_("cancelled"), null=True)
     restarted_as = models.UUIDField(null=True)
     restart_of = models.UUIDField(null=True)
+    #: Whether the workflow had been cancelled when it was restarted.
+    was_cancelled = models.BooleanField(null=True)
     deleted_state = models.CharField(max_length=16, null=True)  # noqa: DJ001 - NULL from earlier releases
 
     class Meta:

@@ -3,8 +3,10 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.models.base import PartiallyIndexedModel
 
-class Outcome(models.Model):
+
+class Outcome(PartiallyIndexedModel):
     """The recorded end of one attempt. ``run`` is NULL when no lease was involved."""
 
     id = models.BigAutoField(primary_key=True)
@@ -33,6 +35,8 @@ class Outcome(models.Model):
     #: traceback, and the IDs of its ``followers``, in hexadecimal and separated by spaces.
     leader = models.UUIDField(null=True)
     followers = models.TextField(null=True)  # noqa: DJ001 - NULL is "led no shared call"
+    #: The limit key whose outage the job waits out until ``next_due_at``.
+    outage_key = models.CharField(max_length=200, null=True)  # noqa: DJ001
 
     class Meta:
         default_permissions = ("view",)
@@ -40,6 +44,13 @@ class Outcome(models.Model):
         verbose_name_plural = _("outcomes")
         constraints = [
             models.UniqueConstraint(name="backwave_outcome_run", fields=["job", "run"]),
+        ]
+        indexes = [
+            models.Index(
+                name="backwave_outcome_outage",
+                fields=["outage_key", "next_due_at"],
+                condition=models.Q(outage_key__isnull=False),
+            ),
         ]
 
     def __str__(self) -> str:

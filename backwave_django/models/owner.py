@@ -25,6 +25,10 @@ class ClosedOwner(models.Model):
 
     class Meta:
         default_permissions = ()
+        permissions = [
+            ("close_owner", "Can close and reopen owners"),
+            ("erase_owner", "Can erase owners"),
+        ]
         indexes = [
             models.Index(name="backwave_closed_owner_visit", fields=["visit_at"]),
             models.Index(name="backwave_closed_owner_held_up", fields=["held_up_since"]),

@@ -42,9 +42,13 @@ _SELECT_MARK: Final = Statement(
     " WHERE id = %(flow)s AND (cancelled_at IS NOT NULL OR restarted_as IS NOT NULL)",
     _MarkRow,
 )
+# MySQL assigns from left to right, so ``was_cancelled`` must come first.
 _MARK_RESTARTED: Final = Statement(
-    "UPDATE {workflow} SET cancelled_at = COALESCE(cancelled_at, %(now)s), restarted_as = %(copy)s"
-    " WHERE id = %(flow)s"
+    """
+UPDATE {workflow} SET was_cancelled = (cancelled_at IS NOT NULL),
+  cancelled_at = COALESCE(cancelled_at, %(now)s), restarted_as = %(copy)s
+WHERE id = %(flow)s
+"""
 )
 _LINK_TO_ORIGINAL: Final = Statement(
     "UPDATE {workflow} SET restart_of = %(flow)s WHERE id = %(copy)s"

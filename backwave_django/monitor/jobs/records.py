@@ -96,7 +96,7 @@ def read_histories(
             Outcome.objects.using(using)
             .filter(job_id__in=by_id)
             .order_by("job_id", "run")
-            .defer("log", "leader", "followers")
+            .defer("log", "leader", "followers", "outage_key")
         ):
             outcomes[row.job_id].append(row)
         events = read_awaited_events(jobs, using=using)
