@@ -63,6 +63,16 @@ class JobState(StrEnum):
 _STATE_NAMES: Final = frozenset(state.value for state in JobState)
 
 
+def describe_state(state: JobState) -> str:
+    """Return the words that follow "is" in a message about a state, as the admin has them."""
+    words = {
+        JobState.AWAITING: "waiting for parents",
+        JobState.LEASED: "running",
+        JobState.DEAD_LETTERED: "dead-lettered",
+    }
+    return words.get(state, state.value)
+
+
 def _warn_if_mistaken_state_name(name: str) -> None:
     normalized = name.lower().replace("-", "_").replace(" ", "_")
     intended = normalized if normalized in _STATE_NAMES else _STATE_BY_MISTAKEN_NAME.get(normalized)

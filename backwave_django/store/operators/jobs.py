@@ -10,7 +10,7 @@ from typing import Final
 from uuid import UUID
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
-from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, JobState
+from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, JobState, describe_state
 from backwave_django.store.enqueue.cancellation import cancel_and_settle
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
@@ -32,7 +32,7 @@ def refusal_for_state(state: JobState, action: str) -> tuple[ActionResult, str]:
 
     ``action`` is a past participle, such as "moved".
     """
-    return ActionResult.REFUSED, f"a job that is {state} cannot be {action}"
+    return ActionResult.REFUSED, f"a job that is {describe_state(state)} cannot be {action}"
 
 
 def action_result_for_state(

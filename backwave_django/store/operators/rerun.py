@@ -25,7 +25,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     event_key,
 )
 from backwave_django.core.lifecycle.job import NEWEST_WINS_POLICIES, EnqueueResult, IfDuplicate
-from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState, describe_state
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.tags import RERUN_OF_TAG
 from backwave_django.store.checkpoints import read_checkpoints
@@ -130,7 +130,7 @@ def _find_refusal(
     is_bulk: bool,
 ) -> str | None:
     if job.state is not JobState.SUCCEEDED:
-        return f"only a succeeded job can be rerun, and this one is {job.state}"
+        return f"only a succeeded job can be rerun, and this one is {describe_state(job.state)}"
     if is_bulk and session.executor.fetch(_SELECT_EARLIER_RERUN, {"target": str(job.id)}):
         return "it has been rerun before"
     (original,) = session.executor.fetch(_SELECT_ORIGINAL, {"job": job.id})

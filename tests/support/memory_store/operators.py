@@ -21,6 +21,7 @@ from backwave_django.core.lifecycle.states import (
     TERMINAL_JOB_STATES,
     Cause,
     JobState,
+    describe_state,
 )
 from backwave_django.core.lifecycle.workflows import (
     REQUEUE_REST_JOB_TYPE,
@@ -287,13 +288,25 @@ class OperatorActions:
     def lift_hold(self, key: str) -> bool:
         """End the hold of a key, if it has one."""
         is_held = self._tables.holds.get(key, self._now) > self._now
-        if not (is_held or self._tables.current_outage(key, now=self._now)):
+        outage = self._tables.current_outage(key, now=self._now)
+        if not (is_held or outage):
             return False
         self._tables.outages.pop(key, None)
         before = {"held_until": self._tables.holds.pop(key).isoformat()}
+        if outage:
+            self._tables.outages[key] = lifted = outage.lift(now=self._now)
+            self._tables.holds[key] = lifted.held_until
+            self._wake_jobs_of_outage(key)
         self._tables.limit_changes.append(key)
         self._audit("lift_hold", ("limit_key", key), before, {"held_until": None})
         return True
+
+    def _wake_jobs_of_outage(self, key: str) -> None:
+        for job in list(self._tables.jobs.values()):
+            outcomes = self._tables.outcomes.get(job.id, ())
+            waits = {(row.outage_key, row.run, row.next_due_at) for row in outcomes}
+            if (key, job.run, job.due_at) in waits and job.due_at > self._now:
+                self._run_now(job)
 
     def request_drain(self, pump_id: UUID) -> bool:
         """Ask a live pump to drain."""
@@ -437,7 +450,7 @@ class OperatorActions:
 
 
 def _refusal_for_state(job: JobRow, participle: str) -> tuple[ActionResult, str]:
-    return ActionResult.REFUSED, f"a job that is {job.state} cannot be {participle}"
+    return ActionResult.REFUSED, f"a job that is {describe_state(job.state)} cannot be {participle}"
 
 
 def _job_audit_values(action: str, job: JobRow | None) -> dict[str, object]:

@@ -6,7 +6,7 @@ from copy import replace
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.lifecycle.checkpoints import EVENT_PREFIX, WAITING_CHECKPOINT, WaitKind
 from backwave_django.core.lifecycle.job import NEWEST_WINS_POLICIES, IfDuplicate
-from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState, describe_state
 from backwave_django.jobs.tags import RERUN_OF_TAG
 from tests.support.memory_store.enqueueing import enqueue
 from tests.support.memory_store.lines import has_wait_policy
@@ -42,7 +42,7 @@ def rerun(tables, job, *, from_step, new_id, is_bulk, now):
 
 def _find_refusal(tables, job, from_step, *, is_bulk):
     if job.state is not JobState.SUCCEEDED:
-        return f"only a succeeded job can be rerun, and this one is {job.state}"
+        return f"only a succeeded job can be rerun, and this one is {describe_state(job.state)}"
     actions = ((row.action, row.target, row.result) for row in tables.actions)
     if is_bulk and ("rerun", str(job.id), "done") in actions:
         return "it has been rerun before"

@@ -20,7 +20,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.lifecycle.dependencies import gather_cycle_error, has_parent_ended
 from backwave_django.core.lifecycle.job import EdgeMode
-from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.states import JobState, describe_state
 from tests.support.memory_store.checkpoints import read_checkpoints
 from tests.support.memory_store.rows import CheckpointRow, EdgeRow
 
@@ -57,7 +57,10 @@ def state_after_snooze(tables, job, *, due_at, now):
 def send_event(tables, job, name, value, *, now):
     """Save an event, and return the result with its detail."""
     if job.state in {JobState.SUCCEEDED, JobState.CANCELLED, JobState.EXPIRED}:
-        return ActionResult.REFUSED, f"a job that is {job.state} cannot be sent an event"
+        return (
+            ActionResult.REFUSED,
+            f"a job that is {describe_state(job.state)} cannot be sent an event",
+        )
     saved, key = tables.checkpoints.setdefault(job.id, {}), event_key(name)
     wait_row = saved.get(WaitKind.EVENT.key(name))
     if key in saved or (wait_row and decode_wait_deadline(wait_row.checkpoint.value) <= now):
