@@ -196,7 +196,8 @@ LIFT_HOLD_ACTION: Final[Action[monitor.LimitView]] = Action(
     permission="set_limit",
     label=gettext_lazy("Lift hold"),
     effect=gettext_lazy(
-        "Jobs with this key can start again, at full speed. Each job keeps its own due time."
+        "Jobs with this key can start again, at full speed. The jobs that have met an outage "
+        "become due now. All others keep their due times."
     ),
     applies_to=lambda target: target.is_held_or_reopening,
     reason_required=True,

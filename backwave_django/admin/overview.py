@@ -294,7 +294,7 @@ class _DashboardBuilder:
             jobs = f"{self._admin_url('job', 'changelist')}?{urlencode({'owner': key})}"
             yield AlertLink(_("Show jobs"), jobs)
         elif kind == "limit":
-            yield AlertLink(_("Show limits"), self._admin_url("limit", "changelist"))
+            yield from self._limit_links(alert.code, key)
         elif kind in {"pump", "group"}:
             yield AlertLink(_("Show pumps"), self._admin_url("pump", "changelist"))
         elif kind == "schedule":
@@ -311,6 +311,16 @@ class _DashboardBuilder:
         yield AlertLink(_("Show jobs"), jobs)
         if self._visible_sections["failures"]:
             yield AlertLink(_("Show error messages"), self._admin_url("failuregroup", "changelist"))
+
+    def _limit_links(self, code: str, limit: str) -> Iterator[AlertLink]:
+        for outage in self._overview.outages:
+            if (code, limit) != ("outage", outage.limit):
+                continue
+            if jobs := self._job_list_url(state="scheduled", limit_key=outage.key):
+                yield AlertLink(_("Show jobs"), jobs)
+            if has_perm(self._request, "set_limit"):
+                yield AlertLink(_("Lift hold…"), self._admin_url("limit", "lift", outage.key))
+        yield AlertLink(_("Show limits"), self._admin_url("limit", "changelist"))
 
     def _pause_links(self, name: str) -> Iterator[AlertLink]:
         """Offer to pause a job type, unless another alert says that it is paused."""

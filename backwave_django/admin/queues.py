@@ -30,6 +30,7 @@ from backwave_django.core.limits.windows import Window
 from backwave_django.models import Queue
 lazy from backwave_django.admin.display import history
 lazy from backwave_django.admin.display.charts import attempts_sparkline
+lazy from backwave_django.monitor.outages import describe_outage, read_outages
 
 
 class WindowForm(ActionForm):
@@ -144,12 +145,14 @@ class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
         """Return the template context: the queues, most delayed first, and the waiting shares."""
         views = monitor.sort_queues_by_urgency(monitor.read_queue_views(clock=clock))
         last_hour = monitor.read_attempt_histories(monitor.SPANS["1h"], clock=clock, by="queue")
+        outages = self._describe_outages_by_queue(request, clock=clock)
         rows = [
             (
                 view,
                 attempts_sparkline(last_hour[view.name]),
                 self.url("change", view.name),
                 _describe_queue_restrictions(view),
+                outages.get(view.name, ()),
                 cells.relative_time_html(view.counts.oldest_due, now=clock),
                 self.get_action_buttons(request, view, Queue(pk=view.name)),
             )
@@ -163,6 +166,23 @@ class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
             "is_full": any(view.is_full for view in views),
             "sees_jobs": has_perm(request, "view_job"),
         }
+
+    def _describe_outages_by_queue(
+        self, request: HttpRequest, *, clock: datetime
+    ) -> dict[str, list[tuple[str, str]]]:
+        """Return the outages for which each queue's jobs wait, each as a text and the jobs' URL."""
+        notes: dict[str, list[tuple[str, str]]] = {}
+        for outage in read_outages(clock=clock):
+            for queue in outage.waiting:
+                text = _("Some jobs are waiting for an outage to end.")
+                url = ""
+                if has_perm(request, "view_limit"):
+                    text = describe_outage(outage, clock=clock, queue=queue)
+                    if has_perm(request, "view_job"):
+                        query = {"state": "scheduled", "queue": queue, "limit_key": outage.key}
+                        url = f"{self.url('changelist', model='job')}?{urlencode(query)}"
+                notes.setdefault(queue, []).append((text, url))
+        return notes
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.QueueView:
         """Return a queue. Every name is valid, even before the queue's first job."""
@@ -179,10 +199,14 @@ class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
         queue_history = monitor.read_attempt_history(
             history.get_requested_span(request), clock=clock, queue=target.name
         )
+        outages = self._describe_outages_by_queue(request, clock=clock)
         jobs_url = f"{self.url('changelist', model='job')}?{urlencode({'queue': target.name})}"
         return {
             "title": target.name,
-            "description": self.describe_target(target, clock=clock).facts,
+            "description": [
+                *self.describe_target(target, clock=clock).facts,
+                *(text for text, _url in outages.get(target.name, ())),
+            ],
             **history.history_charts_context(queue_history),
             "buttons": self.get_action_buttons(request, target, Queue(pk=target.name)),
             "jobs_url": jobs_url if has_perm(request, "view_job") else "",

@@ -669,7 +669,9 @@ class Store(Protocol):
     def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
         """End the hold and the outage of a limit key, and return whether either was under way.
 
-        The action is audited only then.
+        The action is audited only then. A scheduled job becomes due if its last attempt has held
+        the key for the outage, and it still has that attempt's due time. Another such hold within a
+        few minutes continues the outage.
         """
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:

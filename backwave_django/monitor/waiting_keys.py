@@ -19,21 +19,24 @@ class _KeyRow(NamedTuple):
     limit_key: str
 
 
-_KEYED_JOBS_SQL: Final = (
+KEYED_JOBS_SQL: Final = (
     " FROM {job} j{index:backwave_job_claim_keyed}"
     " WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL"
 )
 _SCAN_QUEUES: Final = SkipScan(
-    "SELECT j.queue" + _KEYED_JOBS_SQL, _QueueRow, by=("queue",), then=("limit_key", "priority")
+    "SELECT j.queue" + KEYED_JOBS_SQL, _QueueRow, by=("queue",), then=("limit_key", "priority")
 )
 _SCAN_KEYS: Final = SkipScan(
-    "SELECT j.limit_key"
-    + _KEYED_JOBS_SQL
-    + " AND j.queue = %(queue)s AND j.limit_key >= %(first)s",
+    "SELECT j.limit_key" + KEYED_JOBS_SQL + " AND j.queue = %(queue)s AND j.limit_key >= %(first)s",
     _KeyRow,
     by=("limit_key",),
     then=("priority",),
 )
+
+
+def list_queues_with_keyed_jobs() -> list[str]:
+    """Return the first queues that have scheduled jobs with a limit key."""
+    return [row.queue for row in islice(_SCAN_QUEUES(default_store().executor, {}), _MAX_QUEUES)]
 
 
 def find_waiting_keys(prefixes: Collection[str], *, count: int) -> list[str]:
@@ -41,7 +44,7 @@ def find_waiting_keys(prefixes: Collection[str], *, count: int) -> list[str]:
     if not prefixes:
         return []
     executor = default_store().executor
-    queues = [row.queue for row in islice(_SCAN_QUEUES(executor, {}), _MAX_QUEUES)]
+    queues = list_queues_with_keyed_jobs()
     stored: list[str] = []
     # A job with several keys stores them as one string, in which any of them may match.
     for prefix, queue in product([*sorted(prefixes), JOINED_KEYS_RANGE[0]], queues):

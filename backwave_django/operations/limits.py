@@ -60,8 +60,8 @@ def lift_hold(
 ) -> bool:
     """End the hold on a limit key, so that its jobs can start.
 
-    This also ends the key's outage, so its jobs start at full speed. Returns whether the key was on
-    hold, or in the slow minute after a hold for an outage.
+    After an outage, the jobs start at full speed, and those that have met the outage become due.
+    Returns whether the key was on hold, or in the slow minute after a hold for an outage.
 
     >>> backwave.operations.lift_hold("tenant:42", actor="maria")
     False

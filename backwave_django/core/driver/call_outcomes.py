@@ -29,6 +29,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
 from backwave_django.core.lifecycle.retries import plan_retry
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.limits.holds import find_awaited_outage
 
 _FAILURES_ALONE_IN_OUTAGE: Final = 3
 #: A key that has been forgotten only costs some more calls.
@@ -197,7 +198,9 @@ def _give_back(job: LeasedJob, failed: Outcome, *, max_items: int) -> Outcome:
 
 def _without_evidence(outcome: Outcome) -> Outcome:
     failure = outcome.failure and outcome.failure._replace(traceback="")
-    return outcome._replace(failure=failure, log=None, holds=(), leader=outcome.job_id)
+    # Each job that waits out an outage must say so, or lifting the hold would not wake it.
+    holds = outcome.holds if find_awaited_outage(outcome.holds) else ()
+    return outcome._replace(failure=failure, log=None, holds=holds, leader=outcome.job_id)
 
 
 def _add_evidence_of_call(own: Outcome, call: LeasedJob, of_call: Outcome) -> Outcome:

@@ -3,8 +3,12 @@
 After a hold for an outage, the key *reopens* slowly: for a minute, its jobs run one at a time. So
 if the vendor is still down, it gets one call and not one per slot. Other holds end at full speed,
 because a slow start after each HTTP 429 would cost much of the throughput.
+
+An operator can *lift* a hold. The key then runs at full speed, and the jobs that have met the
+outage become due. If they find the vendor still down, the same outage goes on.
 """
 
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -38,6 +42,10 @@ class Outage(NamedTuple):
         """Return whether the key is held for this outage, or is reopening."""
         return now < self.slow_until
 
+    def lift(self, *, now: datetime) -> Outage:
+        """Return this outage as one whose slow minute has just ended."""
+        return Outage(self.began_at, now - SLOW_START)
+
     def is_continued_by(self, *, started_at: datetime, finished_at: datetime) -> bool:
         """Return whether an attempt that has found the vendor down belongs to this outage.
 
@@ -54,3 +62,9 @@ def extend_outage(
     if last is None or not last.is_continued_by(started_at=started_at, finished_at=finished_at):
         return Outage(finished_at, until)
     return Outage(last.began_at, max(last.held_until, until))
+
+
+def find_awaited_outage(holds: Iterable[HoldRequest]) -> str | None:
+    """Return the key whose outage an attempt waits out, unless another of its holds is longer."""
+    longest = max(holds, key=lambda hold: (hold.delay, hold.is_outage), default=None)
+    return longest.key if longest is not None and longest.is_outage else None

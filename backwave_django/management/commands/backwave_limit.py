@@ -103,7 +103,7 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--lift-hold",
             action="store_true",
-            help="Lift the hold that a job has put on this key. That job keeps its own due time.",
+            help="Lift the hold that a job has put on this key. An outage's jobs become due.",
         )
         add_allow_new_queue_argument(parser)
         add_actor_arguments(parser)

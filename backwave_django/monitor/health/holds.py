@@ -1,22 +1,18 @@
 """The alerts about limit keys that jobs have put on hold."""
 
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
-from typing import Any
 
 from django.db.models import F, Q
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.limits.holds import OUTAGE_ALERT_AFTER, SLOW_START
-from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.jobs.records import Alert
 from backwave_django.models.queue import Hold
-from backwave_django.monitor.formats import format_instant
 from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.limits import describe_limit_key_hold, is_in_outage_condition
+from backwave_django.monitor.outages import LimitOutage, describe_outage, group_outages
 from backwave_django.monitor.queues import QueueView
 
 
@@ -31,7 +27,8 @@ def hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]
         outage_until__gt=F("outage_began_at") + OUTAGE_ALERT_AFTER,
     )
     in_outage = holds.filter(is_long_outage).order_by("outage_began_at", "key")
-    yield from _outage_alerts(in_outage.values_list("key", "outage_began_at"), clock)
+    for outage in group_outages(in_outage.values_list("key", "outage_began_at")):
+        yield build_outage_alert(outage, clock=clock)
     if not any(view.counts.due for view in queues):
         return
     others = holds.filter(until__gt=clock).exclude(is_long_outage)
@@ -43,26 +40,27 @@ def hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]
         yield new_alert("held", text, remedy, ("limit", longest[0].key))
 
 
-def _outage_alerts(outages: Iterable[tuple[str, Any]], clock: datetime) -> Iterator[Alert]:
-    """Yield one alert for all keys of a declared limit. ``outages`` has the oldest first."""
-    declared = declared_limits().limits
-    by_limit = defaultdict(list)
-    for key, began_at in outages:
-        limit = next(declared.iter_matching_keys(key), key)
-        by_limit[limit].append((key, began_at))
-    for limit, members in by_limit.items():
-        (key, began_at), *others = members
-        text = _("Jobs with the limit key %(key)s report an outage. It began %(at)s.")
-        text %= {"key": key, "at": format_instant(began_at, now=clock)}
-        if others:
-            more = ngettext(
-                "%(count)d more key of %(pattern)s has an outage.",
-                "%(count)d more keys of %(pattern)s have an outage.",
-                len(others),
-            )
-            text += " " + more % {"count": len(others), "pattern": limit}
-        remedy = _(
-            "Check the service that these jobs call. After each hold, one job tries it again, and "
-            "the others follow automatically once it is back."
-        )
-        yield new_alert("outage", text, remedy, ("limit", limit))
+def build_outage_alert(outage: LimitOutage, *, clock: datetime) -> Alert:
+    """Return the one alert for all keys of a declared limit."""
+    remedy = _(
+        "Check the service that these jobs call. After each hold, one job tries it again, and "
+        "the others follow automatically once it is back."
+    )
+    text = describe_outage(outage, clock=clock)
+    return new_alert("outage", text, remedy, ("limit", outage.limit))
+
+
+def add_recent_outages(
+    alerts: Iterable[Alert], outages: Sequence[LimitOutage], *, clock: datetime
+) -> list[Alert]:
+    """Return ``alerts`` for display, with one for each outage, even if it is too recent to report.
+
+    These take the place of the alerts about the same outages and holds.
+    """
+    subjects = {("limit", name) for outage in outages for name in (outage.limit, outage.key)}
+    others = [
+        alert
+        for alert in alerts
+        if not (alert.code in {"outage", "held"} and alert.about in subjects)
+    ]
+    return [*others, *(build_outage_alert(outage, clock=clock) for outage in outages)]

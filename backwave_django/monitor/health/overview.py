@@ -19,7 +19,9 @@ from backwave_django.monitor.failure_messages import read_failure_messages
 from backwave_django.monitor.failures import FailureGroupSummary
 from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
 from backwave_django.monitor.health.alerts import compute_alerts, read_alert_inputs
+from backwave_django.monitor.health.holds import add_recent_outages
 from backwave_django.monitor.jobs.records import get_job_progress
+from backwave_django.monitor.outages import LimitOutage, read_outages
 from backwave_django.monitor.pumps import PumpView, group_health, redact_pump_errors
 from backwave_django.monitor.queues import QueueView, sort_queues_by_urgency
 from backwave_django.monitor.schedules import ScheduleView
@@ -53,7 +55,9 @@ class SystemOverview(NamedTuple):
     """The state of the whole system. Each list is cut to its first rows."""
 
     clock: datetime
+    #: These include the outages that are too recent to be reported.
     alerts: tuple[Alert, ...]
+    outages: Sequence[LimitOutage]
     counts: Mapping[JobState, CappedCount]
     activity: AttemptHistory
     marks: Sequence[ChartMarker]
@@ -94,9 +98,11 @@ def read_overview(
     actions = list(audit_log.order_by("-id")[:MAX_ACTIONS])
     activity = read_attempt_history(span, clock=clock)
     problems = compute_alerts(clock=clock, inputs=inputs)
+    outages = read_outages(clock=clock)
     return SystemOverview(
         clock=clock,
-        alerts=problems,
+        alerts=tuple(add_recent_outages(problems, outages, clock=clock)),
+        outages=outages,
         counts=counts,
         activity=activity,
         marks=sorted(_iter_chart_markers(actions, inputs.pumps, since=activity.total.at))[

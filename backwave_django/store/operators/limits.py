@@ -1,9 +1,11 @@
 """Operator actions on limits by key, and on windows of queues."""
 
 from datetime import datetime
-from typing import Final, Unpack
+from typing import Final, NamedTuple, Unpack
+from uuid import UUID
 
 from backwave_django.core.actions import Actor
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import (
     UNLIMITED,
     LimitChange,
@@ -16,9 +18,13 @@ from backwave_django.core.limits.keys import (
 from backwave_django.core.limits.rates import parse_stored_rate
 from backwave_django.core.limits.windows import Window
 from backwave_django.store.claim.limit_changes import record_limit_change
+from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.job_locks import lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
+from backwave_django.store.operators.jobs import UPDATE_DUE_TIME
 from backwave_django.store.operators.queues import ENSURE_QUEUE_ROW
 from backwave_django.store.report.holds import LOCK_HOLD
+from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -51,6 +57,25 @@ _UPDATE_QUEUE_WINDOW: Final = Statement(
 
 
 _DELETE_HOLD: Final = Statement("DELETE FROM {hold} WHERE {name:key} = %(key)s")
+_LIFT_OUTAGE: Final = Statement(
+    "UPDATE {hold} SET until = %(held_until)s, outage_until = %(held_until)s"
+    " WHERE {name:key} = %(key)s"
+)
+
+
+class _OutageOutcomeRow(NamedTuple):
+    job_id: UUID
+    run: int
+    next_due_at: datetime
+
+
+# A running job must not be locked, because its report locks the job before the hold.
+_SELECT_OUTCOMES_OF_OUTAGE: Final = Statement(
+    "SELECT o.job_id, o.run, o.next_due_at FROM {outcome} o{index:backwave_outcome_outage}"
+    " WHERE o.outage_key = %(key)s AND o.next_due_at > %(now)s"
+    " AND (SELECT j.state FROM {job} j WHERE j.id = o.job_id) = 'scheduled'",
+    _OutageOutcomeRow,
+)
 
 
 def set_limit(
@@ -76,6 +101,7 @@ def set_limit(
         )
 
 
+@retry_after_deadlock
 def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> bool:
     """End the hold on a limit key, and return whether there was one; see ``Store.lift_hold``."""
     with audited_transaction(session, actor, now) as audit:
@@ -83,13 +109,31 @@ def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> boo
         if not holds:
             return False
         outage = holds[0].outage
-        if holds[0].until <= now and not (outage and outage.is_under_way(now=now)):
+        if outage is not None and outage.is_under_way(now=now):
+            lifted = outage.lift(now=now)
+            session.executor.execute(_LIFT_OUTAGE, {"key": key, "held_until": lifted.held_until})
+            _wake_jobs_of_outage(session, key, now=now)
+        elif holds[0].until > now:
+            session.executor.execute(_DELETE_HOLD, {"key": key})
+        else:
             return False
-        session.executor.execute(_DELETE_HOLD, {"key": key})
         record_limit_change(session, key)
         before = {"held_until": holds[0].until.isoformat()}
         audit.add_entry("lift_hold", audit_target_for_limit_key(key), before, {"held_until": None})
     return True
+
+
+def _wake_jobs_of_outage(session: Session, key: str, *, now: datetime) -> None:
+    """Make the jobs due that still have the due time that the outage of ``key`` gave them."""
+    outcomes = session.executor.fetch(_SELECT_OUTCOMES_OF_OUTAGE, {"key": key, "now": now})
+    waits = set(outcomes)
+    waiting = [
+        job
+        for job in lock_jobs(session, (outcome.job_id for outcome in outcomes)).values()
+        if job.state is JobState.SCHEDULED and (job.id, job.run, job.due_at) in waits
+    ]
+    session.executor.execute_many(UPDATE_DUE_TIME, [{"job": job.id, "due": now} for job in waiting])
+    announce_due_jobs(session, [(job.queue, -job.priority) for job in waiting])
 
 
 def audit_target_for_limit_key(key: str) -> tuple[str, str]:

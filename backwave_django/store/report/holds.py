@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.limits.holds import Outage, extend_outage
+from backwave_django.core.limits.holds import Outage, extend_outage, find_awaited_outage
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -42,13 +42,23 @@ _UPDATE_OUTAGE: Final = Statement(
     "UPDATE {hold} SET outage_began_at = %(began_at)s, outage_until = %(held_until)s"
     " WHERE {name:key} = %(key)s"
 )
+# The job is locked, and its ``run`` is that of the outcome that has just been recorded.
+_MARK_OUTCOME: Final = Statement(
+    "UPDATE {outcome} SET outage_key = %(key)s"
+    " WHERE job_id = %(job)s AND run = (SELECT j.run FROM {job} j WHERE j.id = %(job)s)"
+)
 
 
 def save_holds(session: Session, applied: Sequence[Outcome]) -> None:
     """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
     executor = session.executor
-    requests = [(hold, outcome) for outcome in applied for hold in outcome.holds]
-    for hold, outcome in sorted(requests, key=lambda request: request[0].key):
+    # The jobs that have shared a call make equal requests, of which one is enough.
+    requests = {
+        (hold, outcome.started_at, outcome.finished_at): (hold, outcome)
+        for outcome in applied
+        for hold in outcome.holds
+    }
+    for hold, outcome in sorted(requests.values(), key=lambda request: request[0].key):
         until = outcome.finished_at + hold.delay
         executor.execute(_UPSERT_HOLD, {"key": hold.key, "until": until, "job": outcome.job_id})
         if hold.is_outage:
@@ -60,3 +70,6 @@ def save_holds(session: Session, applied: Sequence[Outcome]) -> None:
                 until=until,
             )
             executor.execute(_UPDATE_OUTAGE, {"key": hold.key, **outage._asdict()})
+    for outcome in applied:
+        if key := find_awaited_outage(outcome.holds):
+            executor.execute(_MARK_OUTCOME, {"key": key, "job": outcome.job_id})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,7 @@ from backwave_django.core.lifecycle.outcomes import (
     UnroutableReason,
 )
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
-from backwave_django.core.limits.holds import extend_outage
+from backwave_django.core.limits.holds import extend_outage, find_awaited_outage
 from tests.support.memory_store.kept_slots import keep_or_free_slot
 from tests.support.memory_store.lease_endings import (
     NextJobState,
@@ -99,6 +100,11 @@ def _record_outcome(
     _save_holds(tables, outcome)
     if outcome.batch_key is not None:
         job.new = replace(job.new, batch_key=outcome.batch_key)
+    if outage_key := find_awaited_outage(outcome.holds):
+        tables.outcomes[job.id] = [
+            dataclasses.replace(row, outage_key=outage_key) if row.run == job.run else row
+            for row in tables.outcomes[job.id]
+        ]
     if outcome.next_call is not None:
         _replace_call(job, outcome.next_call)
     if state in TERMINAL_JOB_STATES:

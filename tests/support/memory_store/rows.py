@@ -91,6 +91,7 @@ class OutcomeRow:
     failure: Failure | None = None
     log: str | None = None
     next_due_at: datetime | None = None
+    outage_key: str | None = None
 
 
 @dataclass(slots=True, kw_only=True)

@@ -82,3 +82,13 @@ def test_lifting_the_hold_ends_the_outage(store, seconds, is_lifted):
     now = T0 + seconds * SECOND
     assert store.lift_hold("vendor", actor=ACTOR, now=now) is is_lifted
     assert len(claim(store, now)) == 4
+
+
+@pytest.mark.parametrize("is_outage", [True, False])
+def test_lift_makes_the_job_due_that_has_met_the_outage(store, is_outage):
+    store.enqueue([new_job(1, limit_key=join_keys(["vendor", "customer:7"]))])
+    (job,) = claim(store, T0)
+    holds = (HoldRequest("vendor", MINUTE, is_outage),)
+    store.report([failed(job, holds=holds, due_at=REOPENS)._replace(finished_at=T0)], now=T0)
+    assert store.lift_hold("vendor", actor=ACTOR, now=T0 + SECOND)
+    assert len(claim(store, T0 + SECOND)) == is_outage
