@@ -6,18 +6,18 @@ from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.html import format_html
+from django.utils.http import urlencode
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy
 
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.admin.display import audit, cells
-from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import OperatorAction
 lazy from backwave_django.admin.base.changelist import AuditLogChangeList, KeysetChangeList
 
 
 class OperatorActionAdmin(ReadOnlyAdmin):
-    """The audit log, newest first. You can search for a job's ID or a queue's name."""
+    """The audit log, newest first. You can search for a target, a person or a reason."""
 
     change_list_template = "admin/backwave/operatoraction/change_list.html"
     list_display = ("at_text", "actor_name", "source", "action", "what", "reason", "result_text")
@@ -43,13 +43,8 @@ class OperatorActionAdmin(ReadOnlyAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[OperatorAction], search_term: str
     ) -> tuple[QuerySet[OperatorAction], bool]:
-        """Return the entries whose target is exactly the search term, which an index can find."""
-        term = search_term.strip()
-        if not term:
-            return queryset, False
-        kinds = ("job", "failure", "queue", "pump", "limit_key", "schedule", "workflow", "job_type")
-        targets = {search_term, term, str(parse_id_or_none(term) or term)}
-        return queryset.filter(target_kind__in=kinds, target__in=targets), False
+        """Return the rows unchanged, because ``AuditLogChangeList`` applies the search itself."""
+        return queryset, False
 
     @admin.display(description=gettext_lazy("when"))
     def at_text(self, entry: OperatorAction) -> SafeString | str:
@@ -58,7 +53,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
     @admin.display(description=gettext_lazy("target"))
     def what(self, entry: OperatorAction) -> SafeString | str:
-        """Return an entry's target, with a link if that is jobs, a failure or a workflow."""
+        """Return an entry's target, with a link if that has a page or a list of jobs."""
         text = audit.describe_target(entry)
         if entry.target_kind == "jobs":
             url = f"{self.url('changelist')}?part_of={entry.pk}"
@@ -66,6 +61,8 @@ class OperatorActionAdmin(ReadOnlyAdmin):
             url = f"{self.url('changelist', model='failuregroup')}#failure-{entry.target}"
         elif entry.target_kind == "job" and entry.target:
             url = self.url("change", entry.target, model="job")
+        elif entry.target_kind == "owner":
+            url = f"{self.url('changelist', model='job')}?{urlencode({'owner': entry.target})}"
         elif getattr(entry, "workflow_name", None):
             url = self.url("change", entry.target, model="workflow")
         else:

@@ -285,6 +285,10 @@ def _describe_trial_requeue(trial: monitor.TrialRequeueResult, *, clock: datetim
         "who": trial.actor_name,
         "span": format_approximate_duration(clock - trial.at),
     }
+    if trial.cancelled:
+        text += " " + ngettext(
+            "%(cancelled)d was cancelled.", "%(cancelled)d were cancelled.", trial.cancelled
+        )
     return text % {**params, "number": trial.number}
 
 

@@ -1,4 +1,4 @@
-"""Links from a project's own rows to the jobs about them, and back."""
+"""Links from a project's own rows to the jobs about them."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -6,9 +6,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.apps import apps
 from django.contrib import admin
-from django.contrib.admin.utils import quote
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.urls import reverse
@@ -146,23 +144,3 @@ def _build_job_row(
         behind=related_job.behind,
         mail_subject=texts.mail_subjects.get(job.pk, ""),
     )
-
-
-def related_object_admin_url(site: admin.AdminSite, request: HttpRequest, reference: str) -> str:
-    """Return the admin URL of an object such as ``shop.order:42``.
-
-    Returns ``""`` if the user cannot view it in this admin site.
-    """
-    label, _colon, key = reference.partition(":")
-    if not key:
-        return ""
-    try:
-        model = apps.get_model(label)
-    except LookupError, ValueError:  # any text may be a subject
-        return ""
-    if not site.is_registered(model) or not site.get_model_admin(model).has_view_permission(
-        request
-    ):
-        return ""
-    name = f"admin:{model._meta.app_label}_{model._meta.model_name}_change"  # noqa: SLF001 - documented
-    return reverse(name, args=[quote(key)], current_app=site.name)

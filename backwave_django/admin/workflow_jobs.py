@@ -11,7 +11,7 @@ from django.http import HttpRequest
 from msgspec import Struct
 
 from backwave_django import monitor
-from backwave_django.admin.base.permissions import can_view_sensitive_data
+from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
 from backwave_django.core.celery_names import readable_job_name
@@ -22,7 +22,9 @@ from backwave_django.core.strings import match_ignoring_case
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews
+from backwave_django.monitor.jobs.explain import JobStartConditions, iter_job_state_reasons
 from backwave_django.monitor.jobs.progress import read_job_reports, read_masked_messages
+from backwave_django.monitor.jobs.superseded import read_cause_labels
 from backwave_django.monitor.redaction import render_arguments_preview
 from backwave_django.monitor.workflows import (
     WorkflowMember,
@@ -45,6 +47,8 @@ class WorkflowJobRow(Struct, frozen=True, kw_only=True):
     error: str
     message: str
     cause: str
+    #: What keeps a scheduled job from starting.
+    reason: str
     progress: JobReport | None
 
 
@@ -86,6 +90,8 @@ def _build_rows(
     ids = [job.pk for job in visible]
     previews = read_payload_and_error_previews(ids) if sees_data else {}
     progress = _read_progress(visible, with_messages=sees_data)
+    reasons = _read_blocking_reasons(request, visible, clock=clock)
+    causes = read_cause_labels(jobs)
     for member in members:
         job = member.job
         arguments = ""
@@ -101,9 +107,25 @@ def _build_rows(
             arguments=arguments,
             error=error,
             message=message,
-            cause=monitor.cause_label(job.cause) if has_problem else "",
+            cause=causes[job.pk] if has_problem else "",
+            reason=reasons.get(job.pk, ""),
             progress=progress.get(job.pk),
         )
+
+
+def _read_blocking_reasons(
+    request: HttpRequest, jobs: Sequence[Job], *, clock: datetime
+) -> dict[UUID, str]:
+    """Return the decisive reason of each scheduled job that cannot start, as its page has it."""
+    if not has_perm(request, "view_job"):
+        return {}
+    scheduled = [job for job in jobs if job.state == JobState.SCHEDULED]
+    conditions = JobStartConditions(scheduled, clock=clock, pauses=has_perm(request, "view_queue"))
+    reasons = {}
+    for job in scheduled:
+        blocking = (each for each in iter_job_state_reasons(job, clock, conditions) if each.blocks)
+        reasons[job.pk] = next((reason.text for reason in blocking), "")
+    return reasons
 
 
 def _read_progress(jobs: Sequence[Job], *, with_messages: bool) -> dict[UUID, JobReport]:

@@ -9,7 +9,7 @@ from django import forms
 from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
-from django.utils.html import format_html_join
+from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
@@ -26,13 +26,8 @@ from backwave_django.admin.base.actions import (
     nothing_changed_message,
 )
 from backwave_django.admin.base.permissions import has_perm
+from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
-from backwave_django.admin.jobs.action_results import describe_parts_and_events
-from backwave_django.admin.jobs.action_warnings import (
-    warn_of_at_most_once_members,
-    warn_of_waiting_dependents,
-)
-from backwave_django.admin.jobs.selection import MAX_LISTED
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.celery_names import readable_job_name
@@ -49,8 +44,16 @@ from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job, Workflow
 from backwave_django.monitor.formats import format_number
+from backwave_django.operations.workflows import find_refusal_to_start
 lazy from backwave_django.admin.base.changelist import KeysetChangeList, WorkflowChangeList
 lazy from backwave_django.admin.display.graph import Diagram, NodeGroup, draw_workflow_diagram
+lazy from backwave_django.admin.display.links import format_link, link_ids, link_to_subject
+lazy from backwave_django.admin.jobs.action_results import describe_parts_and_events
+lazy from backwave_django.admin.jobs.action_warnings import (
+    warn_of_at_most_once_members,
+    warn_of_waiting_dependents,
+)
+lazy from backwave_django.admin.jobs.selection import MAX_LISTED
 lazy from backwave_django.admin.workflow_jobs import build_job_list_context
 lazy from backwave_django.jobs.records import WorkflowRecord
 
@@ -163,16 +166,17 @@ def _make_action_handler(
 def _can_cancel(workflow: monitor.WorkflowDetail) -> bool:
     if workflow.is_unfinished or workflow.is_being_cancelled:
         return True
-    return workflow.has_jobs_to_retry and workflow.record.cancelled_at is None
+    may_come_back = workflow.has_jobs_to_retry or workflow.has_cancelled_dependents
+    return may_come_back and workflow.mark is None
 
 
 def _can_retry(workflow: monitor.WorkflowDetail) -> bool:
-    is_refused = find_retry_refusal(workflow.mark, workflow.record.counts)
+    is_refused = find_retry_refusal(workflow.mark, workflow.record.counts) or workflow.mark_above
     return workflow.has_jobs_to_retry and not (is_refused or workflow.unfinished_parts)
 
 
 def _can_restart(workflow: monitor.WorkflowDetail) -> bool:
-    is_refused = find_restart_refusal(workflow.mark, workflow.record.counts)
+    is_refused = find_restart_refusal(workflow.mark, workflow.record.counts) or workflow.mark_above
     return not (is_refused or workflow.unfinished_parts or workflow.record.deleted_state)
 
 
@@ -180,7 +184,20 @@ def _warn_of_outside_dependents(workflow: monitor.WorkflowDetail) -> Iterator[st
     return warn_of_waiting_dependents(monitor.read_workflow_job_ids(workflow.record.id))
 
 
+def _warn_of_refusal(action: str, workflow: monitor.WorkflowDetail) -> Iterator[str]:
+    if refusal := find_refusal_to_start(action, workflow.record.id):
+        yield _("This workflow cannot run: %(why)s.") % {"why": refusal}
+
+
+def _warn_of_restart(workflow: monitor.WorkflowDetail) -> Iterator[str]:
+    yield from _warn_of_refusal("restart", workflow)
+    if workflow.record.cancelled_at is not None:
+        yield _("This workflow was cancelled. A restart runs all its jobs despite that.")
+    yield from warn_of_at_most_once_members(workflow)
+
+
 def _warn_of_retry(workflow: monitor.WorkflowDetail) -> Iterator[str]:
+    yield from _warn_of_refusal("retry", workflow)
     if workflow.record.cancelled_at is not None:
         yield _("This workflow was cancelled. A retry takes the cancellation back.")
         names = monitor.read_cancelled_step_names(workflow.record, count=MAX_LISTED + 1)
@@ -218,7 +235,7 @@ ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
         ),
         applies_to=_can_restart,
         form=RestartWorkflowForm,
-        warnings=warn_of_at_most_once_members,
+        warnings=_warn_of_restart,
         reason_required=True,
         run=_make_action_handler(
             operations.restart_workflow,
@@ -256,7 +273,7 @@ class WorkflowAdmin(RowActionsAdmin):
     row_actions = ACTIONS
     audit_target_kind = "workflow"
     change_list_template = "admin/backwave/workflow/change_list.html"
-    list_display = ("name", "status", "jobs", "begun")
+    list_display = ("name", "part_of", "status", "jobs", "begun")
     list_display_links = ("name",)
     search_fields = ("id",)
 
@@ -282,9 +299,33 @@ class WorkflowAdmin(RowActionsAdmin):
         self, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> ConfirmationDetails:
         """Describe a workflow for the confirmation page: its number of jobs in each state."""
-        return ConfirmationDetails(
-            _as_workflow_model(target), [_format_state_counts(target.record.counts)]
-        )
+        facts = [_format_state_counts(target.record.counts), self._describe_mark_above(target)]
+        return ConfirmationDetails(_as_workflow_model(target), [*filter(None, facts)])
+
+    def _describe_mark_above(self, target: monitor.WorkflowDetail) -> str:
+        if (mark := target.mark_above) is None:
+            return ""
+        text = _("These jobs are parts of workflow %(id)s, which was cancelled. Retry that one.")
+        if mark.restarted_as is not None:
+            text = _("These jobs are parts of workflow %(id)s, which was restarted.")
+        return link_ids(text % {"id": mark.workflow_id}, self.row_url)
+
+    def describe_gatherers(
+        self, request: HttpRequest, gatherers: Mapping[UUID, Job]
+    ) -> dict[UUID, SafeString]:
+        """Return links to each workflow's gatherer and its subject, for the visible gatherers."""
+        if not (gatherers and has_perm(request, "view_job")):
+            return {}
+        visible = filter_visible_jobs(self.admin_site, request, [*gatherers.values()])
+        return {
+            workflow_id: format_html(
+                "{} {}",
+                format_link(readable_job_name(job.wire_name), self._job_url(request, job.pk)),
+                link_to_subject(self.admin_site, request, job),
+            )
+            for workflow_id, job in gatherers.items()
+            if job in visible
+        }
 
     def get_detail_context(
         self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
@@ -294,6 +335,7 @@ class WorkflowAdmin(RowActionsAdmin):
         sees_log = has_perm(request, "view_operatoraction")
         percent = monitor.read_workflow_percent(record)
         graph = monitor.read_workflow_graph(record.id, record.steps)
+        gatherers = {record.id: target.gatherer} if target.gatherer else {}
         return {
             **build_job_list_context(self.admin_site, request, record, clock=clock),
             "picture": self._draw_diagram(graph, request) if graph.edges else None,
@@ -305,6 +347,9 @@ class WorkflowAdmin(RowActionsAdmin):
                 WorkflowStatus.FAILING if target.is_being_cancelled else target.status,
                 record,
             ),
+            "gatherer": self.describe_gatherers(request, gatherers).get(record.id),
+            "mark_above": self._describe_mark_above(target),
+            "is_incomplete": target.status is WorkflowStatus.CANCELLED and target.mark is None,
             "cancelled": cells.relative_time_html(record.cancelled_at, now=clock),
             "unfinished": sum(
                 count for state, count in record.counts.items() if state not in TERMINAL_JOB_STATES
@@ -348,6 +393,11 @@ class WorkflowAdmin(RowActionsAdmin):
 
     def _job_url(self, request: HttpRequest, job_id: UUID) -> str:
         return self.url("change", job_id, model="job") if has_perm(request, "view_job") else ""
+
+    @admin.display(description=gettext_lazy("parts of"))
+    def part_of(self, workflow: Workflow) -> str:
+        """Return the job that has gathered the workflow's jobs, and what that job is about."""
+        return getattr(workflow, "gatherer_links", "") or cells.EMPTY_CELL
 
     @admin.display(description=gettext_lazy("status"))
     def status(self, workflow: Workflow) -> str:

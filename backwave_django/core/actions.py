@@ -22,6 +22,8 @@ OVERLAPS = "it may run at the same time as another job of its schedule, which ha
 OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 #: The ``detail`` of a requeue that starts an ``at_most_once`` job a second time.
 MAY_BE_DONE = "it has at_most_once, and its work may already be done"
+#: The ``detail`` of an action that leaves out a job, because a pump would only cancel it.
+OWNER_CLOSED = "its owner is closed, and must be reopened first"
 #: The ``detail`` of a deletion that leaves an ended job alone.
 STILL_NEEDED = "unfinished jobs depend on it, or belong to its workflow"
 #: The details of a requeue that the operator must hear of, even if it was done.
@@ -31,6 +33,7 @@ REQUEUE_WARNINGS = (
     OVERLAPS,
     OLD_PARTS,
     MAY_BE_DONE,
+    OWNER_CLOSED,
     WORKFLOW_CANCELLED,
     WORKFLOW_RESTARTED,
 )

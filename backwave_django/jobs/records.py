@@ -279,7 +279,7 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
     """A snapshot of a workflow.
 
     It has the number of jobs in each state, and the named steps. ``cancelled_at`` is set from a
-    cancellation until a retry or a restart. ``restarted_as`` and ``restart_of`` link a restarted
+    cancellation until a retry. ``restarted_as`` and ``restart_of`` link a restarted
     workflow and its copy. ``deleted_state`` is the worst state among its deleted jobs, unless all
     of those succeeded.
     """

@@ -14,6 +14,7 @@ from backwave_django.core.actions import (
     OLD_PARTS,
     OUTDATED,
     OVERLAPS,
+    OWNER_CLOSED,
     ActionAnswer,
     ActionResult,
     count_reasons,
@@ -44,6 +45,7 @@ KEY_SUCCEEDED_MESSAGE: Final = (
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose unique key has a failed job with newer arguments.",
+    OWNER_CLOSED: "Left out: {} whose owner is closed. Reopen the owner first.",
     WORKFLOW_CANCELLED: "Left out: {} whose workflow was cancelled. Retry the workflow instead.",
     WORKFLOW_RESTARTED: "Left out: {} whose workflow was restarted.",
     OLD_PARTS: "Warning: {} will gather new parts, while the earlier parts are unfinished.",

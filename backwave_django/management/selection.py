@@ -10,7 +10,7 @@ from uuid import UUID
 from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import monitor, operations
-from backwave_django.core.actions import MAY_BE_DONE, OUTDATED, OVERLAPS
+from backwave_django.core.actions import MAY_BE_DONE, OUTDATED, OVERLAPS, OWNER_CLOSED
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
@@ -29,6 +29,7 @@ from backwave_django.operations.arguments import (
     put_lines_in_order,
 )
 from backwave_django.operations.cancellations import count_waiting_dependents
+from backwave_django.operations.closed_owners import STARTING_ACTIONS, find_jobs_of_closed_owners
 from backwave_django.operations.reruns import plan_rerun
 
 #: The maximum number of jobs that a dry run lists.
@@ -115,6 +116,7 @@ def _run_action_on_matching_jobs(
     )
     if options["dry_run"]:
         notes = _build_requeue_warnings(selection, action_options) if action == "requeue" else []
+        notes += _describe_closed_owners(action, selection)
         notes += _describe_parts(action, selection.ids(), options)
         _print_dry_run(command, selection, notes)
         return
@@ -239,6 +241,15 @@ def _build_requeue_warnings(
         else:
             lines.append(f"This would leave out {jobs}. See --with-gatherers.")
     return lines
+
+
+def _describe_closed_owners(action: str, selection: monitor.MatchingJobs) -> list[str]:
+    """Return a line about the jobs that an action would skip, because their owners are closed."""
+    if action not in STARTING_ACTIONS:
+        return []
+    number = len(find_jobs_of_closed_owners(selection.ids()))
+    template = results.REQUEUE_MESSAGE_BY_DETAIL[OWNER_CLOSED]
+    return [template.format(format_job_count(number))] if number else []
 
 
 def _print_dry_run(command: BaseCommand, selection: monitor.MatchingJobs, notes: list[str]) -> None:

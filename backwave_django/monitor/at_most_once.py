@@ -6,19 +6,22 @@ Any job that has started counts, however it ended: an exception, too, can come a
 from uuid import UUID
 
 from django.db.models import QuerySet
+from django.db.models.functions import Coalesce
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
+from backwave_django.monitor.starts import count_given_back_subquery
 
 
 def started_at_most_once_jobs() -> QuerySet[Job]:
     """Return the ended jobs that have started with ``at_most_once``, for the caller to narrow."""
     # A claim sets ``at_most_once``, and only an ended job has a cause. A quarantined job was
-    # claimed, but its function was not called.
+    # claimed, but its function was not called. Nor was that of a job that was always given back.
     jobs = Job.objects.using(get_config().database).filter(at_most_once=True, cause__isnull=False)
+    jobs = jobs.exclude(run=Coalesce(count_given_back_subquery(), -1))
     return jobs.exclude(state=JobState.QUARANTINED.value)
 
 

@@ -8,6 +8,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.owners import Exemption, Obstacle
 from backwave_django.jobs.enqueue.owners import UnknownOwnerModel, format_owner
@@ -17,7 +18,10 @@ from backwave_django.models.owner import ClosedOwner
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_instant
 from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS
+from backwave_django.monitor.stats.counts import CappedCount
 
+#: A page may count the jobs of a hundred owners.
+_MAX_COUNTED: Final = 1_000
 _OBSTACLE_TEXTS: Final[dict[str, Promise]] = {
     Obstacle.UNFINISHED_JOB: gettext_lazy(
         "Job %(job)s has not finished. Wait for it, or cancel it."
@@ -61,6 +65,15 @@ def is_known_owner(name: str) -> bool:
     )
 
 
+def find_named_owner(text: str) -> str | None:
+    """Return the stored name of the known owner that a search term names, if it names one."""
+    try:
+        name = resolve_owner(text)
+    except InvalidOption:
+        return None
+    return name if is_known_owner(name) else None
+
+
 def read_owner_status(name: str) -> OwnerStatus:
     """Return the status of the owner with a stored name."""
     using = get_config().database
@@ -81,6 +94,18 @@ def read_owner_status(name: str) -> OwnerStatus:
         erased_at=row.erased_at if is_erased else None,
         obstacle="" if is_erased else describe_obstacle(row) or _describe_retained_job(row),
     )
+
+
+def count_owned_jobs(name: str) -> tuple[CappedCount, CappedCount]:
+    """Return how many unfinished jobs an owner has, and how many finished ones."""
+    # Without the order of the index, a planner may scan the table for a large owner's jobs.
+    jobs = Job.objects.using(get_config().database).filter(owner=name).order_by("terminal_at", "pk")
+
+    def count(*, is_unfinished: bool) -> CappedCount:
+        number = jobs.filter(terminal_at__isnull=is_unfinished)[: _MAX_COUNTED + 1].count()
+        return CappedCount(min(number, _MAX_COUNTED), more=number > _MAX_COUNTED)
+
+    return count(is_unfinished=True), count(is_unfinished=False)
 
 
 def _describe_retained_job(row: ClosedOwner) -> str:
@@ -125,8 +150,8 @@ def describe_obstacle(row: ClosedOwner) -> str:
     return str(_OBSTACLE_TEXTS[row.obstacle]) % {"job": row.obstacle_job}
 
 
-def describe_owner_status(status: OwnerStatus) -> str:
-    """Return an owner's status in sentences."""
+def describe_owner_status(status: OwnerStatus, *, name: str = "") -> str:
+    """Return an owner's status in sentences, which call it ``name`` if one is given."""
     now = database_clock()
     if status.closed_at is None:
         text = _("%(owner)s is open.")
@@ -143,5 +168,5 @@ def describe_owner_status(status: OwnerStatus) -> str:
     else:
         text = _("%(owner)s is closed, and workers are erasing it.")
         at = now
-    sentence = text % {"owner": status.owner, "at": format_instant(at, now=now)}
+    sentence = text % {"owner": name or status.owner, "at": format_instant(at, now=now)}
     return f"{sentence} {status.obstacle}".strip()

@@ -32,6 +32,7 @@ class TrialRequeueResult(NamedTuple):
     actor_name: str
     succeeded: int
     failed: int
+    cancelled: int
     #: The number of jobs that have not run since the requeue.
     waiting: int
     #: The job that requeues the rest.
@@ -40,7 +41,7 @@ class TrialRequeueResult(NamedTuple):
     @property
     def number(self) -> int:
         """The number of jobs in the trial, without deleted ones."""
-        return self.succeeded + self.failed + self.waiting
+        return self.succeeded + self.failed + self.cancelled + self.waiting
 
 
 def read_trial_requeues(
@@ -65,11 +66,11 @@ def read_trial_requeues(
             )
             last_requeues.setdefault(type_and_fingerprint, action)
     keys = {(row.wire_name, row.fingerprint): row.key for row in rows}
-    # Any bulk requeue of so few jobs counts as a trial.
+    # Any bulk requeue of so few jobs counts as a trial, however many it has left out.
     trials = {
         keys[type_and_fingerprint]: action
         for type_and_fingerprint, action in last_requeues.items()
-        if type_and_fingerprint in keys and sum(action.after.values()) <= TRIAL_REQUEUE_SIZE
+        if type_and_fingerprint in keys and 0 < action.after.get("done", 0) <= TRIAL_REQUEUE_SIZE
     }
     if not trials:
         return {}
@@ -101,13 +102,15 @@ def _summarize_trial(
     action: OperatorAction, jobs: Sequence[Job], follow_up_jobs: Mapping[UUID, Job]
 ) -> TrialRequeueResult:
     succeeded = sum(job.state == JobState.SUCCEEDED for job in jobs)
-    failed = sum(job.failed_at is not None and job.failed_at > action.at for job in jobs)
+    others = [job for job in jobs if job.state not in {JobState.SUCCEEDED, JobState.CANCELLED}]
+    failed = sum(job.failed_at is not None and job.failed_at > action.at for job in others)
     follow_up_job = follow_up_jobs.get(jobs[0].pk) if jobs else None
     return TrialRequeueResult(
         action.at,
         action.actor_name,
         succeeded,
         failed,
-        len(jobs) - succeeded - failed,
+        len(jobs) - succeeded - len(others),
+        len(others) - failed,
         follow_up_job,
     )

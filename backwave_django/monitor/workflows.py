@@ -3,10 +3,11 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
+from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import Case, Count, Exists, OuterRef, Q, Subquery, Value, When
+from django.db.models import Case, Count, Exists, OuterRef, Q, QuerySet, Subquery, Value, When
 from django.db.models.functions import Lower
 from django.db.models.lookups import IsNull
 from django.utils.translation import gettext as _
@@ -30,6 +31,11 @@ from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow
 from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
+from backwave_django.monitor.gathered_workflows import (
+    find_mark_above,
+    gathering_job_id_subquery,
+    load_gatherers,
+)
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB_COLUMNS
 from backwave_django.monitor.messages import failed_attempts_subquery
 from backwave_django.store import default_store
@@ -61,11 +67,18 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
         created_at=row.created_at,
         counts=count_workflow_jobs_by_state([row.pk])[row.pk],
         steps=dict(_iter_named_steps(row)),
-        cancelled_at=None if row.restarted_as else row.cancelled_at,
+        cancelled_at=_get_time_of_cancellation(row),
         restarted_as=row.restarted_as,
         restart_of=row.restart_of,
         deleted_state=JobState(row.deleted_state) if row.deleted_state else None,
     )
+
+
+def _get_time_of_cancellation(workflow: Workflow | WorkflowRecord) -> datetime | None:
+    # A restart also sets the ``cancelled_at`` of a row.
+    if isinstance(workflow, Workflow) and workflow.restarted_as and not workflow.was_cancelled:
+        return None
+    return workflow.cancelled_at
 
 
 def _iter_named_steps(row: Workflow) -> Iterator[tuple[str, UUID]]:
@@ -96,7 +109,10 @@ def count_workflow_jobs_by_state(
 
 
 def build_workflow_status_condition(status: WorkflowStatus) -> Q:
-    """Return the condition for the workflows whose ``workflow_status_label`` has this status."""
+    """Return the condition for the workflows whose ``workflow_status_label`` has this status.
+
+    An incomplete workflow counts as cancelled.
+    """
 
     def has_job(states: Iterable[JobState]) -> Q:
         # With EXISTS, or a plain column, a planner may read all jobs in these states instead of
@@ -112,7 +128,7 @@ def build_workflow_status_condition(status: WorkflowStatus) -> Q:
     has_failed = has_or_had_job(FAILED_STATES)
     has_cancelled = has_or_had_job({JobState.CANCELLED})
     has_problem = has_or_had_job({*FAILED_STATES, JobState.CANCELLED})
-    is_cancelled = Q(cancelled_at__isnull=False, restarted_as__isnull=True)
+    is_cancelled = Q(cancelled_at__isnull=False) & (Q(restarted_as=None) | Q(was_cancelled=True))
     return {
         WorkflowStatus.RUNNING: is_unfinished & ~has_problem & ~is_cancelled,
         WorkflowStatus.FAILING: is_unfinished & has_problem & ~is_cancelled,
@@ -148,7 +164,8 @@ class WorkflowDetail(NamedTuple):
     """The data of a workflow's page, apart from its jobs.
 
     ``stranded`` is true if a job was cancelled because of a parent that has been requeued since.
-    ``unfinished_parts`` are read only for a workflow that was cancelled.
+    ``unfinished_parts`` are read only for a workflow that was cancelled. If the jobs are parts,
+    ``gatherer`` has gathered them, and ``mark_above`` says whether its workflow was stopped.
     """
 
     record: WorkflowRecord
@@ -156,6 +173,10 @@ class WorkflowDetail(NamedTuple):
     actions: tuple[OperatorAction, ...]
     stranded: bool = False
     unfinished_parts: tuple[UUID, ...] = ()
+    #: Whether a job was cancelled because of a parent, whose requeue would bring it back.
+    has_cancelled_dependents: bool = False
+    gatherer: Job | None = None
+    mark_above: WorkflowMark | None = None
 
     @property
     def is_unfinished(self) -> bool:
@@ -194,13 +215,26 @@ def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
     audit_log = OperatorAction.objects.using(get_config().database).filter(
         target_kind="workflow", target=str(workflow_id)
     )
+    dependents = Job.objects.filter(workflow=workflow_id, cause=Cause.PARENT.value)
+    if JobState.CANCELLED not in record.counts:
+        dependents = dependents.none()
+    workflows = Workflow.objects.using(get_config().database).filter(pk=workflow_id)
+    facts = workflows.values_list(
+        gathering_job_id_subquery(), Exists(dependents), Exists(_without_failed_parents(dependents))
+    ).first()
+    if facts is None:
+        return None
+    gatherer_id, has_cancelled_dependents, is_stranded = facts
+    gatherer = load_gatherers([(workflow_id, record.name, gatherer_id)]).get(workflow_id)
     return WorkflowDetail(
         record=record,
         status=record.status,
         actions=tuple(audit_log.order_by("-id")[:MAX_ACTIONS]),
-        stranded=JobState.CANCELLED in record.counts
-        and _has_cancelled_child_of_requeued_parent(workflow_id),
+        stranded=is_stranded,
         unfinished_parts=_find_unfinished_parts(workflow_id) if record.cancelled_at else (),
+        has_cancelled_dependents=has_cancelled_dependents,
+        gatherer=gatherer,
+        mark_above=find_mark_above(gatherer),
     )
 
 
@@ -208,6 +242,12 @@ def read_workflow_job_ids(workflow_id: UUID) -> list[UUID]:
     """Return the IDs of all jobs of a workflow."""
     jobs = Job.objects.using(get_config().database).filter(workflow=workflow_id)
     return list(jobs.values_list("pk", flat=True))
+
+
+def read_workflow_job_states(workflow_id: UUID) -> dict[UUID, JobState]:
+    """Return the state of each job of a workflow."""
+    jobs = Job.objects.using(get_config().database).filter(workflow=workflow_id)
+    return {job_id: JobState(state) for job_id, state in jobs.values_list("pk", "state")}
 
 
 def read_cancelled_step_names(record: WorkflowRecord, *, count: int) -> list[str]:
@@ -287,15 +327,14 @@ def read_last_errors(jobs: Iterable[Job], *, messages: bool) -> dict[UUID, tuple
     return {pk: (error or "", texts.get(pk, "")) for pk, _id, error, _message in rows}
 
 
-def _has_cancelled_child_of_requeued_parent(workflow_id: UUID) -> bool:
-    jobs = Job.objects.using(get_config().database)
-    not_failed = jobs.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE_STATES)
+def _without_failed_parents(jobs: QuerySet[Job]) -> QuerySet[Job]:
+    not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE_STATES)
     required_edges = Dependency.objects.filter(
         child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value
     )
     # The double negation also counts a parent that has been deleted as failed.
     has_failed_parent = Exists(required_edges.filter(~Exists(not_failed)))
-    return jobs.filter(~has_failed_parent, workflow=workflow_id, cause=Cause.PARENT.value).exists()
+    return jobs.filter(~has_failed_parent)
 
 
 def _read_pending_parents(
@@ -320,14 +359,19 @@ def workflow_status_label(
 ) -> str:
     """Return the label of a workflow's status. ``None``, for no jobs, gives "empty".
 
-    With a ``workflow``, the label also says whether that was cancelled or restarted.
+    With a ``workflow``, the label also says whether that was cancelled or restarted. If only
+    some job of it was cancelled, it is "incomplete", because a requeue can still run its jobs.
     """
     label = _("empty") if status is None else str(_STATUS_LABELS[status])
     if workflow is None:
         return label
+    is_cancelled = _get_time_of_cancellation(workflow) is not None
+    if status is WorkflowStatus.CANCELLED and not is_cancelled:
+        label = _("incomplete")
     if workflow.restarted_as is not None:
+        if is_cancelled and status is not WorkflowStatus.CANCELLED:
+            return _("%(status)s, cancelled and restarted") % {"status": label}
         return _("%(status)s and restarted") % {"status": label}
-    is_cancelled = workflow.cancelled_at is not None
     if is_cancelled and status in {WorkflowStatus.RUNNING, WorkflowStatus.FAILING}:
         return _("being cancelled")
     if is_cancelled and status is WorkflowStatus.FAILED:

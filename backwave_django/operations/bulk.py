@@ -47,6 +47,10 @@ from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 lazy from backwave_django.operations import cancellations
 lazy from backwave_django.operations.batches import BatchAction, BulkAction, SideEffects
+lazy from backwave_django.operations.closed_owners import (
+    STARTING_ACTIONS,
+    skip_jobs_of_closed_owners,
+)
 lazy from backwave_django.operations.gatherers import RequeueWithGatherers
 lazy from backwave_django.operations.parts import ActionWithParts, group_parts
 lazy from backwave_django.operations.reruns import plan_rerun
@@ -164,7 +168,10 @@ def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
     Each wrapper takes the function that it wraps as its first argument, so the wrapper that is
     added last runs first. A wrapper keeps the options that it names, and passes on the rest.
     """
-    apply_action = partial(_apply_to_current_tenant_jobs, getattr(default_store(), action))
+    apply_action: BatchAction = getattr(default_store(), action)
+    if action in STARTING_ACTIONS:
+        apply_action = partial(skip_jobs_of_closed_owners, action, apply_action)
+    apply_action = partial(_apply_to_current_tenant_jobs, apply_action)
     if action == "requeue":
         apply_action = partial(requeue_and_warn, apply_action)
         apply_action = partial(requeue_and_check_steps, apply_action)

@@ -86,7 +86,8 @@ def requeue(
     A repeated wait gets the event that it got before, unless you pass ``drop_events``.
     ``with_gatherers`` includes the jobs that died of these parts, once no part of theirs is failed.
 
-    A failed step of a cancelled workflow is ``refused``, until the workflow is retried.
+    A failed step of a cancelled workflow is ``refused``, until the workflow is retried. So is a job
+    of a closed owner, unless it runs even then. This also applies to reruns and ``run_now``.
 
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``.
 

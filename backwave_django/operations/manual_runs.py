@@ -5,8 +5,10 @@ from datetime import datetime
 from typing import Any
 
 from backwave_django.core.actions import (
+    OWNER_CLOSED,
     Actor,
 )
+from backwave_django.core.errors import UsageError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
@@ -18,6 +20,7 @@ from backwave_django.operations.arguments import (
 )
 from backwave_django.store.pooled import releases_pooled_connection
 lazy from backwave_django.jobs.enqueue.project_errors import reporting_project_errors
+lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 
 
 @releases_pooled_connection
@@ -33,7 +36,8 @@ def run_job_type(
     """Enqueue one job of a type that users may run, and return its handle.
 
     The audit log names the job, but not its arguments. Raises ``UnknownJobType`` if the job type
-    does not exist or is not ``schedulable``, and what ``enqueue`` raises.
+    does not exist or is not ``schedulable``, ``UsageError`` if the job's owner is closed, and what
+    ``enqueue`` raises.
     """
     actor = to_actor(actor, reason)
     now = to_time(now)
@@ -50,6 +54,8 @@ def enqueue_as_operator(
     def enqueue_and_log() -> JobHandle:
         with reporting_project_errors(call.wire_name):
             handle = call.enqueue()
+        if find_jobs_of_closed_owners([handle.id]):  # Raising rolls the enqueue back.
+            raise UsageError(f"the job was not enqueued, because {OWNER_CLOSED}")
         after = {"job": str(handle.id), **({} if handle.created else {"duplicate": True})}
         create_audit_log_entry("run", "job_type", actor, at=at, target=call.wire_name, after=after)
         return handle

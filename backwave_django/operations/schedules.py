@@ -7,17 +7,25 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
+from django.db import transaction
 lazy from django.tasks.base import Task
 
+from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.actions import Actor, ScheduleActionResult
+from backwave_django.core.actions import OWNER_CLOSED, ActionResult, Actor, ScheduleActionResult
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_key
-from backwave_django.operations.arguments import to_actor, to_time
+from backwave_django.operations.arguments import (
+    create_audit_log_entry,
+    run_in_write_transaction,
+    to_actor,
+    to_time,
+)
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
+lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 
 
 @releases_pooled_connection
@@ -82,7 +90,25 @@ def trigger_schedule(
     """
     actor = to_actor(actor, reason)
     now = to_time(now)
-    return _act_on_schedule(default_store().trigger_schedule, name, actor=actor, now=now)
+    return _act_on_schedule(_trigger_unless_owner_is_closed, name, actor=actor, now=now)
+
+
+def _trigger_unless_owner_is_closed(
+    name: str, *, actor: Actor, now: datetime
+) -> ScheduleActionResult:
+    def trigger() -> ScheduleActionResult:
+        # Only the job shows its owner, because a schedule follows the code of its job type.
+        answer = default_store().trigger_schedule(name, actor=actor, now=now)
+        if answer.job_id is None or not find_jobs_of_closed_owners([answer.job_id]):
+            return answer
+        transaction.set_rollback(True, using=get_config().database)
+        return ScheduleActionResult(name=name, result=ActionResult.REFUSED, detail=OWNER_CLOSED)
+
+    answer = run_in_write_transaction(trigger)
+    if answer.detail == OWNER_CLOSED:  # The rollback has also undone the entry in the audit log.
+        entry = {"target": name, "result": answer.result.value}
+        create_audit_log_entry("trigger", "schedule", actor, at=now, **entry)
+    return answer
 
 
 def _act_on_schedule(

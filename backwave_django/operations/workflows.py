@@ -8,7 +8,13 @@ from typing import Any
 from uuid import UUID
 
 from backwave_django import monitor
-from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer, join_details
+from backwave_django.core.actions import (
+    OWNER_CLOSED,
+    ActionResult,
+    Actor,
+    WorkflowAnswer,
+    join_details,
+)
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
 from backwave_django.core.lifecycle.workflows import RetryScope
@@ -16,6 +22,7 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
 from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
+    create_audit_log_entry,
     run_in_write_transaction,
     to_actor,
     to_time,
@@ -25,7 +32,10 @@ from backwave_django.operations.bulk import find_parts, on_jobs
 from backwave_django.operations.requeues import keep_or_drop_events
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
+lazy from backwave_django.monitor.gathered_workflows import find_mark_above, read_gatherers
+lazy from backwave_django.monitor.workflows import read_workflow_job_states
 lazy from backwave_django.operations.cancellations import count_waiting_dependents
+lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 lazy from backwave_django.operations.parts import find_current_parts
 
 logger = SafeLogger("backwave.job")
@@ -92,7 +102,7 @@ def retry_workflow(
     def retry() -> WorkflowAnswer:
         started = monitor.find_started_at_most_once_members(workflow_id)
         answer = _apply_to_current_tenant_workflow(
-            default_store().retry_workflow,
+            partial(_start_unless_stopped, "retry", default_store().retry_workflow),
             workflow_id,
             scope=scope,
             from_beginning=from_beginning,
@@ -141,7 +151,7 @@ def restart_workflow(
     now = to_time(now)
     store = default_store()
     answer = _apply_to_current_tenant_workflow(
-        partial(store.restart_workflow, new_id=new_id),
+        partial(_start_unless_stopped, "restart", partial(store.restart_workflow, new_id=new_id)),
         workflow_id,
         repeat_succeeded=repeat_succeeded,
         actor=actor,
@@ -154,6 +164,36 @@ def restart_workflow(
         store.mark_workflows_of_parts(ended, now=now)
     started = monitor.find_started_at_most_once_members(workflow_id)
     return _warn_of_second_starts(answer, len(started), actor=actor)
+
+
+def _start_unless_stopped(
+    action: str, start: Callable[..., WorkflowAnswer], workflow_id: UUID, **options: Any
+) -> WorkflowAnswer:
+    """Retry or restart a workflow, unless a workflow above it or its owner was stopped."""
+    if refusal := find_refusal_to_start(action, workflow_id):
+        refused = ActionResult.REFUSED
+        entry = {"target": str(workflow_id), "result": refused.value}
+        create_audit_log_entry(action, "workflow", options["actor"], at=options["now"], **entry)
+        return WorkflowAnswer(workflow_id=workflow_id, result=refused, detail=refusal)
+    answer = start(workflow_id, **options)
+    if count := len(find_jobs_of_closed_owners(answer.jobs)):
+        warning = f"jobs that will be cancelled, because their owners are closed: {count:,}"
+        return replace(answer, detail=join_details(answer.detail, warning))
+    return answer
+
+
+def find_refusal_to_start(action: str, workflow_id: UUID) -> str:
+    """Return what outside a workflow forbids its ``retry`` or ``restart``, or an empty string."""
+    if mark := find_mark_above(read_gatherers([workflow_id]).get(workflow_id)):
+        return mark.refusal_for_parts
+    to_run = [
+        job_id
+        for job_id, state in read_workflow_job_states(workflow_id).items()
+        if action == "restart" or state in REQUEUEABLE_STATES
+    ]
+    if to_run and len(find_jobs_of_closed_owners(to_run)) == len(to_run):
+        return OWNER_CLOSED
+    return ""
 
 
 def _warn_of_second_starts(answer: WorkflowAnswer, count: int, *, actor: Actor) -> WorkflowAnswer:

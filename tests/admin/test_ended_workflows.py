@@ -13,8 +13,9 @@ from django.urls import reverse
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED
-from backwave_django.models import Job
+from backwave_django.models import Job, Workflow
 from backwave_django.testing import Harness
+from testproject.shop.models import Customer
 from tests.admin.conftest import checked_html
 from tests.support.admin.forms import Form
 from tests.support.admin.job_list import LIST
@@ -308,3 +309,103 @@ def test_dashboard_offers_no_requeue_that_would_change_nothing(admin_client, har
     broken.add("charge")
     fail_at_charge(harness)
     assert offers_requeue() == [True, True]
+
+
+@backwave.job("ended.ship")
+def ship_order():
+    backwave.current().gather("parts", [work.s("charge"), work.s("pack")], raises=True)
+
+
+@backwave.job("ended.ship_all")
+def ship_all():
+    backwave.current().gather("orders", [ship_order.s()], raises=True)
+
+
+@pytest.mark.parametrize("step", [ship_order, ship_all])
+@pytest.mark.parametrize("stop", ["restart", "cancel"])
+def test_parts_of_a_stopped_workflow_are_not_run_from_their_own_row(
+    admin_client, harness, stop, step
+):
+    flow = backwave.chain(step.s(), work.s("mail")).enqueue()
+    harness.run_until_idle()
+    parts = backwave.WorkflowHandle(Workflow.objects.get(name="ended.ship parts").pk)
+    broken.clear()
+    getattr(flow, stop)(actor="maria")
+    harness.run_until_idle()
+    done.clear()
+    for action in (parts.retry, parts.restart):
+        answer = action(actor="maria")
+        assert (answer.result, str(flow.id) in answer.detail) == ("refused", True)
+    harness.run_until_idle()
+    assert done == []
+    page = checked_html(admin_client.get(url("change", parts)))
+    assert f'<a href="{url("change", flow)}">' in page
+    assert "Retry workflow…" not in page
+    assert "Restart workflow…" not in page
+    if stop == "cancel":
+        flow.retry(with_parts=True, actor="maria")
+        harness.run_until_idle()
+        assert done == ["charge", "mail"]
+
+
+def test_restart_of_a_cancelled_workflow_warns_and_keeps_both_facts(admin_client, harness):
+    flow = fail_at_charge(harness)
+    flow.cancel(actor="maria", reason="withdrawn")
+    form = Form(admin_client, url("restart", flow))
+    assert "This workflow was cancelled." in form.text
+    form.send(reason="by mistake")
+    page = checked_html(admin_client.get(url("change", flow)))
+    assert "The workflow was cancelled" in page
+    assert "The workflow was restarted" in page
+    listed = admin_client.get(WORKFLOWS, {"status": "cancelled"})
+    assert "failed, cancelled and restarted" in checked_html(listed)
+
+
+def test_workflow_with_one_cancelled_step_can_still_be_cancelled(admin_client, harness):
+    with backwave.workflow("checkout") as flow:
+        first = flow.add(work.options(delay=60).s("check"), name="check")
+        flow.add(work.s("ship"), after=first)
+    first = backwave.WorkflowHandle(flow.id).steps["check"]
+    first.cancel(actor="maria")
+    page = checked_html(admin_client.get(url("change", flow)))
+    assert ">Incomplete</p>" in page
+    assert "Cancel workflow…" in page
+    Form(admin_client, url("cancel", flow)).send(reason="withdrawn")
+    assert ">Cancelled</p>" in checked_html(admin_client.get(url("change", flow)))
+    assert first.requeue(actor="maria").result == "refused"
+
+
+def test_step_under_a_hold_shows_its_reason(admin_client, harness):
+    carrier = backwave.Limit("ended.carrier", 1)
+
+    @backwave.job("ended.book", limit=carrier)
+    def book():
+        raise backwave.Snooze(600, hold=carrier, outage=True)
+
+    book.enqueue()
+    harness.run_until_idle()
+    flow = backwave.chain(book.s(), work.s("mail")).enqueue()
+    assert "Limit key ended.carrier is on hold." in admin_client.get(url("change", flow)).text
+
+
+def test_parts_name_their_parent_job_and_its_subject(admin_client, login_with, harness):
+    customer = Customer.objects.create()
+    parent = ship_order.options(about=customer).enqueue()
+    harness.run_until_idle()
+    links = (
+        reverse("admin:backwave_job_change", args=[parent.id]),
+        reverse("admin:shop_customer_change", args=[customer.pk]),
+    )
+    for page in (WORKFLOWS, url("change", Workflow.objects.get())):
+        html = checked_html(admin_client.get(page))
+        assert all(f'<a href="{link}">' in html for link in links)
+    assert "shop.customer" not in login_with("view_workflow").get(WORKFLOWS).text
+
+
+@pytest.mark.parametrize("term", ["Checkout", "maria", "order withdrawn", "maria cancel"])
+def test_audit_log_is_searched_by_workflow_person_and_reason(admin_client, harness, term):
+    flow = fail_at_charge(harness)
+    flow.cancel(actor="Maria", reason="The order was withdrawn.")
+    operations.pause("default", actor="tom", reason="a deploy")
+    found = admin_client.get(reverse("admin:backwave_operatoraction_changelist"), {"q": term})
+    assert [entry.target for entry in found.context["cl"].result_list] == [str(flow.id)]

@@ -1,18 +1,22 @@
 """``outage=True``, as authors and operators meet it."""
 
+import re
 from contextlib import suppress
 from datetime import timedelta
+from html import unescape
 from io import StringIO
 
 import pytest
+from django.contrib.auth.models import Permission, User
 from django.core.management import call_command
 from django.urls import reverse
 
 import backwave_django as backwave
-from backwave_django import monitor
+from backwave_django import monitor, operations
 from backwave_django.monitor.formats import format_instant
 from backwave_django.testing import Harness
 from tests.admin.conftest import confirm_action
+from tests.support.admin.job_list import shown
 
 pytestmark = pytest.mark.django_db
 
@@ -148,3 +152,88 @@ def test_long_hold_without_an_outage_raises_no_alert(vendor, harness):
     vendor.call.enqueue(7)
     harness.advance(minutes=20)
     assert alerts(harness) == []
+
+
+def test_dashboard_and_queues_show_an_outage_before_its_alert(
+    vendor, harness, admin_client, client
+):
+    waiting = vendor.call.enqueue_many([(7,)] * 3)
+    harness.run_until_idle()
+    vendor.call.options(delay=3600).enqueue(8)
+    note = (
+        "Jobs with the limit key outages.shop:7 report an outage.",
+        f"It began {format_instant(harness.now, now=harness.now)}.",
+        "3 jobs with this key are waiting.",
+    )
+    for name in ("dashboard", "queue"):
+        page = admin_client.get(reverse(f"admin:backwave_{name}_changelist")).text
+        assert all(sentence in page for sentence in note)
+        link = unescape(re.search(r'href="([^"]*limit_key=[^"]*)"', page)[1])
+        assert set(shown(admin_client.get(link))) == {job.id for job in waiting}
+    assert "</span> outage</span>" in page
+    assert alerts(harness) == []
+    assert "has met an outage of limit key outages.shop:7" in why(waiting[0])
+
+    user = User.objects.create(username="support", is_staff=True)
+    user.user_permissions.add(Permission.objects.get(codename="view_queue"))
+    client.force_login(user)
+    pages = [
+        client.get(reverse(f"admin:backwave_{name}_changelist")).text
+        for name in ("dashboard", "queue")
+    ]
+    assert "hidden from you" in pages[0]
+    assert "waiting for an outage to end" in pages[1]
+    assert "outages.shop" not in "".join(pages)
+
+
+def test_dashboard_shows_a_long_outage_once(vendor, harness, admin_client):
+    vendor.call.enqueue_many([(7,)] * 9)
+    for minutes in (1, 20):
+        harness.advance(minutes=minutes)
+        rows = admin_client.get(reverse("admin:backwave_dashboard_changelist")).context["alerts"]
+        assert [row.code for row in rows if row.code in {"outage", "held"}] == ["outage"]
+
+
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("signal", [backwave.Snooze, backwave.RetryAfter])
+def test_lift_makes_only_the_jobs_due_that_met_the_outage(vendor, harness, signal):
+    vendor.error = backwave.Snooze(600)
+    others = [vendor.call.enqueue(7), vendor.call.options(delay=600).enqueue(7)]
+    harness.run_until_idle()
+    vendor.error = signal(600, hold=SHOP, outage=True)
+    met = vendor.call.enqueue_many([(7,)] * 3)
+    others.append(vendor.call.enqueue(8))
+    harness.run_until_idle()
+    vendor.error = None
+    assert operations.lift_hold("outages.shop:7", actor="maria")
+    harness.run_until_idle()
+    assert {job.refresh().state for job in met} == {"succeeded"}
+    assert {job.refresh().record.due_at for job in others} == {harness.now + timedelta(minutes=10)}
+
+
+def test_outage_goes_on_after_a_lift_that_came_too_early(vendor, harness):
+    began_at = harness.now
+    vendor.error = backwave.Snooze(3600, hold=SHOP, outage=True)
+    vendor.call.enqueue(7)
+    harness.advance(minutes=30)
+    operations.lift_hold("outages.shop:7", actor="maria")
+    vendor.call.enqueue(7)
+    harness.run_until_idle()
+    (alert,) = alerts(harness)
+    assert f"It began {format_instant(began_at, now=harness.now)}." in alert.text
+
+
+def test_lift_wakes_all_jobs_of_a_shared_call(harness):
+    search = backwave.Limit("outages.search", 1)
+    errors = [backwave.Snooze(600, hold=search, outage=True)]
+
+    @backwave.job("outages.index", batch=backwave.Batch(10), limit=search)
+    def index(ids: list[int]) -> None:
+        if errors:
+            raise errors.pop()
+
+    handles = index.enqueue_many([([number],) for number in range(3)])
+    harness.run_until_idle()
+    operations.lift_hold(search.key, actor="maria")
+    harness.run_until_idle()
+    assert {job.refresh().state for job in handles} == {"succeeded"}

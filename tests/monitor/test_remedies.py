@@ -50,7 +50,7 @@ NOT_FOLLOWED = {
     *(f"reason {code}" for code in ("ended", "lost", "crashed", "duplicate", "parent", "share")),
     *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
     *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),
-    *(f"reason {code}" for code in ("running", "cancel_requested", "gather")),
+    *(f"reason {code}" for code in ("running", "cancel_requested", "gather", "closed_by")),
     *(f"reason {code}" for code in ("line", "first_in_line", "hold", "reserved")),
 }
 SEEN: list[int] = []

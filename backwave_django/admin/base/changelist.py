@@ -5,6 +5,7 @@ They read pages by key, without COUNT, OFFSET or DISTINCT.
 
 import re
 from collections.abc import Iterable, Sequence
+from functools import cache
 from typing import Any, Final
 from unicodedata import normalize
 
@@ -15,16 +16,20 @@ from django.db.models import QuerySet
 from django.db.models.expressions import Combinable
 from django.http import HttpRequest
 from django.utils.safestring import SafeString, mark_safe
+from django.utils.translation import gettext as _
 
 from backwave_django import monitor
 from backwave_django.admin.base.conflicts import parse_audit_log_id
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display.audit import prefetch_workflow_names
+from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.workflows import WorkflowStatus
 from backwave_django.core.strings import match_ignoring_case, strip_invisible
+from backwave_django.jobs.enqueue.about import normalize_about_query
 from backwave_django.jobs.ids import parse_id_or_none
-from backwave_django.models import OperatorAction
+from backwave_django.models import OperatorAction, Workflow
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.gathered_workflows import read_gatherers
 from backwave_django.monitor.workflows import build_workflow_status_condition
 from backwave_django.store.reads.pagination import (
     Cursor,
@@ -44,6 +49,14 @@ STATUS_PARAM: Final = "status"
 #: How many workflows one statement of a search reads, and for how long such statements repeat.
 WORKFLOWS_PER_SCAN: Final = 1_000
 WORKFLOW_SEARCH_SECONDS: Final = 1.0
+#: The same for the entries of the audit log.
+ENTRIES_PER_SCAN: Final = 1_000
+AUDIT_SEARCH_SECONDS: Final = 1.0
+#: The index of targets begins with their kind, so a search must list the kinds.
+_TARGET_KINDS: Final = (
+    *("job", "failure", "queue", "pump", "limit_key"),
+    *("schedule", "workflow", "job_type", "owner"),
+)
 _HEADER_CELL_START: Final = re.compile("^<th")
 PAGE_SIZES: Final = (50, 100, 200)
 
@@ -59,6 +72,10 @@ def _mark_row_header(cell: str) -> SafeString:
 
 def _fold_case(text: str) -> str:
     return normalize("NFC", text).casefold()
+
+
+def _split_search_words(term: str) -> list[str]:
+    return _fold_case(term).replace('"', " ").split()
 
 
 class KeysetChangeList(ChangeList):
@@ -178,29 +195,72 @@ class KeysetChangeList(ChangeList):
 class AuditLogChangeList(KeysetChangeList):
     """The audit log, newest first.
 
-    An action on many jobs appears as one summary entry.
+    An action on many jobs appears as one summary entry. A search for a target, such as a job's ID,
+    uses an index. If no entry has that target, the search scans for the words for a limited time.
     """
 
     non_lookup_params = (*KeysetChangeList.non_lookup_params, PART_OF_PARAM)
+    #: The words to scan for, if the search term is not a target.
+    _words: Sequence[str] = ()
+    _sees_workflows = False
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
     ) -> QuerySet[OperatorAction]:
         """Return the audit log entries to list.
 
-        The per-job entries of a bulk action appear only in a search or with ``?part_of=``.
+        The per-job entries of a bulk action appear only in a search for that job, or with
+        ``?part_of=``.
         """
         rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
+        term = strip_invisible(self.query)
+        job_id = parse_id_or_none(term)
+        targets = {self.query, term, normalize_about_query(term), str(job_id or term)}
+        of_target = rows.filter(target_kind__in=_TARGET_KINDS, target__in=targets)
+        is_target = bool(term) and (job_id is not None or of_target.exists())
+        self._words = () if is_target else _split_search_words(term)
+        self._sees_workflows = has_perm(request, "view_workflow")
+        if is_target:
+            rows = of_target
         bulk_entry_id = self.params.get(PART_OF_PARAM, "")
         if bulk_entry_id:
             entry_id = parse_audit_log_id(bulk_entry_id)
             return rows.none() if entry_id is None else rows.filter(part_of=entry_id)
-        return rows if self.query.strip() else rows.filter(part_of__isnull=True)
+        return rows if is_target else rows.filter(part_of__isnull=True)
+
+    def read_current_page(self, **cursors: Cursor | None) -> Page:
+        """Return a page of the entries that have all words of the search."""
+        if not self._words:
+            return super().read_current_page(**cursors)
+        workflows = Workflow.objects.using(get_config().database).values_list("name", flat=True)
+
+        @cache
+        def read_workflow_name(workflow_id: str) -> str:
+            return workflows.filter(pk=workflow_id).first() or ""
+
+        def has_all_words(entry: OperatorAction) -> bool:
+            texts = [entry.actor_name, entry.action, entry.target, entry.reason]
+            if entry.target_kind == "workflow" and self._sees_workflows:
+                texts.append(read_workflow_name(entry.target))
+            text = _fold_case(" ".join(texts))
+            return all(word in text for word in self._words)
+
+        return read_page_by_scanning(
+            self.queryset,
+            self.get_sort_segments(),
+            among=self.queryset,
+            reach=ENTRIES_PER_SCAN,
+            size=self.page_size,
+            accepts=has_all_words,
+            seconds=AUDIT_SEARCH_SECONDS,
+            after=cursors.get("after"),
+            before=cursors.get("before"),
+        )
 
     def get_results(self, request: HttpRequest) -> None:
         """Read one page, and the names of its workflows."""
         super().get_results(request)
-        if has_perm(request, "view_workflow"):
+        if self._sees_workflows:
             prefetch_workflow_names(self.page.rows)
 
 
@@ -216,16 +276,16 @@ class WorkflowChangeList(KeysetChangeList):
     def status_choices(self) -> list[tuple[str, str, bool]]:
         """Each status with its label, and whether the list is filtered by it."""
         chosen = match_ignoring_case(self.params.get(STATUS_PARAM, ""), WorkflowStatus)
-        return [
-            (each, monitor.workflow_status_label(each), each == chosen) for each in WorkflowStatus
-        ]
+        labels = {each: monitor.workflow_status_label(each) for each in WorkflowStatus}
+        labels[WorkflowStatus.CANCELLED] = _("cancelled or incomplete")
+        return [(each, label, each == chosen) for each, label in labels.items()]
 
     def read_current_page(self, **cursors: Cursor | None) -> Page:
         """Return a page of the workflows that have the status, and all words in their names."""
         rows = self.queryset.defer("steps")
         term = strip_invisible(self.query)
         # If the term is an ID, ``WorkflowAdmin.get_search_results`` has already filtered by it.
-        words = [] if parse_id_or_none(term) else _fold_case(term).replace('"', " ").split()
+        words = [] if parse_id_or_none(term) else _split_search_words(term)
         matching = rows
         if wanted := self.params.get(STATUS_PARAM, "").strip():
             status = match_ignoring_case(wanted, WorkflowStatus)
@@ -247,8 +307,12 @@ class WorkflowChangeList(KeysetChangeList):
         )
 
     def get_results(self, request: HttpRequest) -> None:
-        """Read one page, and count the jobs of its workflows by state in one query."""
+        """Read one page, with the job counts and the gatherers of its workflows."""
         super().get_results(request)
-        counts = monitor.count_workflow_jobs_by_state([row.pk for row in self.page.rows])
+        ids = [row.pk for row in self.page.rows]
+        counts = monitor.count_workflow_jobs_by_state(ids)
+        model_admin: Any = self.model_admin
+        gatherer_links = model_admin.describe_gatherers(request, read_gatherers(ids))
         for row in self.page.rows:
+            row.gatherer_links = gatherer_links.get(row.pk, "")
             row.counts = counts.get(row.pk, {})

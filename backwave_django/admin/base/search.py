@@ -24,6 +24,7 @@ from backwave_django.jobs.enqueue.about import normalize_about_query
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Checkpoint, Job
 lazy from backwave_django.monitor.jobs.short_ids import short_id_condition
+lazy from backwave_django.monitor.owners import find_named_owner
 
 #: More names than this make a drop-down useless; the search box still finds them.
 MAX_CHOICES: Final = 500
@@ -64,7 +65,7 @@ def get_search_term(request: HttpRequest) -> str:
 def guess_filter_for_term(term: str) -> str:
     """Return the name of the filter that a search term looks like.
 
-    That is ``"tag"``, ``"about"``, or ``""`` for neither.
+    That is ``"tag"``, ``"about"``, ``"owner"``, or ``""`` for none of them.
     """
     # A tag looks like ``customer=42``, and the row that a job is about like ``shop.order:42``.
     label, colon, _key = normalize_about_query(term).partition(":")
@@ -73,7 +74,13 @@ def guess_filter_for_term(term: str) -> str:
     is_about = is_row and registry.declared(strip_invisible(term)) is None
     condition = "tag" if "=" in term else "about" if is_about else ""
     # So may a unique key or the name of a wait, which the ordinary search finds.
-    return "" if not condition or _job_ids_by_unique_key_or_wait(term).exists() else condition
+    if not condition or _job_ids_by_unique_key_or_wait(term).exists():
+        return ""
+    if condition == "about" and find_named_owner(term):
+        # If jobs are about this owner too, their list links to the jobs that it owns.
+        jobs = Job.objects.using(get_config().database)
+        return "about" if jobs.filter(about=normalize_about_query(term)).exists() else "owner"
+    return condition
 
 
 def search_term_condition(term: str) -> Q:

@@ -5,7 +5,8 @@ the jobs one by one. ``target.kinds`` counts the jobs by their properties, such 
 key or saved steps, which lets a warning skip its query if no job can be affected.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -17,7 +18,7 @@ from backwave_django.admin.jobs.selection import (
     MAX_LISTED,
     JobSelection,
 )
-from backwave_django.core.actions import STILL_NEEDED
+from backwave_django.core.actions import OWNER_CLOSED, STILL_NEEDED
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.database import statement_timeout
@@ -95,7 +96,7 @@ def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
         return
     try:
         with statement_timeout():
-            number = operations.count_dependents(target.job_ids)
+            number = operations.count_dependents(target.ids_of_open_owners)
     except StatementTimeout, StoreUnavailable:  # The store calls a timeout unavailable.
         yield _("Dependent jobs that were cancelled as a result are requeued too.")
         return
@@ -152,7 +153,14 @@ def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
 
 def warn_steps_of_stopped_workflows(target: JobSelection) -> Iterator[str]:
     """Yield warnings about the steps of cancelled or restarted workflows, which a requeue skips."""
-    return describe_reasons(mark.requeue_refusal for mark in target.stopped_steps.values())
+    closed = target.find_jobs_of_closed_owners("requeue")
+    marks = (mark for job_id, mark in target.stopped_steps.items() if job_id not in closed)
+    return describe_reasons(mark.requeue_refusal for mark in marks)
+
+
+def warn_jobs_of_closed_owners(action: str, target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the jobs that an action skips, because their owners are closed."""
+    return describe_reasons([OWNER_CLOSED] * len(target.find_jobs_of_closed_owners(action)))
 
 
 def warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:
@@ -251,3 +259,25 @@ def warn_of_repeated_work(target: JobSelection) -> Iterator[str]:
     if names := target.step_names:
         text = _("These steps are repeated, unless you start from a later one: %(names)s")
         yield text % {"names": ", ".join(names[:MAX_LISTED]) + ("…" if names[MAX_LISTED:] else "")}
+
+
+#: The warnings of each action, in the order of its confirmation page.
+WARNINGS_BY_ACTION: Final[dict[str, Sequence[Callable[[JobSelection], Iterator[str]]]]] = {
+    "requeue": (
+        warn_of_at_most_once_jobs,
+        warn_steps_of_stopped_workflows,
+        warn_mixed_error_messages,
+        warn_unique_key_already_succeeded,
+        warn_superseded_debounced_jobs,
+        warn_schedule_overlap,
+        warn_dependents_requeued,
+        warn_of_gatherers,
+        warn_cancelled_jobs_excluded,
+        warn_jobs_cannot_start,
+    ),
+    "rerun": (warn_of_repeated_work, warn_jobs_cannot_start),
+    "cancel": (warn_running_jobs, warn_dependents_cancelled, warn_steps_skipped_by_cancel),
+    "run_now": (warn_jobs_cannot_start,),
+    "move": (),
+    "delete": (warn_unfinished_jobs_excluded, warn_needed_jobs_stay, warn_matching_schedules),
+}

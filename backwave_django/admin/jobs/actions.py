@@ -6,10 +6,9 @@ user picked the jobs one by one, and is set if they chose all jobs that match so
 after it.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from functools import partial
-from itertools import chain
 from typing import Any, Final
 
 from django.db.models import OuterRef, Q
@@ -23,37 +22,6 @@ from backwave_django.admin.base.actions import (
     ActionMessage,
     PluralText,
 )
-from backwave_django.admin.jobs.action_results import (
-    describe_results,
-    mention_dropped_jobs,
-    mention_skipped_jobs,
-)
-from backwave_django.admin.jobs.action_warnings import (
-    warn_cancelled_jobs_excluded,
-    warn_dependents_cancelled,
-    warn_dependents_requeued,
-    warn_jobs_cannot_start,
-    warn_matching_schedules,
-    warn_mixed_error_messages,
-    warn_needed_jobs_stay,
-    warn_of_at_most_once_jobs,
-    warn_of_gatherers,
-    warn_of_repeated_work,
-    warn_running_jobs,
-    warn_schedule_overlap,
-    warn_steps_of_stopped_workflows,
-    warn_steps_skipped_by_cancel,
-    warn_superseded_debounced_jobs,
-    warn_unfinished_jobs_excluded,
-    warn_unique_key_already_succeeded,
-)
-from backwave_django.admin.jobs.selection import (
-    MAX_LISTED,
-    MAX_NAMED,
-    SEARCH_FILTER_KEY,
-    BoundedJobIds,
-    JobSelection,
-)
 from backwave_django.admin.jobs.unaffected import move_skips, run_now_skips
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
 from backwave_django.core.lifecycle.states import JobState
@@ -61,9 +29,26 @@ from backwave_django.core.strings import quote_for_shell
 from backwave_django.models import Dependency
 from backwave_django.operations import trial_requeues
 from backwave_django.operations.arguments import put_lines_in_order
+lazy from backwave_django.admin.jobs.action_results import (
+    describe_results,
+    mention_dropped_jobs,
+    mention_skipped_jobs,
+)
+lazy from backwave_django.admin.jobs.action_warnings import (
+    WARNINGS_BY_ACTION,
+    warn_jobs_of_closed_owners,
+)
 lazy from backwave_django.admin.jobs.forms import FORM_BY_ACTION
+lazy from backwave_django.admin.jobs.selection import (
+    MAX_LISTED,
+    MAX_NAMED,
+    SEARCH_FILTER_KEY,
+    BoundedJobIds,
+    JobSelection,
+)
 lazy from backwave_django.monitor.jobs.filters import has_rows_condition
 lazy from backwave_django.operations import reruns
+lazy from backwave_django.operations.closed_owners import STARTING_ACTIONS
 
 #: The form fields that are passed to the operation.
 _OPERATION_FIELDS: Final = frozenset(
@@ -99,15 +84,18 @@ def _build_skip_condition(
 def _count_applicable(name: str, target: JobSelection) -> int:
     """Return how many of the selected jobs an action applies to."""
     count = target.count_in_states(operations.STATES[name])
-    if name == "requeue":
-        return count - len(target.stopped_steps)
-    if name != "run_now" or target.selection is not None or not count:
+    if name not in STARTING_ACTIONS or not count:
         return count
+    closed = target.find_jobs_of_closed_owners(name)
+    if name == "requeue":
+        return count - len(closed | target.stopped_steps.keys())
+    if name == "rerun" or target.selection is not None:
+        return count - len(closed)
     # The jobs that were picked one by one are loaded, so this needs no ``run_now_skips``.
     now = monitor.database_clock()
     later = [job for job in target.jobs if job.state == JobState.SCHEDULED and job.due_at > now]
     monitor.prefetch_open_waits(later)
-    return sum(not monitor.get_open_waits(job) for job in later)
+    return sum(not monitor.get_open_waits(job) for job in later if job.pk not in closed)
 
 
 def _equivalent_management_command(name: str, target: JobSelection, *extra_args: str) -> str:
@@ -141,10 +129,7 @@ def _read_operation_options(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _make_job_action(
-    name: str,
-    success_text: PluralText,
-    *warnings: Callable[[JobSelection], Iterator[str]],
-    **action_fields: Any,
+    name: str, success_text: PluralText, **action_fields: Any
 ) -> Action[JobSelection]:
     """Build the admin action for the job operation ``name``.
 
@@ -197,7 +182,10 @@ def _make_job_action(
                 inapplicable_count,
             )
             yield text % {"count": inapplicable_count}
-        yield from chain.from_iterable(warning(target) for warning in warnings)
+        if name in STARTING_ACTIONS:
+            yield from warn_jobs_of_closed_owners(name, target)
+        for warn in WARNINGS_BY_ACTION[name]:
+            yield from warn(target)
 
     return Action(
         name=name,
@@ -215,16 +203,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     _make_job_action(
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
-        warn_of_at_most_once_jobs,
-        warn_steps_of_stopped_workflows,
-        warn_mixed_error_messages,
-        warn_unique_key_already_succeeded,
-        warn_superseded_debounced_jobs,
-        warn_schedule_overlap,
-        warn_dependents_requeued,
-        warn_of_gatherers,
-        warn_cancelled_jobs_excluded,
-        warn_jobs_cannot_start,
         permission="requeue_job",
         label=gettext_lazy("Requeue job"),
         plural=gettext_lazy("Requeue jobs"),
@@ -236,8 +214,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         lambda number: ngettext(
             "Enqueued %(count)s job again.", "Enqueued %(count)s jobs again.", number
         ),
-        warn_of_repeated_work,
-        warn_jobs_cannot_start,
         permission="rerun_job",
         label=gettext_lazy("Rerun job"),
         plural=gettext_lazy("Rerun succeeded jobs"),
@@ -254,9 +230,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     _make_job_action(
         "cancel",
         lambda number: ngettext("Cancelled %(count)s job.", "Cancelled %(count)s jobs.", number),
-        warn_running_jobs,
-        warn_dependents_cancelled,
-        warn_steps_skipped_by_cancel,
         permission="cancel_job",
         label=gettext_lazy("Cancel job"),
         plural=gettext_lazy("Cancel jobs"),
@@ -269,7 +242,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     _make_job_action(
         "run_now",
         lambda number: ngettext("%(count)s job is due now.", "%(count)s jobs are due now.", number),
-        warn_jobs_cannot_start,
         permission="run_job_now",
         label=gettext_lazy("Run job now"),
         plural=gettext_lazy("Run jobs now"),
@@ -292,9 +264,6 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     _make_job_action(
         "delete",
         lambda number: ngettext("Deleted %(count)s job.", "Deleted %(count)s jobs.", number),
-        warn_unfinished_jobs_excluded,
-        warn_needed_jobs_stay,
-        warn_matching_schedules,
         permission="delete_job",
         label=gettext_lazy("Delete job"),
         plural=gettext_lazy("Delete jobs"),

@@ -36,9 +36,6 @@ from backwave_django.admin.base.search import (
 )
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
-from backwave_django.admin.jobs.selection import (
-    JobSelection,
-)
 from backwave_django.conf import get_config
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import UsageError
@@ -51,6 +48,9 @@ lazy from backwave_django.admin.jobs import detail
 lazy from backwave_django.admin.jobs.changelist import JobChangeList
 lazy from backwave_django.admin.jobs.detail import JobPageBuilder
 lazy from backwave_django.admin.jobs.list_selection import read_selection
+lazy from backwave_django.admin.jobs.selection import (
+    JobSelection,
+)
 lazy from backwave_django.monitor.redaction import collect_secrets
 
 #: The columns that the list reads. Payloads and outputs stay in the database.
@@ -72,6 +72,8 @@ LIST_COLUMNS: Final = (
     "unique_key",
     "schedule",
     "workflow",
+    "owner",
+    "exemption",
 )
 _BULK_ACTIONS: Final = tuple(action for action in ACTIONS if action.plural)
 

@@ -15,6 +15,7 @@ from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils import timezone
 from django.utils.functional import Promise
+from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from msgspec import Struct
@@ -41,6 +42,7 @@ from backwave_django.monitor.jobs.matches import count_matching_jobs_by_tab
 from backwave_django.monitor.jobs.search import SearchFilter, describe_skipped_masked_arguments
 from backwave_django.monitor.jobs.short_ids import parse_job_id_prefix
 from backwave_django.monitor.jobs.superseded import read_cause_labels
+from backwave_django.monitor.owners import find_named_owner
 from backwave_django.monitor.redaction import render_arguments_preview
 from backwave_django.monitor.stats.counts import count_scheduled_jobs_by_timing
 from backwave_django.store.reads.pagination import (
@@ -349,6 +351,23 @@ class JobChangeList(KeysetChangeList):
             for name, each in FILTERS.items()
             if each.label
         ]
+
+    @property
+    def owner_status_note(self) -> str:
+        """The status of the owner whose jobs are listed, unless it is open."""
+        if (owner := self.wanted.texts.get("owner")) is None:
+            return ""
+        status = monitor.read_owner_status(owner)
+        return "" if status == "open" else monitor.describe_owner_status(status)
+
+    @cached_property
+    def named_owner(self) -> tuple[str, str] | None:
+        """The owner that the search or the ``about`` filter names, and the URL of its jobs."""
+        text = self.wanted.texts.get("about") or self.term
+        if not text.strip() or "owner" in self.wanted.texts:
+            return None
+        name = find_named_owner(text)
+        return None if name is None else (name, f"?{urlencode({'owner': name})}")
 
     @property
     def is_filtered(self) -> bool:

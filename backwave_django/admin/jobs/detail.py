@@ -18,9 +18,9 @@ from backwave_django.admin.base.actions import RowActionsAdmin
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
+from backwave_django.admin.display.links import link_ids, link_to_subject
 from backwave_django.admin.display.timeline import draw_attempts_timeline
 from backwave_django.admin.jobs.selection import JobSelection
-from backwave_django.admin.mixins import related_object_admin_url
 from backwave_django.conf import get_config
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.limits.keys import job_limit_keys
@@ -31,7 +31,6 @@ from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.values import mask_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.records import get_stored_data
-from backwave_django.jobs.runtime.carried import import_tenants_module
 from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.models import Job
 from backwave_django.monitor import redaction
@@ -40,6 +39,7 @@ from backwave_django.monitor.jobs.checkpoints import MAX_RESULT_PREVIEW_CHARS
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 from backwave_django.monitor.jobs.lines import read_line_labels
 from backwave_django.monitor.jobs.superseded import read_cause_labels
+from backwave_django.monitor.starts import count_starts
 from backwave_django.monitor.workflows import read_last_errors
 
 type LabelledValue = tuple[str, object]
@@ -159,6 +159,7 @@ class JobPageBuilder:
                 item.text
                 for item in detail.reasons
                 if item.text not in {detail.main_state_reason, line_reason}
+                if item.code != "closed_by" or has_perm(self._request, "view_operatoraction")
             ],
             "first_in_line_reason": line_reason,
             "limits": detail.limits if has_perm(self._request, "view_limit") else (),
@@ -255,9 +256,11 @@ class JobPageBuilder:
         url = f"{self._admin.url('changelist')}?{urlencode({'queue': job.queue})}"
         yield _("Queue"), format_html('<a href="{}">{}</a>', url, job.queue)
         yield _("Priority"), -job.priority
-        yield _("Attempt"), cells.format_attempt_number(job)
-        starts = ngettext("%(count)d time", "%(count)d times", job.run)
-        yield _("Started"), starts % {"count": job.run}
+        was_released = any(each.outcome.kind == "released" for each in self._detail.attempts)
+        starts = count_starts(job) if was_released else job.run
+        yield _("Attempt"), cells.format_attempt_number(job) if starts else cells.EMPTY_CELL
+        text = ngettext("%(count)d time", "%(count)d times", starts)
+        yield _("Started"), text % {"count": starts}
         yield _("Enqueued"), cells.relative_time_html(job.created_at, now=clock)
         yield _("Due"), cells.relative_time_html(job.due_at, now=clock)
         if job.spent and job.retry_until is not None and job.terminal_at is None:
@@ -269,7 +272,7 @@ class JobPageBuilder:
             yield _("Cause"), read_cause_labels([job])[job.pk]
         yield from monitor.describe_job_overrides(job)
         if job.about is not None:
-            yield _("About"), self._link_to_related_object(job.about, job.tags)
+            yield _("About"), link_to_subject(self._admin.admin_site, self._request, job)
         if job.owner is not None:
             yield from self._owner_fields(job.owner, job.exemption)
         optional = (
@@ -292,7 +295,8 @@ class JobPageBuilder:
         yield _("Owner"), format_html('<a href="{}">{}</a>', url, owner)
         status = monitor.read_owner_status(owner)
         if status != "open":
-            yield _("Owner's status"), monitor.describe_owner_status(status)
+            text = monitor.describe_owner_status(status)
+            yield _("Owner's status"), link_ids(text, self._admin.row_url)
         if exemption is not None:
             yield _("Runs if its owner is closed"), _("Yes")
 
@@ -405,16 +409,6 @@ class JobPageBuilder:
         return DisplayedPayloadOrOutput(
             text, redaction.utf8_size(stored), hidden=not self._may_see_sensitive, download_url=url
         )
-
-    def _link_to_related_object(self, reference: str, tags: dict[str, object]) -> object:
-        if (
-            (tenants := import_tenants_module())
-            and tenants.TENANT_ID_TAG in tags
-            and tenants.is_per_tenant_model(reference)
-        ):
-            return reference  # A link would lead to the public schema's row, not to the tenant's.
-        url = related_object_admin_url(self._admin.admin_site, self._request, reference)
-        return format_html('<a href="{}">{}</a>', url, reference) if url else reference
 
     def _workflow_link(self, workflow_id: UUID | None) -> object:
         if workflow_id is None or not has_perm(self._request, "view_workflow"):

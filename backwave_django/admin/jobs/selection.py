@@ -35,6 +35,7 @@ lazy from backwave_django.monitor.jobs.checkpoints import read_awaited_events
 lazy from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 lazy from backwave_django.monitor.jobs.gatherers import find_gatherers
 lazy from backwave_django.monitor.redaction import render_arguments_preview
+lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 lazy from backwave_django.operations.reruns import RerunPlan, plan_rerun
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
@@ -106,6 +107,7 @@ class JobSelection(Struct, frozen=True, dict=True):
                 has_key=bool(job.unique_key),
                 has_schedule=bool(job.schedule),
                 has_workflow=job.workflow is not None,
+                has_owner=job.owner is not None,
             )
             for job in jobs
         )
@@ -128,6 +130,21 @@ class JobSelection(Struct, frozen=True, dict=True):
         if not any(kind.has_workflow and kind.state in REQUEUEABLE_STATES for kind in self.kinds):
             return {}
         return find_stopped_steps(self._list_ids_in_states(REQUEUEABLE_STATES))
+
+    @cached_property
+    def _states_of_closed_jobs(self) -> dict[UUID, JobState]:
+        has_owners = any(kind.has_owner for kind in self.kinds)
+        return find_jobs_of_closed_owners(self.job_ids) if has_owners else {}
+
+    @property
+    def ids_of_open_owners(self) -> list[UUID]:
+        """The IDs of the jobs, except those that a closed owner keeps from running."""
+        return [job_id for job_id in self.job_ids if job_id not in self._states_of_closed_jobs]
+
+    def find_jobs_of_closed_owners(self, action: str) -> set[UUID]:
+        """Return the jobs that an action leaves out, because their owners are closed."""
+        states = operations.STATES[action]
+        return {job_id for job_id, state in self._states_of_closed_jobs.items() if state in states}
 
     @cached_property
     def needed_count(self) -> int:
@@ -180,7 +197,7 @@ class JobSelection(Struct, frozen=True, dict=True):
         """The other jobs that have died of these jobs, which are their parts."""
         if self.selection is not None and not any(kind.is_parent for kind in self.kinds):
             return []
-        return sorted(find_gatherers(self.job_ids))
+        return sorted(find_gatherers(self.ids_of_open_owners))
 
     def count_in_states(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""

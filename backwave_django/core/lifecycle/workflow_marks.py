@@ -15,6 +15,9 @@ restarted             refused             refused                      refused
 A cancelled workflow is *still stopping* while one of its steps runs. A retry would then lift the
 mark, only for that step to stop and cancel the later ones again.
 
+The parts that a step has gathered form a workflow of their own. While the step's workflow is
+marked, that one can be neither retried nor restarted.
+
 A step that had been cancelled before the mark was not meant to come back with the workflow, so a
 retry leaves it alone. The times tell the two kinds apart.
 """
@@ -49,6 +52,16 @@ class WorkflowMark(Struct, frozen=True):
         if self.restarted_as is None:
             return WORKFLOW_CANCELLED
         return f"{WORKFLOW_RESTARTED}, as workflow {self.restarted_as}"
+
+    @property
+    def refusal_for_parts(self) -> str:
+        """Why the parts of the workflow's jobs can't be retried or restarted by themselves."""
+        if self.restarted_as is None:
+            return f"its jobs are parts of the cancelled workflow {self.workflow_id}: retry that"
+        return (
+            f"its jobs are parts of workflow {self.workflow_id}, which was restarted: use the "
+            f"copy, workflow {self.restarted_as}"
+        )
 
 
 def choose_time_of_mark(cancelled_at: Iterable[datetime], *, now: datetime) -> datetime:

@@ -47,6 +47,7 @@ from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
 from backwave_django.monitor.jobs.checkpoints import get_open_waits, read_position_saved_at
+from backwave_django.monitor.jobs.closings import Closing, find_closings
 from backwave_django.monitor.jobs.lines import read_line, read_line_labels
 from backwave_django.monitor.jobs.superseded import find_superseded_jobs
 from backwave_django.monitor.labels import describe_how_job_ended, describe_last_error
@@ -60,6 +61,7 @@ from backwave_django.monitor.pumps import (
     read_pump_views,
 )
 from backwave_django.monitor.remedies import hanging_job_advice
+from backwave_django.monitor.starts import count_starts
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, CappedCount
 from backwave_django.monitor.waits import describe_wait
 from backwave_django.store import default_store
@@ -151,8 +153,8 @@ def iter_job_state_reasons(
     """
     state = JobState(job.state)
     if state in TERMINAL_JOB_STATES:
-        yield from _explain_ended(job)
-        if job.cause == Cause.OPERATOR:
+        yield from _explain_ended(job, clock)
+        if state in REQUEUEABLE_STATES:
             yield from explain_closed_owner(job)
         return
     yield from explain_closed_owner(job)
@@ -237,13 +239,21 @@ def _keys_needed(job: Job) -> tuple[str, ...]:
     return (queue_key(job.queue), *keys_needed_to_start(job.limit_key))
 
 
-def _describe_end(job: Job) -> str:
+def _describe_end_by_closing(job: Job, closing: Closing, clock: datetime) -> str:
+    text = _("The job was cancelled because its owner, %(owner)s, was closed %(time)s.")
+    text %= {"owner": job.owner, "time": format_instant(closing.at, now=clock)}
+    return text if count_starts(job) else f"{text} {_('Its function never ran.')}"
+
+
+def _describe_end(job: Job, closing: Closing | None, clock: datetime) -> str:
     if edge := find_superseded_jobs([job]).get(job.pk):
         if edge.kind == "line":
             text = _("Job %(job)s superseded this one while it was running.")
         else:
             text = _("This job was stopped because it is a part of the superseded job %(job)s.")
         text %= {"job": edge.child_id}
+    elif closing is not None:
+        text = _describe_end_by_closing(job, closing, clock)
     else:
         may_have_error = job.state != JobState.SUCCEEDED
         text = describe_how_job_ended(job, _read_last_outcome(job) if may_have_error else None)
@@ -255,8 +265,12 @@ def _describe_end(job: Job) -> str:
     return text
 
 
-def _explain_ended(job: Job) -> Iterator[Reason]:
-    yield Reason("ended", _describe_end(job), blocks=False)
+def _explain_ended(job: Job, clock: datetime) -> Iterator[Reason]:
+    closing = find_closings([job]).get(job.pk)
+    yield Reason("ended", _describe_end(job, closing, clock), blocks=False)
+    if closing is not None and closing.actor_name:
+        params = {"who": closing.actor_name, "owner": job.owner}
+        yield Reason("closed_by", _("%(who)s closed %(owner)s.") % params, blocks=False)
     if job.cause == Cause.PARENT:
         yield from _explain_cancelled_by_parent(job)
     if job.state == JobState.QUARANTINED:
@@ -435,6 +449,9 @@ def _describe_not_due(job: Job, clock: datetime) -> str:
         }
     if outcome_kind in {"lapsed", "crashed"}:
         return _("The next attempt is due %(time)s.") % {"time": due}
+    if outcome_kind == "snoozed" and (key := _read_outage_key(job)):
+        text = _("The job has met an outage of limit key %(key)s. It is due %(time)s.")
+        return text % {"key": key, "time": due}
     if outcome_kind == "snoozed":
         return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
     if not job.run and job.due_at <= add_batch_wait(clock, _get_batch_key(job)):
@@ -479,6 +496,14 @@ def describe_jobs_held_by_type_pause(name: str) -> Iterator[str]:
             number,
         )
         yield text % {"count": CappedCount(min(number, COUNT_LIMIT), more=number > COUNT_LIMIT)}
+
+
+def _read_outage_key(job: Job) -> str | None:
+    """Return the limit key whose outage the job's last attempt has met, if it has met one."""
+    if job.limit_key is None or job.get_deferred_fields().issuperset(RECENT_JOB_COLUMNS):
+        return None
+    outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk, run=job.run)
+    return outcomes.values_list("outage_key", flat=True).first()
 
 
 def _explain_missing_pump(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:

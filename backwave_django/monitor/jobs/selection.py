@@ -137,6 +137,7 @@ class JobCountKey(NamedTuple):
     has_schedule: bool = False
     has_at_most_once: bool = False
     has_workflow: bool = False
+    has_owner: bool = False
 
 
 #: The properties of jobs by their IDs, in the order in which an action takes them.
@@ -155,6 +156,7 @@ def _build_count_annotations(*, messages: bool) -> dict[str, Any]:
         "has_schedule": Q(schedule__isnull=False),
         "has_at_most_once": F("at_most_once"),
         "has_workflow": Q(workflow__isnull=False),
+        "has_owner": Q(owner__isnull=False),
     }
 
 

@@ -20,6 +20,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.models import Dependency, Job
+from backwave_django.monitor.jobs.closings import find_closings
 from backwave_django.monitor.labels import cause_label
 
 #: The child is the newer job, which waits in line for the parent to stop.
@@ -77,6 +78,8 @@ def read_cause_labels(jobs: Sequence[Job]) -> dict[UUID, str]:
     """Return the label of each job's cause."""
     superseded = find_superseded_jobs(jobs)
     labels = {job.pk: cause_label(job.cause) for job in jobs}
+    for job_id in find_closings(jobs):
+        labels[job_id] = _("its owner was closed")
     for job_id in superseded:
         labels[job_id] = _("superseded while it was running")
     return labels

@@ -1,0 +1,33 @@
+"""How often a job has really started.
+
+Its ``run`` counts claims. But a pump gives a claimed job back at once if the job's owner is closed,
+or if the pump is shutting down. Such an attempt ends in the instant in which it began.
+"""
+
+from typing import Final
+
+from django.db.models import Count, F, OuterRef, Q, Subquery
+
+from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.models import Job, Outcome
+
+_IS_GIVEN_BACK: Final = Q(
+    kind=OutcomeKind.RELEASED.value,
+    state=JobState.SCHEDULED.value,
+    error_class=None,
+    started_at=F("finished_at"),
+)
+
+
+def count_starts(job: Job) -> int:
+    """Return how many of a job's claims may have called its function."""
+    outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk)
+    return job.run and job.run - outcomes.filter(_IS_GIVEN_BACK).count()
+
+
+def count_given_back_subquery() -> Subquery:
+    """Return how often the outer query's job was given back. That is NULL instead of 0."""
+    outcomes = Outcome.objects.filter(_IS_GIVEN_BACK, job_id=OuterRef("pk"))
+    return Subquery(outcomes.values("job_id").annotate(count=Count("pk")).values("count"))

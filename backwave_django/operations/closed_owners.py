@@ -1,0 +1,60 @@
+"""Keeps operator actions from starting the work of closed owners.
+
+A pump would cancel such a job, so the action would report a success that never comes, and a dead
+letter would lose its failure. These checks take no lock: if an owner is closed at the same moment,
+its jobs are cancelled like any others.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+from uuid import UUID
+
+from django.db.models import OuterRef
+
+from backwave_django.conf import get_config
+from backwave_django.core.actions import OWNER_CLOSED, ActionAnswer, ActionResult
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.models import Job
+from backwave_django.models.owner import ClosedOwner
+from backwave_django.monitor.jobs.filters import has_rows_condition
+from backwave_django.operations.arguments import STATES, create_audit_log_entry, iter_batches
+from backwave_django.operations.batches import BatchAction
+
+#: The actions on jobs that lead to a start.
+STARTING_ACTIONS: Final = frozenset({"requeue", "rerun", "run_now"})
+
+
+def find_jobs_of_closed_owners(
+    job_ids: Iterable[UUID], *, action: str | None = None
+) -> dict[UUID, JobState]:
+    """Return the state of each job that may not run, because its owner is closed.
+
+    With an ``action``, this includes only the jobs in the states to which that applies.
+    """
+    is_closed = has_rows_condition(ClosedOwner.objects.filter(pk=OuterRef("owner")))
+    jobs = Job.objects.using(get_config().database).filter(is_closed, exemption=None)
+    # The state is compared here, so that no planner reads the index of a whole state.
+    return {
+        job_id: JobState(state)
+        for batch in iter_batches(job_ids)
+        for job_id, state in jobs.filter(pk__in=batch).values_list("pk", "state")
+        if action is None or state in STATES[action]
+    }
+
+
+def skip_jobs_of_closed_owners(
+    action: str, apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Apply an action to a batch of jobs, and refuse it for those of closed owners."""
+    closed = find_jobs_of_closed_owners(batch, action=action)
+    others = [job_id for job_id in batch if job_id not in closed]
+    answers = {answer.job_id: answer for answer in apply_action(others, **options)}
+    actor = options["actor"]
+    refused = ActionResult.REFUSED
+    for job_id, state in closed.items():
+        entry = {"target": str(job_id), "result": refused.value, "part_of_id": actor.part_of}
+        create_audit_log_entry(action, "job", actor, at=options["now"], **entry)
+        answers[job_id] = ActionAnswer(
+            job_id=job_id, result=refused, state=state, detail=OWNER_CLOSED
+        )
+    return tuple(answers[job_id] for job_id in batch)
