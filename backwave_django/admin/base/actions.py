@@ -104,6 +104,8 @@ class ActionForm(forms.Form):
         self.notes: list[str] = []
         #: The hidden fields in which the form remembers something if it is shown again.
         self.hidden: dict[str, str] = {}
+        #: Why the form has come too late for any input to help. The page then shows no fields.
+        self.too_late_reason = ""
 
     def prepare_to_show_again(self) -> None:
         """Adjust a submitted form that has not led to an action, before it is rendered."""

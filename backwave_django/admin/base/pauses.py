@@ -56,6 +56,11 @@ class PauseForm(ActionForm):
         help_text=gettext_lazy("Only for “until a specific time”."),
     )
 
+    def clean(self) -> None:
+        """Tell the user if they have entered a time for a pause without an end."""
+        if self.cleaned_data.get("until") and not self.cleaned_data.get("length"):
+            self.notes.append(_("The pause has no end, because you chose “until you resume it”."))
+
 
 def resolve_pause_end(values: Mapping[str, Any], *, now: datetime) -> datetime | None:
     """Return the end that a ``PauseForm`` asks for, or ``None``.
@@ -68,7 +73,9 @@ def resolve_pause_end(values: Mapping[str, Any], *, now: datetime) -> datetime |
         if until is not None:
             raise InvalidOption("until", until, _("choose a duration or enter a time, not both"))
         return now + PAUSE_DURATIONS[length]
-    if length == UNTIL_TIME_CHOICE and until is None:
+    if length != UNTIL_TIME_CHOICE:
+        return None
+    if until is None:
         raise InvalidOption("until", until, _("enter a date and a time"))
     return until
 

@@ -19,13 +19,13 @@ from backwave_django.admin.base.actions import (
     nothing_changed_message,
 )
 from backwave_django.admin.base.conflicts import describe_conflict, filter_changes
-from backwave_django.admin.jobs.selection import MAX_NAMED, JobSelection
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.payload.documents import read_json
 from backwave_django.jobs.payload.values import decode_value
 lazy from backwave_django.admin.jobs.detail import render_step_result
+lazy from backwave_django.admin.jobs.selection import MAX_NAMED, JobSelection
 lazy from backwave_django.monitor.redaction import collect_secrets
 
 
@@ -74,13 +74,23 @@ class _WaitForm(ActionForm):
     def clean_name(self) -> str:
         """Raise ``ValidationError`` if an operator has already decided this wait."""
         name: str = self.cleaned_data["name"]
-        if name not in _pending_wait_names(self._target, WaitKind.SNOOZE, WaitKind.EVENT):
-            changes = filter_changes(target_kind="job", target=str(self._target.jobs[0].pk))
-            for entry in changes.filter(action__in=["send_event", "end_wait"]):
-                if name in {entry.after.get("event"), entry.after.get("wait")}:
-                    text = describe_conflict(self._request, entry, now=monitor.database_clock())
-                    raise forms.ValidationError(text)
+        pending = _pending_wait_names(self._target, WaitKind.SNOOZE, WaitKind.EVENT)
+        if name in pending:
+            return name
+        conflict = self._describe_earlier_decision(name)
+        if not pending:
+            text = _("The job is not waiting for “%(name)s”. You changed nothing.")
+            self.too_late_reason = conflict or text % {"name": name}
+        if problem := conflict or self.too_late_reason:
+            raise forms.ValidationError(problem)
         return name
+
+    def _describe_earlier_decision(self, name: str) -> str:
+        changes = filter_changes(target_kind="job", target=str(self._target.jobs[0].pk))
+        for entry in changes.filter(action__in=["send_event", "end_wait"]):
+            if name in {entry.after.get("event"), entry.after.get("wait")}:
+                return describe_conflict(self._request, entry, now=monitor.database_clock())
+        return ""
 
 
 class SendEventForm(_WaitForm):

@@ -1,6 +1,7 @@
 """The admin's actions on a schedule."""
 
 from collections.abc import Callable, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.translation import gettext as _
@@ -71,10 +72,17 @@ def _save_schedule(
         and monitor.read_schedule_view(spec.name, clock=actor_and_now["now"]) is not None
     ):
         raise InvalidOption("name", spec.name, _("a schedule with this name already exists"))
-    text = _("Saved schedule %(schedule)s.")
-    if spec.rule.end_at is not None and spec.rule.end_at <= actor_and_now["now"]:
-        text = _("Saved schedule %(schedule)s. Its end has passed, so it will not run.")
-    return _describe_result(operations.save_schedule(spec, **actor_and_now), text)
+    response = operations.save_schedule(spec, **actor_and_now)
+    return _describe_result(response, _get_text_for_saved(spec, now=actor_and_now["now"]))
+
+
+def _get_text_for_saved(spec: ScheduleSpec, *, now: datetime) -> str:
+    if spec.rule.end_at is not None and spec.rule.end_at <= now:
+        return _("Saved schedule %(schedule)s. Its end has passed, so it will not run.")
+    saved = monitor.read_schedule_view(spec.name, clock=now)
+    if saved is not None and saved.schedule.next_at is None:
+        return _("Saved schedule %(schedule)s. It has no run before its end, so it will never run.")
+    return _("Saved schedule %(schedule)s.")
 
 
 def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec:
@@ -84,6 +92,8 @@ def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec
     every = monitor.parse_duration(every_text, option="every") if every_text else None
     if cron is None and every is None:
         raise InvalidOption("cron", None, _("enter a cron expression or an interval"))
+    if cron is not None and every is not None:
+        raise InvalidOption("cron", cron, _("enter a cron expression or an interval, not both"))
     timezone = values["timezone"].strip()
     dates = {"start_at": values["start_at"] or None, "end_at": values["end_at"] or None}
     policies = {"catch_up": values["catch_up"], "no_overlap": values["no_overlap"]}

@@ -91,7 +91,7 @@ class ScheduleForm(ActionForm):
         ],
     )
     no_overlap = forms.BooleanField(
-        label=gettext_lazy("Skip if still running"),
+        label=gettext_lazy("Skip if unfinished"),
         required=False,
         help_text=gettext_lazy("Skip a run while an earlier job of the schedule is unfinished."),
     )

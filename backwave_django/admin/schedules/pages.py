@@ -34,7 +34,7 @@ _STATUS_BADGES: Final = {
 _SKIP_REASON_LABELS: Final[dict[str, Promise]] = {
     SkipReason.MISSED: gettext_lazy("no pump enqueued it in time"),
     SkipReason.CHANGED: gettext_lazy("the rule was changed while it was due"),
-    SkipReason.OVERLAP: gettext_lazy("an earlier job was still running"),
+    SkipReason.OVERLAP: gettext_lazy("an earlier job had not finished"),
     SkipReason.OWNER_CLOSED: gettext_lazy("the owner of its jobs was closed"),
 }
 
@@ -132,7 +132,7 @@ def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tu
     yield _("Queue"), row.queue
     yield _("Priority"), row.priority
     yield _("Missed runs"), row.get_catch_up_display()
-    overlap = _("skip if still running")
+    overlap = _("skip if unfinished")
     yield _("Overlap"), overlap if row.no_overlap else _("allowed")
     yield _("Skipped"), _describe_skipped_runs(view)
     if view.is_defined_in_code:

@@ -302,7 +302,7 @@ def trigger_check_result(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionRes
     except ValueError as error:
         return ActionResult.REFUSED, str(error)
     if row.spec.no_overlap and overlaps:
-        return ActionResult.CONFLICT, "an earlier job of the schedule is still running"
+        return ActionResult.CONFLICT, "an earlier job of the schedule has not finished"
     return ActionResult.DONE, ""
 
 

@@ -148,7 +148,8 @@ def test_user_whose_colleague_was_faster_changes_nothing_and_hears_so(name, make
     Form(log_in("bob"), url).send(**values)
     after_bob = snapshot()
     response = form.post(**values | (MISTAKE if makes_a_mistake else {}))
-    if makes_a_mistake and not response.redirect_chain:
+    is_asked_again = not (response.redirect_chain or response.context["form"].too_late_reason)
+    if makes_a_mistake and is_asked_again:
         response = Form(form.client, url, response).post(**values)
     assert snapshot() == after_bob
     assert not changes_by("maria").exists()

@@ -119,7 +119,7 @@ def test_the_end_of_a_pause_is_never_dropped(admin_client):
     assert "not both" in checked_html(
         confirm_action(admin_client, pause, length="30", reason="x", **end)
     )
-    confirm_action(admin_client, pause, reason="x", **end)
+    confirm_action(admin_client, pause, length="time", reason="x", **end)
     assert Queue.objects.get().paused_until == datetime(2099, 1, 1, tzinfo=UTC)
 
 

@@ -90,7 +90,7 @@ def test_list_shows_what_is_wrong(login_with):
         "retired",
         "no pump knows the job type",
         "1,234 runs",
-        "an earlier job was still running",
+        "an earlier job had not finished",
     ):
         assert words in text
 
@@ -202,7 +202,7 @@ def test_run_now_says_why_it_did_not(login_with):
     JobFactory.create(schedule="nightly")
     client = login_with(*VIEW, "trigger_schedule")
     (text,) = flash_messages(confirm_action(client, url("run", "nightly")))
-    assert text.startswith("Nothing was changed: an earlier job of the schedule is still running")
+    assert text.startswith("Nothing was changed: an earlier job of the schedule has not finished")
     assert Job.objects.count() == 1
 
 
