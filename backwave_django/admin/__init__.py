@@ -19,7 +19,6 @@ from backwave_django.admin.failures import FailureGroupAdmin
 from backwave_django.admin.job_types import JobTypeAdmin
 from backwave_django.admin.jobs.admin import JobAdmin
 from backwave_django.admin.limits import LimitAdmin
-from backwave_django.admin.mixins import BackwaveJobsAdminMixin
 from backwave_django.admin.pumps import PumpAdmin
 from backwave_django.admin.queues import QueueAdmin
 from backwave_django.admin.schedules.admin import ScheduleAdmin
@@ -36,9 +35,12 @@ from backwave_django.models import (
     Workflow,
 )
 from backwave_django.models.attempt_count import Dashboard
+lazy from backwave_django.admin.mixins import BackwaveJobsAdminMixin
+lazy from backwave_django.admin.owners.mixin import BackwaveOwnerAdminMixin
 
 __all__ = [
     "BackwaveJobsAdminMixin",
+    "BackwaveOwnerAdminMixin",
     "FailureGroupAdmin",
     "JobAdmin",
     "JobTypeAdmin",

@@ -9,7 +9,7 @@ may belong to one process. It is committed before the action begins, because an 
 takes many transactions.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from threading import Event
@@ -23,6 +23,7 @@ from django.db import DatabaseError, InterfaceError
 from django.db.models import Max, QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.crypto import salted_hmac
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from msgspec import Struct
 
@@ -50,6 +51,8 @@ class _Result(Struct, frozen=True):
 
     url: str
     notes: list[tuple[int, str]]
+    #: The texts among the ``notes`` that are HTML, because they have links.
+    html_texts: Sequence[str] = ()
 
 
 def _query_submissions() -> QuerySet[Submission]:
@@ -125,15 +128,17 @@ def _respond_and_keep_result(
         raise
     if isinstance(response, HttpResponseRedirect):
         notes = _peek_at_notes(request)[len(earlier_notes) :]
+        html_texts = [text for _level, text in notes if isinstance(text, SafeString)]
         url = "" if response.url == request.get_full_path() else response.url
-        _keep_result(submission, _Result(url, notes))
+        _keep_result(submission, _Result(url, notes, html_texts))
     else:
         run_in_write_transaction(submission.delete)
     return response
 
 
 def _keep_result(submission: QuerySet[Submission], result: _Result) -> None:
-    encoded = msgspec.json.encode(result).decode()
+    # msgspec leaves subclasses of ``str`` to the hook.
+    encoded = msgspec.json.encode(result, enc_hook=str.__str__).decode()
     run_in_write_transaction(
         submission.update, result=encoded, newest_audit_id=newest_audit_log_id()
     )
@@ -160,5 +165,6 @@ def _show_result(request: HttpRequest, result: _Result) -> HttpResponse:
     waiting = _peek_at_notes(request)
     for level, text in result.notes:
         if (level, text) not in waiting:
-            messages.add_message(request, level, text)
+            is_html = text in result.html_texts
+            messages.add_message(request, level, SafeString(text) if is_html else text)
     return HttpResponseRedirect(result.url or request.get_full_path())
