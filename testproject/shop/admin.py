@@ -4,11 +4,8 @@
 # mypy: disable-error-code="type-arg"
 
 from django.contrib import admin
-from django.db.models import QuerySet
-from django.http import HttpRequest
 
-from backwave_django import operations
-from backwave_django.admin import BackwaveJobsAdminMixin
+from backwave_django.admin import BackwaveJobsAdminMixin, BackwaveOwnerAdminMixin
 from testproject.shop.models import Customer, Invoice, Order, OrderLine, Payment, Product
 
 
@@ -34,42 +31,11 @@ class OrderAdmin(BackwaveJobsAdminMixin, admin.ModelAdmin):
 
 
 @admin.register(Customer)
-class CustomerAdmin(admin.ModelAdmin):
+class CustomerAdmin(BackwaveOwnerAdminMixin, admin.ModelAdmin):
     """Customers by name. Staff can stop and erase the jobs that a customer owns."""
 
     list_display = ["name", "email"]
     search_fields = ["name", "email"]
-    readonly_fields = ["status_of_jobs"]
-    actions = ["close", "erase", "reopen"]
-
-    @admin.display(description="Jobs")
-    def status_of_jobs(self, customer: Customer) -> str:
-        """Return whether the customer's work runs, is stopped or is erased."""
-        if not customer.pk:
-            return "open"
-        status = operations.owner_status(customer)
-        return f"{status} {status.obstacle}"
-
-    @admin.action(description="Stop the jobs of these customers", permissions=["change"])
-    def close(self, request: HttpRequest, customers: QuerySet[Customer]) -> None:
-        """Close each customer."""
-        for customer in customers:
-            operations.close_owner(customer, actor=request.user.get_username())
-        self.message_user(request, "Workers are cancelling their jobs.")
-
-    @admin.action(description="Erase the jobs of these customers", permissions=["delete"])
-    def erase(self, request: HttpRequest, customers: QuerySet[Customer]) -> None:
-        """Erase each customer's jobs, after a minute in which a reopening can call that off."""
-        for customer in customers:
-            operations.erase_owner(customer, after="1 minute", actor=request.user.get_username())
-        self.message_user(request, "Workers will erase their jobs in a minute.")
-
-    @admin.action(description="Let the jobs of these customers run again", permissions=["change"])
-    def reopen(self, request: HttpRequest, customers: QuerySet[Customer]) -> None:
-        """Reopen each customer."""
-        for customer in customers:
-            operations.reopen_owner(customer, actor=request.user.get_username())
-        self.message_user(request, "Their new jobs will run.")
 
 
 @admin.register(Product)

@@ -30,11 +30,13 @@ def about_order(order_id: int) -> Order:
 
 
 def customer_of_order(order_id: int) -> Customer | None:
-    """Say whose work a job is. The jobs that ``take_in`` enqueues inherit that instead."""
+    """Say whose work a job is: closing that customer stops the job."""
     return Customer.objects.filter(orders=order_id).first()
 
 
-@backwave.job("shop.charge", queue="critical", retry=SOON, about=about_order)
+@backwave.job(
+    "shop.charge", queue="critical", retry=SOON, about=about_order, owner=customer_of_order
+)
 def charge(
     order_id: int,
     ctx: backwave.JobContext = backwave.context(),
@@ -79,7 +81,7 @@ def send_receipt(order_id: int) -> None:
     Order.objects.filter(pk=order.pk).update(receipt_sent_at=timezone.now())
 
 
-@backwave.job("shop.approve_and_ship", retry=SOON, about=about_order)
+@backwave.job("shop.approve_and_ship", retry=SOON, about=about_order, owner=customer_of_order)
 def approve_and_ship(order_id: int, ctx: backwave.JobContext = backwave.context()) -> int:
     """Wait for the approval of a large order, then ship its lines. Return how many were shipped."""
     order = order_of(order_id)
@@ -100,7 +102,14 @@ def about_order_of_line(line_id: int) -> Order:
     return Order(pk=OrderLine.objects.get(pk=line_id).order_id)
 
 
-@backwave.job("shop.ship", retry=SOON, about=about_order_of_line, limit=CARRIER)
+def customer_of_line(line_id: int) -> Customer | None:
+    """Say that a job is the work of the customer who has ordered this line."""
+    return Customer.objects.filter(orders__lines=line_id).first()
+
+
+@backwave.job(
+    "shop.ship", retry=SOON, about=about_order_of_line, owner=customer_of_line, limit=CARRIER
+)
 def ship(line_id: int, ctx: backwave.JobContext = backwave.context()) -> str:
     """Hand a line to the carrier, and return its tracking number."""
     try:
@@ -132,7 +141,7 @@ async def ask_carrier() -> None:
     await response.wait()
 
 
-@backwave.job("shop.export_orders", queue="default")
+@backwave.job("shop.export_orders", queue="default", owner=backwave.NOBODY)
 def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
     """Return all orders as CSV, and report how far that is.
 
@@ -141,7 +150,9 @@ def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
     file = io.StringIO()
     rows = csv.writer(file)
     rows.writerow(["number", "placed", "total"])
-    for order in ctx.track(Order.objects.prefetch_related("lines")):
+    # Without iterator(), all orders would be loaded before the first one is counted.
+    orders = Order.objects.prefetch_related("lines")
+    for order in ctx.track(orders.iterator(chunk_size=500), total=orders.count()):
         # A spreadsheet would run "=1+1" as a formula, and turn "007" into 7.
         number = order.number if order.number[:1].isalpha() else f"'{order.number}"
         rows.writerow([number, order.placed_at.date(), order.total])
@@ -151,6 +162,7 @@ def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
 @backwave.job(
     "shop.draft_reply",
     queue="default",
+    owner=backwave.NOBODY,  # A visitor need not be a customer.
     limit=backwave.Limit("replies:*", 2, by="visitor_id", until="finished"),
 )
 def draft_reply(

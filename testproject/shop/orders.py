@@ -4,7 +4,6 @@ from typing import Any
 
 from django.db import transaction
 
-import backwave_django as backwave
 from testproject.shop.jobs import approve_and_ship, charge, send_receipt
 from testproject.shop.models import Customer, Order, OrderLine, Product
 from testproject.shop.order_file import Line
@@ -35,9 +34,8 @@ def take_in(lines: list[Line]) -> Order | None:
             )
             for line in lines
         )
-        with backwave.owned_by(customer):
-            for job in jobs_for(lines):
-                job.enqueue(order.pk)
+        for job in jobs_for(lines):
+            job.enqueue(order.pk)
     return order
 
 

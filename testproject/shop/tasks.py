@@ -8,12 +8,12 @@ from django.template.loader import render_to_string
 from django.utils import timezone
 
 import backwave_django as backwave
-from testproject.shop.jobs import SOON, about_order, order_of
+from testproject.shop.jobs import SOON, about_order, customer_of_order, order_of
 from testproject.shop.models import Invoice
 
 
 @task
-@backwave.job_options("shop.write_invoice", retry=SOON, about=about_order)
+@backwave.job_options("shop.write_invoice", retry=SOON, about=about_order, owner=customer_of_order)
 def write_invoice(order_id: int) -> str:
     """Render the invoice into a file. A second attempt writes the same file again."""
     order = order_of(order_id)

@@ -1,7 +1,9 @@
 import pytest
 from django.contrib.auth.models import User
 from django.core.management import call_command
+from django.db.models.signals import post_init
 
+import backwave_django as backwave
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from testproject.shop.jobs import export_orders
@@ -43,3 +45,23 @@ def test_export_that_is_too_large_says_so(admin_client):
         state="dead_lettered", cause="output_refused", terminal_at=T0, unique_live=None
     )
     assert "too many orders" in admin_client.get(f"{page}progress").json()["message"]
+
+
+def test_export_loads_orders_only_as_it_counts_them():
+    customer = Customer.objects.create()
+    Order.objects.bulk_create(
+        Order(number=f"W-{number}", customer=customer, placed_at=T0) for number in range(831)
+    )
+    loaded = []
+
+    def note(**_arguments):
+        loaded.append(backwave.current()._progress.stored)
+
+    post_init.connect(note, sender=Order)
+    try:
+        with Harness():
+            export_orders.enqueue().wait(60)
+    finally:
+        post_init.disconnect(note, sender=Order)
+    assert loaded[-1] is not None
+    assert (loaded[-1].done, loaded[-1].total) == (500, 831)

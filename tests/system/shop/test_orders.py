@@ -4,13 +4,14 @@ import pytest
 from django.core import mail
 from django.core.management import CommandError, call_command
 from django.db import IntegrityError
-from django.urls import reverse
 
 import backwave_django as backwave
+from backwave_django import operations
 from backwave_django.models import Job
 from backwave_django.testing import Harness
+from testproject.shop import scenes
 from testproject.shop.generate_orders import CSV_PATH
-from testproject.shop.jobs import charge, send_receipt, write_report
+from testproject.shop.jobs import approve_and_ship, charge, send_receipt, ship
 from testproject.shop.models import Invoice, Order, Payment
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
@@ -142,18 +143,17 @@ def test_declined_card_gives_up():
         charge(declined.pk)
 
 
-def test_staff_close_and_erase_a_customer(admin_client):
-    def act(action):
-        data = {"action": action, "_selected_action": customer.pk}
-        admin_client.post(reverse("admin:shop_customer_changelist"), data)
-        harness.advance(minutes=1)
-        return admin_client.get(reverse("admin:shop_customer_change", args=[customer.pk])).text
-
+def test_no_job_of_the_tour_charges_ships_or_outlives_a_closed_customer():
     with Harness() as harness:
-        customer = take_in(read_orders(CSV_PATH)[0]).customer
-        write_report.enqueue(customer.pk, 1)
-        assert ">closed " in act("close")
-        assert list(Job.objects.values_list("state", flat=True)) == ["cancelled"] * 4
-        assert ">erased " in act("erase")
+        order = take_in(read_orders(CSV_PATH)[0])
+        scenes.fulfil_order()
+        for job in (charge, write_invoice, approve_and_ship):
+            job.enqueue(order.pk)
+        ship.enqueue(order.lines.first().pk)
+        operations.close_owner(order.customer, actor="maria")
+        harness.run_until_idle()
+        assert set(Job.objects.values_list("state", flat=True)) == {"cancelled"}
+        assert not Payment.objects.exists()
+        operations.erase_owner(order.customer, actor="maria")
+        harness.advance(minutes=1)
         assert not Job.objects.exists()
-        assert ">open " in act("reopen")
