@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from backwave_django.core.contract import ClaimRequest, ClaimResult
 from backwave_django.core.lifecycle.batches import MAX_FOLLOWERS_PER_PUMP
+from backwave_django.core.lifecycle.job import LeasedJob
 
 
 class Allowance(NamedTuple):
@@ -26,6 +27,8 @@ class FollowerBudget:
 
     def __init__(self) -> None:
         self._expects_calls = False
+        #: How many calls the last claim has brought, if they were all full.
+        self._full_calls: int | None = None
         #: When a claim that passed over the batches last found that no other job was left.
         self._exhausted_at: datetime | None = None
 
@@ -37,13 +40,19 @@ class FollowerBudget:
         if not calls:
             return Allowance(jobs, passed_over=tuple(sizes))
         followers = MAX_FOLLOWERS_PER_PUMP - held
-        return Allowance(min(jobs, calls) if self._expects_calls else jobs, followers)
+        if self._expects_calls:
+            # In a backlog, further jobs would only become followers, which costs a transaction.
+            jobs = min(jobs, calls, self._full_calls or jobs)
+        return Allowance(jobs, followers)
 
     def record_result(self, request: ClaimRequest, result: ClaimResult, *, now: datetime) -> None:
         """Note whether a claim has brought calls, or has looked for other jobs in vain."""
         if request.passed_over:
             self._exhausted_at = None if result.jobs else now
-        elif result.jobs:
+            return
+        are_full = all(_is_full(job, request.batch_sizes) for job in result.jobs)
+        self._full_calls = len(result.jobs) if are_full else None
+        if result.jobs:
             self._expects_calls = any(job.batch_key for job in result.jobs)
 
     def find_end_of_rest(
@@ -53,6 +62,12 @@ class FollowerBudget:
         if self._exhausted_at is None or _count_calls_that_fit(held, sizes):
             return None
         return min(self._exhausted_at, now) + interval
+
+
+def _is_full(call: LeasedJob, sizes: Mapping[str, int]) -> bool:
+    if not call.followers:
+        return False
+    return sum(job.batch_items or 1 for job in call.jobs) >= sizes[call.wire_name]
 
 
 def _count_calls_that_fit(held: int, sizes: Mapping[str, int]) -> int:

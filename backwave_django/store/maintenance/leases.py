@@ -64,7 +64,6 @@ def end_leases_with_outcomes(
     """
     clock = now if outcomes else session.clock()
     ended: dict[UUID, JobState | None] = {}
-    # With stale statistics, the work of one report is quadratic in its size.
     for start in range(0, len(outcomes), MAX_DEFAULT_BATCH_SIZE):
         batch = outcomes[start : start + MAX_DEFAULT_BATCH_SIZE]
         rows, clock = record_outcomes(session, batch, fence=fence, now=now)

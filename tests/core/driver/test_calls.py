@@ -218,9 +218,17 @@ def test_requested_retry_applies_to_all_jobs(numbers):
 def test_claims_leave_room_for_full_calls_and_then_pass_over_batches():
     budget = FollowerBudget()
     assert budget.allow(50, held=0, sizes=SIZES) == Allowance(50, 4_000)
-    budget.record_result(claim_request(), d.claimed(call(1, 2)).answer, now=d.T0)
+    budget.record_result(claim_request(batch_sizes=SIZES), d.claimed(call(1, 2)).answer, now=d.T0)
     assert budget.allow(50, held=3_000, sizes=SIZES) == Allowance(5, 1_000)
     assert budget.allow(50, held=3_900, sizes=SIZES) == Allowance(50, 0, ("shop.pack",))
+
+
+def test_claim_in_a_backlog_asks_for_as_many_jobs_as_the_last_has_brought_full_calls():
+    budget, request = FollowerBudget(), claim_request(batch_sizes=SIZES)
+    full = call(*range(1, 201))
+    for calls, jobs in [((full, full), 2), ((full, d.job(201)), 10), ((full,), 1), ((), 10)]:
+        budget.record_result(request, d.claimed(*calls).answer, now=d.T0)
+        assert budget.allow(10, held=0, sizes=SIZES).jobs == jobs
 
 
 def test_full_pump_looks_for_other_jobs_once_per_interval():
