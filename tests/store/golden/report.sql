@@ -10,27 +10,24 @@ WITH input AS MATERIALIZED (
       finished_at, error_class, message, traceback, fingerprint, log, progress, is_interruption,
       is_blamed, retrying_since, retry_until, leader, followers, ord)),
 held AS MATERIALIZED (
-  SELECT h.id, h.job_id FROM (SELECT i.lease_id FROM input i ORDER BY i.lease_id) o
+  SELECT i.*, h.* FROM (SELECT * FROM input ORDER BY lease_id) i
   CROSS JOIN LATERAL (
-    SELECT l.id, l.job_id FROM "backwave_lease" l WHERE l.id = o.lease_id
+    SELECT l.job_id, l.cancel_requested, l.pump_id, l.run FROM "backwave_lease" l WHERE l.id = i.lease_id
       AND (%(lapsed_by)s::timestamptz IS NULL OR l.expires_at <= %(lapsed_by)s::timestamptz)
     FOR UPDATE SKIP LOCKED) h),
-free AS MATERIALIZED (
-  SELECT f.*, o.lease_id FROM (SELECT h.job_id, h.id AS lease_id FROM held h ORDER BY h.job_id) o
+decided AS MATERIALIZED (
+  SELECT h.*, f.*,
+    CASE WHEN h.cancel_requested AND h.state <> 'succeeded' THEN 'cancelled' ELSE h.state
+      END AS final,
+    CASE WHEN h.cancel_requested AND h.state <> 'succeeded' THEN 'operator' ELSE h.cause
+      END AS reason
+  FROM (SELECT * FROM held ORDER BY job_id) h
   CROSS JOIN LATERAL (
-    SELECT j.id, j.unroutable_since, LEAST(j.spent, 2147483646) AS spent FROM "backwave_job" j
-    WHERE j.id = o.job_id
+    SELECT j.unroutable_since AS since, LEAST(j.spent, 2147483646) AS spent FROM "backwave_job" j
+    WHERE j.id = h.job_id
     FOR UPDATE SKIP LOCKED) f),
 released AS (
-  DELETE FROM "backwave_lease" l WHERE l.id = ANY (ARRAY(SELECT f.lease_id FROM free f))
-  RETURNING l.id, l.job_id, l.cancel_requested, l.pump_id, l.run),
-decided AS (
-  SELECT i.*, r.job_id, r.pump_id, r.run, f.spent, f.unroutable_since AS since,
-    CASE WHEN r.cancel_requested AND i.state <> 'succeeded' THEN 'cancelled' ELSE i.state
-      END AS final,
-    CASE WHEN r.cancel_requested AND i.state <> 'succeeded' THEN 'operator' ELSE i.cause
-      END AS reason
-  FROM released r JOIN input i ON i.lease_id = r.id JOIN free f ON f.id = r.job_id),
+  DELETE FROM "backwave_lease" l WHERE l.id = ANY (ARRAY(SELECT d.lease_id FROM decided d))),
 verdict AS MATERIALIZED (
   SELECT d.*, d.final <> 'scheduled' AS ended, d.kind IN ('crashed', 'failed', 'gave_up', 'output_refused', 'timed_out') AS uses_attempt,
     d.kind IN ('cancelled', 'failed', 'gave_up', 'output_refused', 'snoozed', 'succeeded') AS has_survived, d.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') AS is_failure,
