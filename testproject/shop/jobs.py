@@ -11,7 +11,7 @@ from django.template.loader import render_to_string
 from django.utils import timezone
 
 import backwave_django as backwave
-from testproject.shop import carrier
+from testproject.shop import carrier, search
 from testproject.shop.gateway import CardDeclined, PaymentGateway
 from testproject.shop.models import Customer, Order, OrderLine, Payment
 from testproject.shop.replies import Complaint, Reply, Verdict
@@ -121,6 +121,16 @@ def ship(line_id: int, ctx: backwave.JobContext = backwave.context()) -> str:
         raise backwave.Snooze("10 minutes", hold=CARRIER, outage=True) from None
     OrderLine.objects.filter(pk=line_id, shipped_at=None).update(shipped_at=timezone.now())
     return tracking_number
+
+
+@backwave.job("shop.index_lines", batch=backwave.Batch(200, wait=1), owner=backwave.NOBODY)
+def index_lines(line_ids: list[int], ctx: backwave.JobContext = backwave.context()) -> None:
+    """Send the lines of many orders to the search service in one request."""
+    lines = OrderLine.objects.filter(pk__in=line_ids).select_related("product")
+    logger.info("indexing %d order lines", len(line_ids))
+    rejected = search.bulk_index({line.pk: (line.product.name, line.quantity) for line in lines})
+    for line_id, reason in rejected.items():
+        ctx.fail(line_id, backwave.GiveUp(reason))
 
 
 @backwave.job(

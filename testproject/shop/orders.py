@@ -4,7 +4,7 @@ from typing import Any
 
 from django.db import transaction
 
-from testproject.shop.jobs import approve_and_ship, charge, send_receipt
+from testproject.shop.jobs import approve_and_ship, charge, index_lines, send_receipt
 from testproject.shop.models import Customer, Order, OrderLine, Product
 from testproject.shop.order_file import Line
 from testproject.shop.tasks import write_invoice
@@ -36,11 +36,12 @@ def take_in(lines: list[Line]) -> Order | None:
         )
         for job in jobs_for(lines):
             job.enqueue(order.pk)
+        index_lines.enqueue_many(([pk],) for pk in order.lines.values_list("pk", flat=True))
     return order
 
 
 def jobs_for(lines: list[Line]) -> list[Any]:
-    """Return the job types that an order sets off."""
+    """Return the job types that an order sets off, besides the job for each of its lines."""
     is_large = sum(line.quantity * line.unit_price for line in lines) > APPROVAL_ABOVE
     return [charge, write_invoice, send_receipt, *([approve_and_ship] if is_large else [])]
 

@@ -2,6 +2,7 @@
 
 import threading
 from dataclasses import replace
+from decimal import Decimal
 
 import backwave_django as backwave
 from testproject.shop.generate_orders import CSV_PATH
@@ -27,6 +28,13 @@ def await_approval() -> None:
     """Take in an order that is large enough to need an approval."""
     for lines in read_orders(CSV_PATH.with_name("large_order.csv")):
         take_in(lines)
+
+
+def reject_line() -> None:
+    """Take in an order with several lines, one of which the search service rejects."""
+    first, *others = max(read_orders(CSV_PATH)[:ORDERS_IN_OUTAGE], key=len)
+    lines = [replace(first, quantity=144, unit_price=Decimal("0.50")), *others]
+    take_in([replace(line, order="S-00001") for line in lines])
 
 
 def fulfil_order() -> None:

@@ -8,6 +8,7 @@ from typing import Self
 from django.conf import settings
 from django.db import connection
 from django.db.models import Count, Max, Sum
+from django.template.defaultfilters import pluralize
 
 from backwave_django import JobHandle
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
@@ -15,7 +16,7 @@ from backwave_django.models import Job, Outcome
 from testproject.shop.models import Invoice, Order
 
 #: The job types that each order sets off. The jobs of the demo's scenes can wait for days.
-COUNTED = ("shop.charge", "shop.send_receipt", "shop.write_invoice")
+COUNTED = ("shop.charge", "shop.index_lines", "shop.send_receipt", "shop.write_invoice")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,10 +88,13 @@ def effects() -> list[str]:
     mails = settings.MAIL_DIR.glob("*.log")
     sent = sum(path.read_text(encoding="utf-8").count("\nMessage-ID: ") for path in mails)
     charged = Order.objects.filter(payment__isnull=False).count()
+    indexed = Outcome.objects.filter(job__wire_name="shop.index_lines", kind="succeeded")
+    calls = {leader or job for leader, job in indexed.values_list("leader", "job_id")}
     return [
         f"charged   {charged:,} of {Order.objects.count():,} orders",
         f"mails     {sent:,} in {settings.MAIL_DIR}",
         f"invoices  {Invoice.objects.count():,} in {settings.INVOICE_DIR}",
+        f"search    {indexed.count():,} order lines in {len(calls):,} call{pluralize(calls)}",
     ]
 
 
@@ -98,7 +102,7 @@ def dead_letters() -> list[str]:
     """Why jobs were dead-lettered, with some examples."""
     lines = [
         f"  {job}: {failure.message}"
-        for job in Job.objects.filter(state=JobState.DEAD_LETTERED, cause="gave_up")[:3]
+        for job in Job.objects.filter(wire_name="shop.charge", cause="gave_up")[:3]
         if (failure := JobHandle(job.pk).history().attempts[-1].failure)
     ]
     why = [

@@ -52,16 +52,17 @@ def test_demo_works_off_its_orders_on_sqlite_and_goes_on_with_what_was_left(tmp_
     done = demo(tmp_path, "--orders", "20")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "SQLite" in done.stdout
-    assert "60 of 60 jobs have ended" in done.stdout
+    assert "110 of 110 jobs have ended" in done.stdout
     assert "succeeded" in done.stdout
     assert "dead_lettered" in done.stdout
     assert "The first job has succeeded" in done.stdout
     assert "card declined" in done.stdout
+    assert re.search(r"search +50 order lines in \d calls?", done.stdout)
     assert "runserver" in done.stdout
     more = demo(tmp_path, "--orders", "21", "--keep")
     assert more.returncode == 0, more.stdout + more.stderr
-    assert "Imported 1 order with 3 jobs" in more.stdout
-    assert "63 of 63 jobs have ended" in more.stdout
+    assert "Imported 1 order with 4 jobs" in more.stdout
+    assert "114 of 114 jobs have ended" in more.stdout
 
 
 @pytest.mark.database("postgresql")
@@ -69,7 +70,7 @@ def test_demo_works_off_its_orders_on_postgresql(tmp_path):
     done = demo(tmp_path, "--postgres", "--orders", "20")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "PostgreSQL 18" in done.stdout
-    assert "60 of 60 jobs have ended" in done.stdout
+    assert "110 of 110 jobs have ended" in done.stdout
     assert "succeeded" in done.stdout
     assert "dead_lettered" in done.stdout
 
@@ -80,7 +81,7 @@ def test_demo_uses_a_database_of_its_own_on_the_server_of_the_url(tmp_path):
     done = demo(tmp_path, "--orders", "20")
     assert done.returncode == 0, done.stdout + done.stderr
     assert connection.display_name in done.stdout
-    assert "60 of 60 jobs have ended" in done.stdout
+    assert "110 of 110 jobs have ended" in done.stdout
     with connection.cursor() as cursor:
         assert cursor.execute("SHOW DATABASES WHERE `Database` REGEXP '^shop_[0-9]+$'") == 0
 
@@ -114,7 +115,7 @@ def assert_pump_is_replaced(shell, served):
 
 @pytest.mark.database("sqlite")
 @pytest.mark.timeout(400)
-def test_served_demo_has_its_seven_scenes_and_each_can_be_acted_on(tmp_path):
+def test_served_demo_has_its_scenes_and_each_can_be_acted_on(tmp_path):
     place = tmp_path / "demo"
     environ = {"SHOP_VAR_DIR": str(place), "DATABASE_URL": f"sqlite:///{place}/db.sqlite3"}
 
@@ -142,8 +143,9 @@ def test_served_demo_has_its_seven_scenes_and_each_can_be_acted_on(tmp_path):
             shell("[job.requeue(actor='a') for job in backwave.find_jobs(error='GatewayDown')]")
             assert_carrier_is_held_and_lift_it(shell)
             assert_large_order_ships_once_approved(shell)
-            # The first 5 orders, the 25 of the outage, the large one, and the workflow's charge.
-            until(lambda: count("type='shop.charge', state='succeeded'") == 32, seconds=90)
+            # The first 5 orders, the 25 of the outage, two others, and the workflow's charge.
+            until(lambda: count("type='shop.charge', state='succeeded'") == 33, seconds=90)
+            assert count("type='shop.index_lines', state='dead_lettered'") == 1
             until(lambda: shell(WORKFLOW_STATUS) == "succeeded", seconds=90)
             until(lambda: count("type='shop.export_orders', state='succeeded'"), seconds=90)
             until(

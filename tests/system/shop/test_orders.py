@@ -15,6 +15,7 @@ from testproject.shop.jobs import approve_and_ship, charge, send_receipt, ship
 from testproject.shop.models import Invoice, Order, Payment
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
+from testproject.shop.tally import effects
 from testproject.shop.tasks import write_invoice
 
 pytestmark = pytest.mark.django_db
@@ -35,14 +36,15 @@ def test_shipped_orders_are_taken_in_once(capsys):
     call_command("import_orders", orders=20)
     call_command("import_orders", orders=30)
     assert Order.objects.count() == 30
-    assert Job.objects.count() == 90
+    assert Job.objects.count() == 90 + 70  # three for each order, and one for each line
     assert "20 imported earlier" in capsys.readouterr().out
 
 
-def test_order_enqueues_its_three_jobs(order):
+def test_order_enqueues_its_jobs(order):
     names = Job.objects.order_by("wire_name").values_list("wire_name", "queue", "state")
     assert list(names) == [
         ("shop.charge", "critical", "scheduled"),
+        *[("shop.index_lines", "default", "scheduled")] * 3,
         ("shop.send_receipt", "mail", "scheduled"),
         ("shop.write_invoice", "default", "scheduled"),
     ]
@@ -152,8 +154,21 @@ def test_no_job_of_the_tour_charges_ships_or_outlives_a_closed_customer():
         ship.enqueue(order.lines.first().pk)
         operations.close_owner(order.customer, actor="maria")
         harness.run_until_idle()
-        assert set(Job.objects.values_list("state", flat=True)) == {"cancelled"}
+        # The search index serves all customers.
+        jobs = Job.objects.exclude(wire_name="shop.index_lines")
+        assert set(jobs.values_list("state", flat=True)) == {"cancelled"}
         assert not Payment.objects.exists()
         operations.erase_owner(order.customer, actor="maria")
         harness.advance(minutes=1)
-        assert not Job.objects.exists()
+        assert not jobs.exists()
+
+
+def test_lines_of_many_orders_reach_the_search_in_one_call_and_one_is_rejected():
+    with Harness(raises=False) as harness:
+        call_command("import_orders", orders=3)
+        scenes.reject_line()
+        Job.objects.exclude(wire_name="shop.index_lines").delete()
+        assert harness.run_until_idle() == 1
+    (rejected,) = backwave.find_jobs(state="dead_lettered")
+    assert "the quantity 144" in rejected.history().attempts[0].failure.message
+    assert "search    12 order lines in 1 call" in effects()

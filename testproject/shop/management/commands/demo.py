@@ -40,6 +40,8 @@ The gateway is back, and a pump is running. Try these in the admin:
    {address}workflow/
 7. A job hangs until its timeout. After 10 s, its page shows the line at which it is waiting.
    {address}job/?type=shop.track_parcel
+8. Order lines go to the search service in batches. It has rejected one. See its call's other jobs.
+   {address}job/?type=shop.index_lines&state=dead_lettered
 
 To stop or erase the jobs of a customer, open that customer in the shop's part of the admin.
 """

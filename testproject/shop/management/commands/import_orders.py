@@ -41,7 +41,8 @@ class Command(BaseCommand):
             raise CommandError(f"{path} cannot be read: {error.strerror}") from error
         except ValueError as error:
             raise CommandError(f"{path}: {error}. Nothing was imported.") from error
-        jobs = [len(jobs_for(lines)) for lines in orders if take_in(lines) is not None]
+        taken_in = [lines for lines in orders if take_in(lines) is not None]
+        jobs = [len(jobs_for(lines)) + len(lines) for lines in taken_in]
         new = len(jobs)
         known = len(orders) - new
         self.stdout.write(

@@ -20,5 +20,6 @@ class Command(BaseCommand):
         scenes.lose_carrier()
         scenes.hang()
         scenes.await_approval()
+        scenes.reject_line()
         scenes.schedule_export()
         scenes.reach_limit()
