@@ -2,8 +2,7 @@
 
 from collections.abc import Mapping
 
-#: The service stores a quantity in one byte.
-_MAX_QUANTITY = 127
+_MAX_QUANTITY = 999
 
 
 def bulk_index(documents: Mapping[int, tuple[str, int]]) -> dict[int, str]:

@@ -42,16 +42,16 @@ def read_ended_calls(outcomes: Sequence[Outcome]) -> dict[int, SharedCall]:
         return {}
     of_leaders = Outcome.objects.using(get_config().database).filter(
         job_id__in={outcome.leader for outcome in shared if outcome.leader},
-        finished_at__in={outcome.finished_at for outcome in shared},
+        started_at__in={outcome.started_at for outcome in shared},
         leader=F("job_id"),
     )
-    rows = of_leaders.values_list("leader", "finished_at", "run", Length("followers"))
+    rows = of_leaders.values_list("leader", "started_at", "run", Length("followers"))
     calls = {
-        (leader, finished_at): SharedCall(leader, run, (length + 1) // _CHARS_PER_FOLLOWER)
-        for leader, finished_at, run, length in rows
+        (leader, started_at): SharedCall(leader, run, (length + 1) // _CHARS_PER_FOLLOWER)
+        for leader, started_at, run, length in rows
         if length
     }
-    found = {outcome.pk: calls.get((outcome.leader, outcome.finished_at)) for outcome in shared}
+    found = {outcome.pk: calls.get((outcome.leader, outcome.started_at)) for outcome in shared}
     return {outcome_id: call for outcome_id, call in found.items() if call}
 
 

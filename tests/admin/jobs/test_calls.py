@@ -4,16 +4,18 @@ import re
 from html import unescape
 
 import pytest
+from django.db.models import F
 from django.urls import reverse
 
 import backwave_django as backwave
 from backwave_django import monitor
+from backwave_django.models import Outcome
 from backwave_django.monitor.health.metrics import render_metrics
 from backwave_django.monitor.pumps import count_leases_by_pump
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html
-from tests.support.builders import PUMP, claim_request
+from tests.support.builders import PUMP, SECOND, claim_request
 
 pytestmark = pytest.mark.django_db
 
@@ -23,6 +25,8 @@ def index():
     @backwave.job("calls.index", batch=backwave.Batch(20))
     def index(ids: list[int], shop: int = 0, ctx=backwave.context()) -> None:
         ctx.stdout.write("sent to the search service\n")
+        if 98 in ids:
+            ctx.fail(98, backwave.GiveUp("rejected"))
         if 99 in ids:
             raise backwave.GiveUp("bad item")
 
@@ -66,6 +70,14 @@ def test_failure_of_a_shared_call_is_not_shown_as_the_job_s_own(admin_client, in
     page = read(admin_client, "job_change", good.id)
     assert "shared call failed" in page
     assert "Ran with 1 other<" in page
+
+
+def test_rejected_item_links_to_its_call(admin_client, index):
+    _good, rejected = index.enqueue_many([([1],), ([98],)])
+    run_jobs()
+    # In real time, each job's own end comes a little after that of the call.
+    Outcome.objects.filter(job_id=rejected.id).update(finished_at=F("finished_at") + SECOND)
+    assert "Ran with 1 other<" in read(admin_client, "job_change", rejected.id)
 
 
 def test_running_call_uses_one_slot(admin_client, index):

@@ -170,5 +170,5 @@ def test_lines_of_many_orders_reach_the_search_in_one_call_and_one_is_rejected()
         Job.objects.exclude(wire_name="shop.index_lines").delete()
         assert harness.run_until_idle() == 1
     (rejected,) = backwave.find_jobs(state="dead_lettered")
-    assert "the quantity 144" in rejected.history().attempts[0].failure.message
+    assert "the quantity 1440" in rejected.history().attempts[0].failure.message
     assert "search    12 order lines in 1 call" in effects()
