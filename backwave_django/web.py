@@ -27,11 +27,8 @@ from backwave_django.core.errors import ConfigurationError, StoreError
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.limitations import (
-    connections_needed,
-    find_greenlet_patcher,
-    pool_capacity,
-)
+from backwave_django.pumps.connection_counts import connections_needed, pool_capacity
+from backwave_django.pumps.platforms import find_greenlet_patcher
 from backwave_django.pumps.web_servers import (
     find_gunicorn_worker,
     watch_asgi_server,

@@ -6,17 +6,15 @@ changes them, so that what an operator has done to them holds.
 
 Celery counts the retries, in the header ``retries``. A stored message has that number minus the
 attempts that its job has used, and each attempt adds those back. A requeue resets the attempts, and
-so gives the task fresh retries. Workers of version 1.8.1 count in the same way.
+so gives the task fresh retries.
 """
 
 from datetime import timedelta
-from functools import partial
 from typing import Any
 
 from django.utils import timezone
 from msgspec.structs import replace
 
-from backwave_django.celery_broker.connections import call_with_reconnect
 from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.task_attempts import HeldMessage, TaskAttempt
 from backwave_django.core.durations import MAX_DURATION
@@ -26,7 +24,6 @@ from backwave_django.core.signals import RetryWithCall
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.store import celery_results as tables
 
 
 def count_retries(message: Message, *, attempts: int) -> int:
@@ -72,8 +69,6 @@ def prepare_next_attempt(
     """Return the signal that fails an attempt with ``error``, and has ``retry`` run next."""
     job = attempt.ctx.leased
     app = attempt.request.app
-    if job.run > 1:  # Version 1.8.1 stores a retry's headers here, and would prefer them.
-        call_with_reconnect(partial(tables.delete_value, f"headers:{job.job_id}"))
     eta = retry.message.get_datetime_header("eta", app)
     delay = timedelta(0) if eta is None else eta - timezone.now()
     call = _build_next_call(job, message, retry, app)

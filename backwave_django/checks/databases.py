@@ -15,7 +15,8 @@ from backwave_django import conf
 from backwave_django.checks.settings import CHECK_TAG, CheckMessages, register_config_check
 from backwave_django.checks.tables import get_backwave_table_names
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.pumps.limitations import SERVER_CHECK_TAG, connections_needed, pool_capacity
+from backwave_django.pumps.connection_counts import connections_needed, pool_capacity
+from backwave_django.pumps.node.server_checks import SERVER_CHECK_TAG
 lazy from backwave_django.checks.durability import warn_of_risky_settings
 lazy from backwave_django.checks.mysql import check_mysql_server, check_mysql_settings
 

@@ -29,8 +29,9 @@ from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.runtime.context import WAIT_METHODS
 from backwave_django.jobs.schedules import schedules
-from backwave_django.pumps.limitations import IS_LINUX, SQLITE_ONE_PUMP_HINT, SUPPORTS_OWN_PROCESS
+from backwave_django.pumps.platforms import IS_LINUX, SUPPORTS_OWN_PROCESS
 lazy from backwave_django.checks.resumable import find_mistakes
+lazy from backwave_django.pumps.node.sqlite_guard import SQLITE_ONE_PUMP_HINT
 
 #: psycopg's number for READ COMMITTED, PostgreSQL's default; higher ones are stricter.
 READ_COMMITTED = 2

@@ -19,7 +19,7 @@ from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.payload.encryption import get_cipher
 from backwave_django.jobs.runtime.carried import import_tenants_module, uses_tenants
 from backwave_django.jobs.schedules import schedules
-from backwave_django.pumps.limitations import find_greenlet_patcher
+from backwave_django.pumps.platforms import find_greenlet_patcher
 lazy from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries
 
 CHECK_TAG = "backwave"

@@ -5,8 +5,7 @@ observer that has led to the job, or a count: ``next_task/3/research`` means tha
 ``next_task`` has been told of three unsuccessful jobs in a row, of which the last was a
 ``research``. Names contain no slash.
 
-Each job passes the tag on to the jobs that it enqueues; see ``get_causing_observer_names``. Workers
-of 2.0 do so too, without knowing the counts.
+Each job passes the tag on to the jobs that it enqueues; see ``get_causing_observer_names``.
 """
 
 from typing import Final

@@ -13,7 +13,7 @@ class Notice(models.Model):
 
     cause = models.CharField(primary_key=True, max_length=64)
     seen_at = models.DateTimeField()
-    #: This is unused, but processes of 1.8.1 select it.
+    #: This is unused, but processes of 2.1 select it.
     reported_at = models.DateTimeField(null=True)
     next_check_at = models.DateTimeField(null=True)
     state = models.TextField(null=True)  # noqa: DJ001 - NULL from earlier releases

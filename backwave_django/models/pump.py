@@ -50,9 +50,8 @@ class Pump(models.Model):
     #: On MySQL, the server that has taken all heartbeats from ``server_since`` to ``seen_at``.
     server = models.TextField(null=True)  # noqa: DJ001 - unknown on other databases
     server_since = models.DateTimeField(null=True)
-    #: What the pump's release can do; see ``core.lifecycle.owners``.
+    #: We use none of these three columns, but processes of 2.1 select them.
     protocol = models.SmallIntegerField(null=True)
-    #: Only processes of 1.8.1 read these two columns.
     enforces_strict_rates = models.BooleanField(default=False, db_default=False)
     obeys_schedule_dates = models.BooleanField(default=False, db_default=False)
 

@@ -84,8 +84,8 @@ class ParkedJob(models.Model):
 class Limit(PartiallyIndexedModel):
     """An operator's limit for one key: a queue's (``queue:mail``), a limit key, or a pattern.
 
-    Limits declared in code or settings are not stored here. Rows whose source is ``code`` were
-    written by an earlier release and are ignored.
+    Limits declared in code or settings are not stored here. Rows whose source is ``code`` are
+    ignored.
     """
 
     key = models.CharField(_("key"), max_length=200, primary_key=True)

@@ -47,15 +47,11 @@ lazy from backwave_django.monitor.health.preflight import find_unrunnable_work
 lazy from backwave_django.monitor.jobs.checkpoints import (
     DurableStepView,
     describe_skipped_steps,
-    get_open_waits,
     has_any_events,
     has_any_saved_progress,
-    prefetch_open_waits,
-    read_event_choices,
     read_gather_workflow_ids,
     read_saved_steps,
     read_steps_skipped_on_cancel,
-    read_wait_labels,
 )
 lazy from backwave_django.monitor.jobs.conditions import JobConditions
 lazy from backwave_django.monitor.jobs.details import (
@@ -75,6 +71,12 @@ lazy from backwave_django.monitor.jobs.explain import (
 )
 lazy from backwave_django.monitor.jobs.filters import FILTERS
 lazy from backwave_django.monitor.jobs.mail import read_mail_subjects
+lazy from backwave_django.monitor.jobs.open_waits import (
+    get_open_waits,
+    prefetch_open_waits,
+    read_event_choices,
+    read_wait_labels,
+)
 lazy from backwave_django.monitor.jobs.parts import (
     count_parts,
     has_any_parts,

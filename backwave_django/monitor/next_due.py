@@ -19,9 +19,10 @@ from backwave_django.jobs.records import JobRecord
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor.blockers import BlockerFinder
 from backwave_django.monitor.jobs.records import to_job_record
+from backwave_django.monitor.schedules import list_schedule_shapes
 from backwave_django.store.opening import DjangoExecutor
+from backwave_django.store.schedules.rows import IS_ACTIVE_SQL
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import SkipScan
 
 
 class _TimeRow(NamedTuple):
@@ -39,11 +40,6 @@ class _QueueRow(NamedTuple):
     is_of_schedule: bool
 
 
-class _ShapeRow(NamedTuple):
-    shape: str
-    queue: str
-
-
 _SELECT_NEXT_TIMES: Final = Statement(
     """
 SELECT min(due_at) AS at FROM {job}
@@ -52,11 +48,11 @@ UNION ALL SELECT min(deadline) FROM {job} WHERE state = 'scheduled' AND deadline
 UNION ALL SELECT min(expires_at) FROM {lease} WHERE expires_at > %(after)s
 UNION ALL SELECT min(paused_until) FROM {queue} WHERE paused AND paused_until > %(after)s
 UNION ALL SELECT min(paused_until) FROM {type_pause} WHERE paused_until > %(after)s
-UNION ALL SELECT (SELECT next_at FROM {schedule}
-  WHERE enabled = {true} AND retired_at IS NULL AND next_at > %(after)s
+UNION ALL SELECT (SELECT next_at FROM {schedule} s
+  WHERE {is_active} AND next_at > %(after)s
     AND (%(are_all_chosen)s OR name {any:chosen} OR wire_name {any:chosen})
   ORDER BY next_at LIMIT 1)
-""",
+""".replace("{is_active}", IS_ACTIVE_SQL),
     _TimeRow,
 )
 _SELECT_KINDS_OF_DUE_JOBS: Final = Statement(
@@ -64,20 +60,13 @@ _SELECT_KINDS_OF_DUE_JOBS: Final = Statement(
     " WHERE state = 'scheduled' AND due_at <= %(now)s",
     _JobKindRow,
 )
-# Only the schedules from save_schedule() have a shape. There may be very many of them, so the next
-# query reads only one of each kind.
+# This leaves out the schedules from save_schedule(), of which there may be very many.
 _SELECT_QUEUES_IN_USE: Final = Statement(
     """
 SELECT DISTINCT queue, {false} AS is_of_schedule FROM {job} WHERE state = 'scheduled'
 UNION ALL SELECT DISTINCT queue, {true} FROM {schedule} WHERE shape = ''
 """,
     _QueueRow,
-)
-_FIRST_SCHEDULE_OF_EACH_SHAPE: Final = SkipScan(
-    "SELECT j.shape, j.queue FROM {schedule} j WHERE j.shape > ''",
-    _ShapeRow,
-    by=("shape",),
-    then=("name",),
 )
 
 
@@ -131,7 +120,7 @@ def find_queues_to_serve(*, using: str) -> tuple[str, ...]:
     in_use = executor.fetch(_SELECT_QUEUES_IN_USE, {})
     job_queues = sorted(row.queue for row in in_use if not row.is_of_schedule)
     unsaved = [row.queue for row in in_use if row.is_of_schedule]
-    saved = [row.queue for row in _FIRST_SCHEDULE_OF_EACH_SHAPE(executor, {})]
+    saved = [row.queue for row in list_schedule_shapes(using=using)]
     schedule_queues = sorted(unsaved + saved)
     return tuple(
         dict.fromkeys(filter(None, [*served, *job_type_queues, *job_queues, *schedule_queues]))

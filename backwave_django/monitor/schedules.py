@@ -39,8 +39,9 @@ from backwave_django.models import Job, Queue, Schedule
 from backwave_django.monitor.blockers import is_paused
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
+from backwave_django.store.opening import DjangoExecutor
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import select_for_each_item
+from backwave_django.store.sql.steps import SkipScan, select_for_each_item
 
 #: The maximum number of runs that are shown of each schedule.
 MAX_RUNS: Final = 30
@@ -293,18 +294,33 @@ def read_schedule_views(
     )
 
 
-def iter_one_schedule_per_call_kind(*, using: str) -> Iterator[Schedule]:
-    """Yield one ``save_schedule`` row for each distinct kind of call.
+class ScheduleShape(NamedTuple):
+    """A kind of call that schedules make, with the name and queue of the first such schedule."""
 
-    The ``shape`` column identifies the kind of call.
-    """
+    shape: str
+    name: str
+    queue: str
+
+
+_FIRST_SCHEDULE_OF_EACH_SHAPE: Final = SkipScan(
+    "SELECT j.shape, j.name, j.queue FROM {schedule} j WHERE j.shape > ''",
+    ScheduleShape,
+    by=("shape",),
+    then=("name",),
+)
+
+
+def list_schedule_shapes(*, using: str) -> list[ScheduleShape]:
+    """Return each kind of call that ``save_schedule`` has stored, without reading all schedules."""
+    return list(_FIRST_SCHEDULE_OF_EACH_SHAPE(DjangoExecutor(using), {}))
+
+
+def iter_one_schedule_per_call_kind(*, using: str) -> Iterator[Schedule]:
+    """Yield one ``save_schedule`` row for each distinct kind of call."""
     # Preflight may run before the migrations of further columns.
-    columns = ("shape", "wire_name", "queue", "payload", "payload_version")
-    rows = Schedule.objects.using(using).only(*columns).order_by("shape")
-    shape = ""
-    while (row := rows.filter(shape__gt=shape).first()) is not None:
-        yield row
-        shape = row.shape
+    rows = Schedule.objects.using(using).only("wire_name", "queue", "payload", "payload_version")
+    for first in list_schedule_shapes(using=using):
+        yield from rows.filter(name=first.name)
 
 
 def read_schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:

@@ -10,10 +10,6 @@ from backwave_django.core.actions import (
     ActionResult,
     Actor,
 )
-from backwave_django.core.lifecycle.checkpoints import (
-    EVENT_TIMED_OUT,
-    event_key,
-)
 from backwave_django.core.lifecycle.states import (
     TERMINAL_JOB_STATES,
 )
@@ -27,6 +23,10 @@ from backwave_django.operations.arguments import (
 from backwave_django.operations.bulk import reject_other_tenant_job
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
+lazy from backwave_django.core.lifecycle.checkpoints import (
+    EVENT_TIMED_OUT,
+    event_key,
+)
 lazy from backwave_django.jobs.payload import equality
 
 logger = SafeLogger("backwave.job")

@@ -27,7 +27,7 @@ def close_owner(
     waiting jobs in the background, and ask the running ones to stop. Schedules skip their runs.
 
     Raises ``InvalidOption``. Raises ``UsageError`` inside this owner's own job or ``owned_by``
-    block, unless that has ``even_if_closed=True``, and while a pump of Backwave 2.0 is alive.
+    block, unless that has ``even_if_closed=True``.
 
     >>> print(backwave.operations.close_owner("acme", actor="maria", reason="contract ended"))
     closed

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from backwave_django.pumps.limitations import IS_LINUX
+from backwave_django.pumps.platforms import IS_LINUX
 from backwave_django.pumps.process_stat import read_process_stat
 
 

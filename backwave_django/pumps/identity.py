@@ -10,7 +10,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.pumps.limitations import IS_LINUX
+from backwave_django.pumps.platforms import IS_LINUX
 from backwave_django.pumps.process_stat import read_process_stat
 
 #: The version that this process runs. An upgrade in place may change the one on the disk.

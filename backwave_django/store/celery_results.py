@@ -129,8 +129,7 @@ def set_chord_size(name: str, size: int) -> None:
     """Set how many tasks a Celery chord waits for. Some of them may have ended already."""
     with transaction():
         chord = _lock_chord(name)
-        # Before 5.7, a group in the header may set its own size too.
-        chord.size = max(size, chord.size or 0)
+        chord.size = size
         chord.save(using=get_config().database)
 
 

@@ -8,13 +8,13 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS_CHECKPOINT,
-    HANDLE_PREFIX,
     WAITING_CHECKPOINT,
     Checkpoint,
     FailureCounts,
     StoredCheckpoint,
     Wait,
     decode_waits,
+    handle_key,
 )
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
@@ -153,7 +153,7 @@ def save_checkpoint(
         )
     # Each handle in the value gets a row of its own, which keeps the purge from deleting its job.
     for referenced_id in sorted({*_JOB_HANDLE_PATTERN.findall(checkpoint.value)}):
-        row = {"name": HANDLE_PREFIX + referenced_id, "value": UUID(referenced_id).hex, "saves": 0}
+        row = {"name": handle_key(referenced_id), "value": UUID(referenced_id).hex, "saves": 0}
         session.database.save_checkpoint_row(session, values | row, max_wait=max_wait)
     return True
 

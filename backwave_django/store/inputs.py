@@ -10,7 +10,7 @@ from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import JobGone
-from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX
+from backwave_django.core.lifecycle.checkpoints import ValueKind, input_key, is_piece_of_arguments
 from backwave_django.models import Checkpoint
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
@@ -25,7 +25,7 @@ def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: dat
     rows = (
         Checkpoint(
             job_id=job_id,
-            name=f"{INPUT_PREFIX}{label}{number:05}",
+            name=input_key(number, label=label),
             value=part,
             version=1,
             run=0,
@@ -45,6 +45,7 @@ def read_input(job_id: UUID, *, label: str = "") -> list[str]:
     if other_tenants_job_ids(pk=job_id):
         return []
     rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
-    parts = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
-    # The name of an input without a label has only its number after the prefix.
-    return [value for name, value in sorted(parts) if label or name[len(INPUT_PREFIX) :].isdigit()]
+    parts = rows.filter(name__startswith=ValueKind.INPUT.prefix + label).values_list(
+        "name", "value"
+    )
+    return [value for name, value in sorted(parts) if label or is_piece_of_arguments(name)]

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.lifecycle.checkpoints import EVENT_PREFIX
+from backwave_django.core.lifecycle.checkpoints import ValueKind
 from backwave_django.core.limits.kept import list_marked_keys, remove_slot_marks
 from backwave_django.store.job_locks import take_write_lock
 from backwave_django.store.sql.session import Session
@@ -117,7 +117,7 @@ def find_jobs_under_way(session: Session, job_ids: Collection[UUID]) -> dict[UUI
     """Return those of these jobs that are under way."""
     if not job_ids:
         return {}
-    parameters = {"jobs": list(job_ids), "events": f"{EVENT_PREFIX}%"}
+    parameters = {"jobs": list(job_ids), "events": f"{ValueKind.EVENT.prefix}%"}
     rows = session.executor.fetch(_SELECT_JOBS_UNDER_WAY, parameters)
     return {job.id: job for job in rows}
 

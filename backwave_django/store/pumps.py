@@ -19,23 +19,23 @@ from backwave_django.core.lifecycle.leases import (
     can_run,
     is_pump_running,
 )
-from backwave_django.core.lifecycle.owners import PROTOCOL_WITH_OWNERS
 from backwave_django.core.limits.keys import is_pattern
 from backwave_django.core.strings import dict_or_empty, make_storable, strings_in_list
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-# Without the last two values, processes of 1.8.1 would take the pump for an outdated one.
+#: Processes of 2.1 refuse to close an owner while any pump has stored a lower number.
+_PROTOCOL: Final = 4
 _UPSERT_PUMP: Final = Statement(
     """
 INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, version, queues,
   wire_names, settings, pool_size, lease_seconds, health, problem, executing, abandoned,
   succeeded, failed, memory_bytes, drain_requested, started_at, seen_at, stopped_at,
-  limit_keys, protocol, enforces_strict_rates, obeys_schedule_dates)
+  limit_keys, protocol)
 VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_namespace)s,
   %(version)s, {json:queues}, {json:wire_names}, {json:settings}, %(pool_size)s,
   %(lease_seconds)s, %(health)s, '', 0, 0, 0, 0, 0, {false}, %(started_at)s, %(now)s, NULL,
-  {json:limit_keys}, %(protocol)s, {true}, {true})
+  {json:limit_keys}, %(protocol)s)
 {or_update:id} "group" = {new:"group"}, node = {new:node},
   hostname = {new:hostname}, pid = {new:pid}, boot_id = {new:boot_id},
   pid_namespace = {new:pid_namespace}, version = {new:version}, queues = {new:queues},
@@ -70,13 +70,12 @@ class _PumpHeartbeatRow(NamedTuple):
     queues: str
     wire_names: str
     limit_keys: str | None
-    protocol: int | None
 
 
 _SELECT_UNSTOPPED_PUMPS: Final = Statement(
     """
 SELECT p.id, p.seen_at, p.lease_seconds, {text:p.queues} AS queues,
-  {text:p.wire_names} AS wire_names, {text:p.limit_keys} AS limit_keys, p.protocol
+  {text:p.wire_names} AS wire_names, {text:p.limit_keys} AS limit_keys
 FROM {pump} p WHERE p.stopped_at IS NULL
 """,
     _PumpHeartbeatRow,
@@ -108,7 +107,6 @@ class RunningPump(NamedTuple):
     queues: tuple[str, ...]
     wire_names: Mapping[str, int]
     limit_keys: Mapping[str, object]
-    knows_owners: bool
 
     def may_need_key(self, wire_name: str, key: str) -> bool:
         """Return whether the pump's code may have this limit key for a job type."""
@@ -134,7 +132,7 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
         "limit_keys": json.dumps(dict(pump.limit_keys)),
         "lease_seconds": pump.lease_duration.total_seconds(),
         "health": PumpHealth.HEALTHY.value,
-        "protocol": PROTOCOL_WITH_OWNERS,
+        "protocol": _PROTOCOL,
         "now": now,
     }
     session.executor.execute(_UPSERT_PUMP, row)
@@ -197,6 +195,5 @@ def list_running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:
             queues = tuple(strings_in_list(json.loads(row.queues)))
             wire_names = dict_or_empty(json.loads(row.wire_names))
             keys = dict_or_empty(json.loads(row.limit_keys or "{}"))
-            knows_owners = (row.protocol or 0) >= PROTOCOL_WITH_OWNERS
-            pumps.append(RunningPump(row.id, duration, queues, wire_names, keys, knows_owners))
+            pumps.append(RunningPump(row.id, duration, queues, wire_names, keys))
     return pumps

@@ -11,10 +11,8 @@ from backwave_django import monitor, operations
 from backwave_django.celery_broker import job_type
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.models import Job, Outcome
-from backwave_django.models.celery import CeleryValue
 from backwave_django.monitor.health.alerts import compute_alerts
 from backwave_django.pumps.joblog import install_job_log_capture
-from backwave_django.store import celery_results as tables
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.celery_broker.test_effects import declare, note
@@ -237,14 +235,6 @@ def test_a_secret_that_a_retry_replaces_stays_masked(make_app, harness, admin_cl
     page = admin_client.get(reverse("admin:backwave_job_change", args=[Job.objects.get().pk])).text
     assert [words for words in ("is refused", "sending ", "using ") if words not in page] == []
     assert "4eC39Hq" not in page + str(Outcome.objects.values()[:]) + str(Job.objects.values()[:])
-
-
-def test_a_retry_deletes_the_headers_that_version_1_8_1_would_prefer(make_app, harness):
-    declare(make_app(), turn_pages, bind=True).delay()
-    harness.run_until_idle()
-    tables.write_value(f"headers:{Job.objects.get().pk}", b"{}", is_final=False, keep_for=None)
-    harness.advance(seconds=90)
-    assert not CeleryValue.objects.filter(name__startswith="headers:").exists()
 
 
 def test_a_retry_from_on_success_runs_although_the_link_has_been_sent(make_app, harness):

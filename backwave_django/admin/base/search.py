@@ -17,12 +17,12 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.celery_names import readable_job_name, stored_job_name
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.strings import is_storable, strip_invisible
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import normalize_about_query
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Checkpoint, Job
+lazy from backwave_django.core.lifecycle.checkpoints import WaitKind
 lazy from backwave_django.monitor.jobs.short_ids import short_id_condition
 lazy from backwave_django.monitor.owners import find_named_owner
 

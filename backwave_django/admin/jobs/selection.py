@@ -22,7 +22,6 @@ from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.celery_names import readable_job_name
-from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, TERMINAL_JOB_STATES, JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
@@ -30,10 +29,11 @@ from backwave_django.operations.arguments import iter_batches
 from backwave_django.operations.requeues import find_stopped_steps
 from backwave_django.store import default_store
 lazy from backwave_django.admin.jobs.unaffected import MoveProgress
+lazy from backwave_django.core.lifecycle.checkpoints import WaitKind
 lazy from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
-lazy from backwave_django.monitor.jobs.checkpoints import read_awaited_events
 lazy from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 lazy from backwave_django.monitor.jobs.gatherers import find_gatherers
+lazy from backwave_django.monitor.jobs.open_waits import read_awaited_events
 lazy from backwave_django.monitor.redaction import render_arguments_preview
 lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 lazy from backwave_django.operations.reruns import RerunPlan, plan_rerun

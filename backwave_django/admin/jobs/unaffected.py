@@ -10,7 +10,7 @@ from typing import Any, Final
 from django.db.models import Q
 from django.http import HttpRequest
 
-lazy from backwave_django.monitor.jobs.checkpoints import has_open_wait_condition
+lazy from backwave_django.monitor.jobs.open_waits import has_open_wait_condition
 
 _SESSION_KEY: Final = "backwave-unfinished-move"
 

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from backwave_django.core.database_waits import max_database_wait
 from backwave_django.core.driver.events import Registered
+from backwave_django.core.lifecycle.leases import max_database_wait
 
 #: The first pump that starts in each period of this length purges at once.
 _PURGE_PERIOD_SECONDS: Final = 10

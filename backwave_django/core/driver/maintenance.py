@@ -14,7 +14,6 @@ from backwave_django.core.bounds import (
     SWEEP_BATCH,
 )
 from backwave_django.core.contract import SweepResult
-from backwave_django.core.database_waits import max_database_wait
 from backwave_django.core.driver.commands import (
     EnqueueRuns,
     ExpireDeadPumpLeases,
@@ -28,6 +27,7 @@ from backwave_django.core.driver.commands import (
 )
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.early_sweeps import EarlySweeps
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.core.lifecycle.shutdowns import MAX_BACKOFF_WHILE_STOPPING, TIME_TO_RECONNECT
 from backwave_django.core.limits.keys import DeclaredLimits
 from backwave_django.core.schedules.schedule import (

@@ -1,10 +1,12 @@
 """The values that a job saves to continue later: its position, step results and waits.
 
-In this module, every such saved value is a *checkpoint*, and its name shows its kind. A *gather* is
-a call of ``ctx.gather()``. Its *snapshot* records how the gathered jobs had ended.
+In this module, every such saved value is a *checkpoint*, and its name shows its kind; see
+``parse_checkpoint_name``. A *gather* is a call of ``ctx.gather()``. Its *snapshot* records how the
+gathered jobs had ended.
 """
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
@@ -22,12 +24,6 @@ from backwave_django.core.bounds import MAX_CHECKPOINT_NAME_CHARS
 
 #: The name under which a position is saved. Remembered calls have names of their own.
 POSITION_CHECKPOINT: Final = ""
-#: The names of the positions of further ``ctx.chunks()`` loops begin with this.
-LOOP_PREFIX: Final = "ctx.chunks "
-#: The names of the parts of an input that is too large for a payload begin with this.
-INPUT_PREFIX: Final = "backwave.input "
-#: A checkpoint named by this and a job's ID keeps that job from the purge, for a saved handle.
-HANDLE_PREFIX: Final = INPUT_PREFIX + "handle "
 #: The name under which an attempt saves the ``Wait`` that ends it.
 WAITING_CHECKPOINT: Final = "ctx.waiting"
 #: The name under which an attempt also saves all its waits, if it has several.
@@ -48,8 +44,26 @@ CLEANUP_ADVICE: Final = 'enqueue cleanup as a job with after=ctx.job_id and afte
 EVENT_TIMED_OUT: Final = ""
 #: The value of an exception that does not count any more.
 CLEARED_EXCEPTION: Final = ""
-#: The names of events begin with this.
-EVENT_PREFIX: Final = "ctx.event "
+
+
+class ValueKind(StrEnum):
+    """A kind of checkpoint that is neither a wait nor a marker. Each value is a prefix of names."""
+
+    #: The result of a remembered call, under the name that the job has chosen.
+    RESULT = ""
+    #: The position of a loop of ``ctx.chunks()``. ``POSITION_CHECKPOINT`` has this kind too.
+    POSITION = "ctx.chunks "
+    #: A piece of an input that is too large for a payload, or a note such as a ``handle_key``.
+    INPUT = "backwave.input "
+    #: ``WAITING_CHECKPOINT``, or another note of an attempt that has paused.
+    WAITING = WAITING_CHECKPOINT
+    #: The value of an event, or ``EVENT_TIMED_OUT``.
+    EVENT = "ctx.event "
+
+    @property
+    def prefix(self) -> str:
+        """What the names of such checkpoints begin with."""
+        return self.value
 
 
 class WaitKind(StrEnum):
@@ -59,6 +73,11 @@ class WaitKind(StrEnum):
     EVENT = "ctx.wait_for"
     GATHER = "ctx.gather"
 
+    @property
+    def prefix(self) -> str:
+        """What the names of such checkpoints begin with."""
+        return f"{self} "
+
     def key(self, name: str) -> str:
         """Return the name of the checkpoint that stores this wait's end time or gathered jobs."""
         return f"{self} {name}"
@@ -66,7 +85,23 @@ class WaitKind(StrEnum):
 
 def event_key(name: str) -> str:
     """Return the name of the checkpoint that stores an event's value, or ``EVENT_TIMED_OUT``."""
-    return EVENT_PREFIX + name
+    return ValueKind.EVENT + name
+
+
+def input_key(number: int, *, label: str = "") -> str:
+    """Return the name of the checkpoint that stores a piece of an input."""
+    return f"{ValueKind.INPUT}{label}{number:05}"
+
+
+def is_piece_of_arguments(name: str) -> bool:
+    """Return whether a checkpoint is an input without a label, which holds a job's arguments."""
+    kind, subject = parse_checkpoint_name(name)
+    return kind is ValueKind.INPUT and subject.isdigit()
+
+
+def handle_key(job_id: object) -> str:
+    """Return the name of the checkpoint that keeps a job from the purge, for a saved handle."""
+    return f"{ValueKind.INPUT}handle {job_id}"
 
 
 class ReplayMarker(StrEnum):
@@ -87,6 +122,11 @@ class ReplayMarker(StrEnum):
     #: The name of the remembered call that a loop without a name ran in.
     WITHIN = "ctx.within"
 
+    @property
+    def prefix(self) -> str:
+        """What the names of such checkpoints begin with."""
+        return f"{self} "
+
     def key(self, name: str, number: int = 1) -> str:
         """Return the checkpoint name of the ``number``-th mark of this kind on step ``name``."""
         key = f"{self} {number} {name}"
@@ -97,17 +137,37 @@ class ReplayMarker(StrEnum):
         return key[: MAX_CHECKPOINT_NAME_CHARS - len(digest)] + digest
 
 
-REPLAY_MARKER_PREFIXES: Final = tuple(f"{mark} " for mark in ReplayMarker)
-WAIT_PREFIXES: Final = tuple(kind.key("") for kind in WaitKind)
-#: The names of remembered calls must not begin with these.
-RESERVED_NAME_PREFIXES: Final = (
-    WAITING_CHECKPOINT,
-    LOOP_PREFIX,
-    INPUT_PREFIX,
-    EVENT_PREFIX,
-    *REPLAY_MARKER_PREFIXES,
-    *WAIT_PREFIXES,
-)
+type CheckpointKind = ValueKind | WaitKind | ReplayMarker
+
+_KIND_BY_PREFIX: Final[Mapping[str, CheckpointKind]] = {
+    kind.prefix: kind for kinds in (ValueKind, WaitKind, ReplayMarker) for kind in kinds
+}
+# The empty prefix of a result must come last, because it matches any name.
+_PREFIX_PATTERN: Final = re.compile("|".join(map(re.escape, sorted(_KIND_BY_PREFIX, reverse=True))))
+
+
+class CheckpointName(NamedTuple):
+    """What a checkpoint holds, and the name of the step, wait, event or loop that it is for."""
+
+    kind: CheckpointKind
+    subject: str
+
+
+def parse_checkpoint_name(name: str) -> CheckpointName:
+    """Take a stored name apart. The subject of a marker with a very long name is cut short."""
+    if name == POSITION_CHECKPOINT:
+        return CheckpointName(ValueKind.POSITION, "")
+    prefix = _PREFIX_PATTERN.match(name)
+    assert prefix is not None, "the prefix of a result is empty"
+    kind, subject = _KIND_BY_PREFIX[prefix[0]], name[prefix.end() :]
+    if isinstance(kind, ReplayMarker):
+        _number, _space, subject = subject.partition(" ")
+    return CheckpointName(kind, subject)
+
+
+def checkpoint_kind(name: str) -> CheckpointKind:
+    """Return what the checkpoint of this name holds."""
+    return parse_checkpoint_name(name).kind
 
 
 class Wait(Struct, frozen=True):
@@ -178,11 +238,10 @@ def checkpoints_to_delete_from_step(
     # Rows with ``run`` 0 come from outside the job, such as events that were sent to it.
     id_by_name = {row.name: row.id for row in saved if row.run}
     first_id = min(id_by_name.get(key, maxsize) for key in checkpoint_names_for_step(name))
-    event_wait_prefix = WaitKind.EVENT.key("")
     names = [
         key
         for key, checkpoint_id in id_by_name.items()
-        if checkpoint_id >= first_id and key.startswith(event_wait_prefix)
+        if checkpoint_id >= first_id and checkpoint_kind(key) is WaitKind.EVENT
     ]
     names += [
         WAITING_CHECKPOINT,
@@ -200,21 +259,18 @@ def find_unused_gather_snapshots(kept: Sequence[StoredCheckpoint]) -> dict[str, 
     keys of the result are the checkpoint names of the gathers.
     """
     by_name = {row.name: row for row in kept}
-    bookkeeping = (
-        WAITING_CHECKPOINT,
-        INPUT_PREFIX,
-        f"{ReplayMarker.PARTS} ",
-        f"{ReplayMarker.OVER} ",
-    )
-    steps = [row for row in kept if row.run and not row.name.startswith(bookkeeping)]
+    bookkeeping = {ValueKind.WAITING, ValueKind.INPUT, ReplayMarker.PARTS, ReplayMarker.OVER}
+    steps = [row for row in kept if row.run and checkpoint_kind(row.name) not in bookkeeping]
     last_step_id = max((row.id for row in steps), default=0)
     # A position is overwritten, so its ID does not say when it was saved.
     overwrites = [(row.run, row.saved_at) for row in steps if row.saves > 1]
-    prefix = WaitKind.GATHER.key("")
     unused = {}
-    for gather in (name for name in by_name if name.startswith(prefix)):
+    for gather in by_name:
+        kind, subject = parse_checkpoint_name(gather)
+        if kind is not WaitKind.GATHER:
+            continue
         # A snapshot is stored in pieces, which are numbered from 1.
-        keys = (ReplayMarker.PARTS.key(gather.removeprefix(prefix), number) for number in count(1))
+        keys = (ReplayMarker.PARTS.key(subject, number) for number in count(1))
         names = list(takewhile(lambda key: key in by_name, keys))
         if (
             names

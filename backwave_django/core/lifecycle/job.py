@@ -11,10 +11,10 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import NO_LIMIT_KEY
+lazy from backwave_django.core.lifecycle.checkpoints import FailureCounts
 
 #: How the JSON of each typed value begins. A *typed value* is an instance of a class, such as a
 #: dataclass, that is stored together with the name of that class.

@@ -72,6 +72,11 @@ class PumpInfo(Struct, frozen=True, kw_only=True):
     limit_keys: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
+def max_database_wait(lease_duration: timedelta) -> timedelta:
+    """Return how long a pump waits for the database before it gives up on a call."""
+    return lease_duration / 6
+
+
 def is_pump_running(
     *, seen_at: datetime, lease_duration: timedelta, stopped_at: datetime | None, now: datetime
 ) -> bool:

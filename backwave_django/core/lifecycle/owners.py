@@ -19,8 +19,6 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 from uuid import UUID
 
-#: Pumps store this number to show that they stop the jobs of closed owners. 2.0 stored 3.
-PROTOCOL_WITH_OWNERS: Final = 4
 VISIT_EVERY: Final = timedelta(days=1)
 #: An erasure that has been held up for this long raises an alert.
 ALERT_IF_HELD_UP_FOR: Final = timedelta(days=1)

@@ -276,9 +276,6 @@ def adapt_bucket_to_rate(
         return None, False
     stored = rate if bucket.rate == str(rate) else parse_stored_rate(bucket.rate)
     previous = stored if isinstance(stored, Rate) else rate
-    # If the two do not match, a pump of an earlier release has written the row since.
-    if bucket.starts and bucket.full_at != bucket.starts[-1].at + 2 * _window_length(previous):
-        bucket = bucket._replace(taken_at=None, starts=())
     if rate.strict:
         return _adapt_to_strict_rate(rate, previous, bucket, now, max_lead)
     # The rest of this function is for a normal rate, which is a token bucket.

@@ -49,8 +49,7 @@ _RATE_PATTERN: Final = rf"""(?aix)
 """
 #: In many languages, "10.000" means ten thousand.
 _AMBIGUOUS_NUMBER_PATTERN: Final = r"[1-9]\d{0,2}\.\d{3}"
-#: A margin dates a start ahead, and pumps of 2.0 take a start that is further ahead as a sign that
-#: the clock was set back.
+#: A margin dates a start ahead, by no more than clocks may differ.
 MAX_MARGIN: Final = MAX_RATE_CLOCK_SKEW
 #: A job keeps its slot while it waits in ``ctx.throttle``, so that needs a short period.
 MAX_THROTTLE_PERIOD: Final = timedelta(minutes=2)

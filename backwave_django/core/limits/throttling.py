@@ -136,24 +136,51 @@ def _answer(
         return _wait_for_hold(request, rate, until=held_until, now=now), None
     if isinstance(request, CallRequest):
         return _permit_call(request, rate, bucket, now=now)
-    adapted, is_unsaved = buckets.adapt_bucket_to_rate(
-        rate, bucket, now=now, by_operator=effective.is_rate_by_operator
+    return _take_tokens(
+        request, rate, bucket, chosen=chosen, by_operator=effective.is_rate_by_operator, now=now
     )
-    unsaved = adapted if is_unsaved else None
+
+
+def _take_tokens(
+    request: TokenRequest,
+    rate: Rate,
+    stored: RateBucket | None,
+    *,
+    chosen: LimitTable,
+    by_operator: bool,
+    now: datetime,
+) -> tuple[Clearance, RateBucket | None]:
+    """Return when the job may use its tokens, and the bucket if it has changed."""
+    adapted, must_save = buckets.adapt_bucket_to_rate(
+        rate, stored, now=now, by_operator=by_operator
+    )
+    if clearance := _answer_without_counting(request, rate, adapted, now=now):
+        return clearance, adapted if must_save else None
+    charged = apply_expense(request, stored, chosen=chosen, now=now)
+    if charged is None:  # The amount is zero.
+        return _clear_when_repaid(rate, adapted, now=now), adapted if must_save else None
+    charged = buckets.keep_turn_of_starts(rate, adapted, charged, now=now)
+    return _clear_when_repaid(rate, charged, now=now), charged
+
+
+def _answer_without_counting(
+    request: TokenRequest, rate: Rate, bucket: RateBucket | None, *, now: datetime
+) -> Clearance | None:
+    """Return the answer if the tokens are counted already, or cannot be counted yet."""
     if request.counted is not None:
-        return _follow_rate(request.counted, rate, adapted, now=now), unsaved
-    if rate.strict:
-        # An operator has made the budget strict. A window cannot be in debt, so the job waits until
-        # its tokens fit. Smaller amounts may overtake it meanwhile.
-        others = rate.number - min(request.amount, rate.number)
-        fits_at = buckets.next_allowed_start(replace(rate, number=others + 1), adapted, now=now)
-        if fits_at > now:
-            return Clearance(now, rate, fits_at, is_counted=False), unsaved
-    after = apply_expense(request, bucket, chosen=chosen, now=now)
-    if after is not None:
-        after = buckets.keep_turn_of_starts(rate, adapted, after, now=now)
-    repaid_at = buckets.debt_repaid_at(rate, after or adapted, now=now)
-    return Clearance(now, rate, repaid_at, is_counted=True), after or unsaved
+        return _follow_rate(request.counted, rate, bucket, now=now)
+    if not rate.strict:
+        return None
+    # An operator has made the budget strict. A window cannot be in debt, so the job waits until its
+    # tokens fit. Smaller amounts may overtake it meanwhile.
+    others = rate.number - min(request.amount, rate.number)
+    fits_at = buckets.next_allowed_start(replace(rate, number=others + 1), bucket, now=now)
+    return Clearance(now, rate, fits_at, is_counted=False) if fits_at > now else None
+
+
+def _clear_when_repaid(rate: Rate, bucket: RateBucket | None, *, now: datetime) -> Clearance:
+    """Return the answer for tokens that ``bucket`` has just counted."""
+    return Clearance(now, rate, buckets.debt_repaid_at(rate, bucket, now=now), is_counted=True)
 
 
 def _wait_for_hold(

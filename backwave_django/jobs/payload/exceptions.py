@@ -10,6 +10,7 @@ because the replay might then take another branch. Beside it is a copy without t
 the secret, because the stored format always has the plain fields.
 """
 
+import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -291,6 +292,12 @@ def _to_storable_string(value: object) -> str:
     with suppress(Exception):
         return make_storable(str(value)[:MAX_MESSAGE_CHARS])
     return type(value).__name__
+
+
+def find_exception_class_name(start: str) -> str | None:
+    """Return the name of a saved exception's class, given only the ``start`` of its JSON."""
+    found = re.search(r'"class":"(?:[^"]*\.)?(\w+)"', start)
+    return found[1] if found else None
 
 
 class _EmptyHttpErrorBody(BytesIO):

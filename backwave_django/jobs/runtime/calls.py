@@ -35,14 +35,13 @@ from backwave_django.core.errors import (
 from backwave_django.core.lifecycle.checkpoints import (
     CLEANUP_ADVICE,
     CLEARED_EXCEPTION,
-    LOOP_PREFIX,
-    POSITION_CHECKPOINT,
-    RESERVED_NAME_PREFIXES,
     SKIPPED_STEPS_CHECKPOINT,
     WAITING_CHECKPOINT,
     Checkpoint,
     ReplayMarker,
     StoredCheckpoint,
+    ValueKind,
+    checkpoint_kind,
 )
 from backwave_django.core.signals import AttemptSignal, GiveUp, Released, Suspended
 from backwave_django.jobs.payload.codec import encode
@@ -125,9 +124,8 @@ class RememberedCalls:
         The returned call has the result that an earlier attempt saved, if there is one.
         """
         checkpoints = self._checkpoints
-        if check_key("name", name, max_chars=MAX_CHECKPOINT_NAME_CHARS).startswith(
-            RESERVED_NAME_PREFIXES
-        ):
+        key = check_key("name", name, max_chars=MAX_CHECKPOINT_NAME_CHARS)
+        if checkpoint_kind(key) is not ValueKind.RESULT:
             raise InvalidOption("name", name, "is reserved by Backwave: choose another")
         if checkpoints.ending_error is not None:
             self.skipped_calls.append(name)
@@ -381,7 +379,7 @@ class RememberedCalls:
         position_runs = [
             position_row.run
             for position_row in saved.values()
-            if position_row.name == POSITION_CHECKPOINT or position_row.name.startswith(LOOP_PREFIX)
+            if checkpoint_kind(position_row.name) is ValueKind.POSITION
         ]
         # An exception is unhandled if only a loop has gone on after it, and no position has been
         # saved since. If an earlier attempt saved it, it must also be newer than all saved
@@ -502,7 +500,7 @@ def _raise_if_transaction_is_broken(name: str) -> None:
 
 
 def _is_step_result(row: StoredCheckpoint) -> bool:
-    return row.name != POSITION_CHECKPOINT and not row.name.startswith(RESERVED_NAME_PREFIXES)
+    return checkpoint_kind(row.name) is ValueKind.RESULT
 
 
 def _iter_saved_error_keys(error: BaseException) -> Iterator[str]:

@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import islice
 from typing import Final, Protocol
 
-from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX, StoredCheckpoint
+from backwave_django.core.lifecycle.checkpoints import StoredCheckpoint, ValueKind, checkpoint_kind
 
 #: One statement reads at most this many values, and stops after this many characters.
 _MAX_VALUES_PER_READ: Final = 1_000
@@ -63,7 +63,7 @@ class CheckpointReadCache:
         later_rows = (
             row
             for row in self._unread.values()
-            if row.id > first.id and not row.name.startswith(INPUT_PREFIX)
+            if row.id > first.id and checkpoint_kind(row.name) is not ValueKind.INPUT
         )
         names = [first.name]
         size = first.size

@@ -49,9 +49,9 @@ from backwave_django.pumps.attempts.setup import import_urlconf
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.descendants import find_descendants
 from backwave_django.pumps.integrations.celery import keep_frames_of_celery_tasks
-from backwave_django.pumps.limitations import IS_LINUX, SERVER_CHECK_TAG
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.notifications import listening_for_hints
+from backwave_django.pumps.node.server_checks import SERVER_CHECK_TAG
 from backwave_django.pumps.node.shutdown import (
     EXIT_DRAINED,
     EXIT_JOBS_ABANDONED,
@@ -71,6 +71,7 @@ from backwave_django.pumps.plans import (
     adapt_plan_to_prefork,
     has_prefork_pool,
 )
+from backwave_django.pumps.platforms import IS_LINUX
 from backwave_django.pumps.pump.dead_pumps import (
     find_dead_pump_pids,
     record_shutdown_of_processes,

@@ -13,10 +13,9 @@ from backwave_django.core.errors import UndecodablePayload, ValueDoesNotFit
 from backwave_django.core.lifecycle.checkpoints import (
     CLEARED_EXCEPTION,
     EVENT_TIMED_OUT,
-    LOOP_PREFIX,
-    POSITION_CHECKPOINT,
-    REPLAY_MARKER_PREFIXES,
     ReplayMarker,
+    ValueKind,
+    checkpoint_kind,
 )
 from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.states import JobState
@@ -162,9 +161,8 @@ def _explain_why_unrunnable(
     for name in get_typed_arguments(job_type).find_plain(*arguments):
         warn_once(_PLAIN_ARGUMENT_WARNING, call.wire_name, name)
     for checkpoint in checkpoints:
-        is_position = checkpoint.name == POSITION_CHECKPOINT or checkpoint.name.startswith(
-            LOOP_PREFIX
-        )
+        kind = checkpoint_kind(checkpoint.name)
+        is_position = kind is ValueKind.POSITION
         version = to_job_type_version(checkpoint.version)
         upcast = partial(job_type.position_from, version=version) if is_position else None
         where = "position" if is_position else "a saved result or event"
@@ -172,11 +170,11 @@ def _explain_why_unrunnable(
             raise_if_saved_by_newer_version(version, known=job_type.version)
             # Markers are Backwave's own notes for a replay. Of those, only a saved exception
             # depends on the project's code.
-            if not checkpoint.name.startswith(REPLAY_MARKER_PREFIXES):
+            if not isinstance(kind, ReplayMarker):
                 decode_checkpoint_value(
                     checkpoint.value, wire_name=call.wire_name, where=where, upcast=upcast
                 )
-            elif checkpoint.name.startswith(ReplayMarker.RAISED):
+            elif kind is ReplayMarker.RAISED:
                 _check_saved_exception(checkpoint.value, wire_name=call.wire_name)
         except (SavedByNewerVersion, ValueDoesNotFit, NoDecryptionKey) as error:
             return str(error)

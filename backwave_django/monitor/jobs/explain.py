@@ -46,9 +46,10 @@ from backwave_django.monitor.at_most_once import started_at_most_once_jobs
 from backwave_django.monitor.blockers import Blocker, BlockerFinder, BlockerKind
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant, format_number
-from backwave_django.monitor.jobs.checkpoints import get_open_waits, read_position_saved_at
+from backwave_django.monitor.jobs.checkpoints import read_position_saved_at
 from backwave_django.monitor.jobs.closings import Closing, find_closings
 from backwave_django.monitor.jobs.lines import read_line, read_line_labels
+from backwave_django.monitor.jobs.open_waits import get_open_waits
 from backwave_django.monitor.jobs.superseded import find_superseded_jobs
 from backwave_django.monitor.labels import describe_how_job_ended, describe_last_error
 from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS, find_unapplied

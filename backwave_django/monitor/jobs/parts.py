@@ -20,6 +20,8 @@ from backwave_django.models import Checkpoint, Dependency, Job
 
 _MAX_LISTED_PARTS: Final = 10
 _JOB_ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
+#: A gather saves a JSON list, in which each ID takes 32 digits, two quotes and a comma.
+_LISTED_JOB_ID_LENGTH: Final = 35
 #: The states that need attention come first.
 _STATE_ORDER: Final = sorted(
     JobState,
@@ -52,7 +54,7 @@ class PartsProgress(NamedTuple):
 def read_current_part_ids(job_ids: Collection[UUID]) -> set[str]:
     """Return the hexadecimal IDs of these jobs' parts, except those of discarded gathers."""
     gathers = Checkpoint.objects.using(get_config().database).filter(
-        job_id__in=job_ids, name__startswith=WaitKind.GATHER.key("")
+        job_id__in=job_ids, name__startswith=WaitKind.GATHER.prefix
     )
     return set(find_part_ids(" ".join(gathers.values_list("value", flat=True))))
 
@@ -60,6 +62,11 @@ def read_current_part_ids(job_ids: Collection[UUID]) -> set[str]:
 def find_part_ids(value: str) -> list[str]:
     """Return the hexadecimal IDs in the value of a gather's checkpoint."""
     return _JOB_ID_PATTERN.findall(value)
+
+
+def count_part_ids(*, value_length: int) -> int:
+    """Return how many IDs the checkpoint of a gather lists, without reading its value."""
+    return value_length // _LISTED_JOB_ID_LENGTH
 
 
 def has_any_parts(job_ids: Collection[UUID]) -> bool:

@@ -83,7 +83,7 @@ _SELECT_STEPS: Final = Statement(
     ),
     _JobRow,
 )
-_GATHER_PREFIX: Final = WaitKind.GATHER.key("")
+_GATHER_PREFIX: Final = WaitKind.GATHER.prefix
 #: Unlike LIKE, this keeps planners away from the index of names, which has all jobs' gathers.
 _IS_GATHER_SQL: Final = f"SUBSTR(c.name, 1, {len(_GATHER_PREFIX)}) = %(prefix)s"
 # A step is partly done only by its own report or through its parts. IS TRUE keeps the planner off

@@ -24,7 +24,7 @@ from backwave_django.jobs.records import (
 )
 from backwave_django.jobs.runtime.context import current_context
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
-from backwave_django.monitor.jobs.checkpoints import read_awaited_events
+from backwave_django.monitor.jobs.open_waits import read_awaited_events
 from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS
 from backwave_django.store.reads.querysets import ancestor_ids
 from backwave_django.store.tenant_jobs import other_tenants_job_ids

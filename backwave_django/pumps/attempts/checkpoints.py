@@ -13,10 +13,11 @@ from django.utils.asyncio import async_unsafe
 
 from backwave_django.core.errors import InsideTransaction, JobTimedOut, StoreError, StoreUnavailable
 from backwave_django.core.lifecycle.checkpoints import (
-    REPLAY_MARKER_PREFIXES,
     Checkpoint,
     FailureCounts,
+    ReplayMarker,
     StoredCheckpoint,
+    checkpoint_kind,
 )
 from backwave_django.core.signals import Released
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
@@ -211,7 +212,7 @@ class LeasedCheckpoints:
             raise explained from explained.__cause__
         # A replay marker is only a note for replays that is saved together with a step, so it
         # leaves the failure counts alone.
-        if saved and not checkpoint.name.startswith(REPLAY_MARKER_PREFIXES):
+        if saved and not isinstance(checkpoint_kind(checkpoint.name), ReplayMarker):
             self._uncommitted = self._uncommitted or (
                 checkpoint,
                 self._assignment.job.failure_counts,

@@ -9,9 +9,9 @@ from django.urls import get_resolver
 from django.utils.module_loading import import_string
 
 from backwave_django.conf import Config, GroupSettings
-from backwave_django.core.database_waits import max_database_wait
 from backwave_django.core.driver.events import AttemptEnded
 from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment

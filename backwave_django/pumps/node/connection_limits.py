@@ -4,7 +4,7 @@ from django.db import connections
 
 from backwave_django.conf import Config
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.limitations import pool_minimum
+from backwave_django.pumps.connection_counts import pool_minimum
 from backwave_django.pumps.plans import NodePlan
 from backwave_django.store.reads.server import find_connection_limit
 

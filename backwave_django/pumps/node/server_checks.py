@@ -1,9 +1,13 @@
 """The checks of the database server, for processes that run no management command."""
 
+from typing import Final
+
 from django.core.checks import run_checks
 
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.limitations import SERVER_CHECK_TAG
+
+#: The tag of the checks that query the server. Django skips these unless a command asks for them.
+SERVER_CHECK_TAG: Final = "backwave_server"
 
 logger = SafeLogger("backwave.pump")
 

@@ -4,14 +4,20 @@ SQLite lets one transaction write at a time, and an atomic job is one transactio
 Meanwhile no other pump could renew its leases or record an outcome.
 """
 
+from typing import Final
+
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.pumps import read_pump_views
-from backwave_django.pumps.limitations import SQLITE_ONE_PUMP_HINT
 from backwave_django.pumps.plans import NodePlan
 from backwave_django.pumps.pump.dead_pumps import dead_pumps
 from backwave_django.store.backends import backend_for_alias
+
+SQLITE_ONE_PUMP_HINT: Final = (
+    "An atomic job locks SQLite for writing while it runs, so no other pump could renew its "
+    "leases. Run one process with one pump, use PostgreSQL, or remove atomic=True."
+)
 
 
 def raise_if_pumps_share_sqlite(plan: NodePlan, *, processes: int, using: str) -> None:

@@ -43,10 +43,10 @@ from backwave_django.pumps.forks import default_sigterm_in_forks
 from backwave_django.pumps.identity import VERSION
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.joblog import install_job_log_capture
-from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.process import database_addresses, is_same_version
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.own_process.workers import ProcessWorker, flush_output
+from backwave_django.pumps.platforms import IS_LINUX
 from backwave_django.pumps.sessions.connections import (
     close_connections,
     set_default_network_timeouts,
@@ -99,9 +99,7 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         job_socket.set_inheritable(False)
         faulthandler.enable(trace)
         channel = Channel(job_socket)
-        # Without ``can_set_up``, a pump of 1.8.1 would send a job at once, and count the refusal as
-        # that job's crash.
-        channel.send(ready=os.getpid(), version=VERSION, can_set_up=True)
+        channel.send(ready=os.getpid(), version=VERSION)
         messages: list[dict[str, Any]] = []
         while not (messages or channel.closed):
             messages = channel.wait_for_messages()

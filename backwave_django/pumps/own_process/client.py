@@ -24,12 +24,12 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
-from backwave_django.pumps.limitations import SUPPORTS_OWN_PROCESS
 from backwave_django.pumps.own_process.backoff import StartBackoff, max_wait_for_retry_seconds
 from backwave_django.pumps.own_process.launcher import MemoryIsShort, ProcessLauncher, Purpose
 from backwave_django.pumps.own_process.pool import ProcessPool
 from backwave_django.pumps.own_process.process import POLL_INTERVAL_SECONDS, JobProcess
 from backwave_django.pumps.own_process.watcher import AttemptWatcher
+from backwave_django.pumps.platforms import SUPPORTS_OWN_PROCESS
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 
 logger = SafeLogger("backwave.job")

@@ -29,7 +29,6 @@ from django.db.models import QuerySet
 from backwave_django.conf import get_config
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.command_line import ReleaseCommand
-from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process import fork_safety
 from backwave_django.pumps.own_process.child import load_project, preload_store, run_and_exit
 from backwave_django.pumps.own_process.launcher import ATTEMPT_OPTION, Purpose
@@ -37,6 +36,7 @@ from backwave_django.pumps.own_process.process import ABORT_REQUEST, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
 from backwave_django.pumps.own_process.reseeding import RandomGenerators
 from backwave_django.pumps.own_process.workers import flush_output
+from backwave_django.pumps.platforms import IS_LINUX
 from backwave_django.pumps.sessions.connections import set_default_network_timeouts
 
 logger = SafeLogger("backwave.pump")

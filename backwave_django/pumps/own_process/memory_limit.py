@@ -6,7 +6,7 @@ from pathlib import Path
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.pumps.attempts.execution import Handler
-from backwave_django.pumps.limitations import IS_LINUX
+from backwave_django.pumps.platforms import IS_LINUX
 
 
 def limit_memory(wire_name: str) -> None:

@@ -22,7 +22,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.limitations import pool_capacity
+from backwave_django.pumps.connection_counts import pool_capacity
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
 from backwave_django.pumps.sessions.cancelling import StatementGuard
 from backwave_django.pumps.sessions.churn import Obstacle

@@ -18,7 +18,6 @@ from backwave_django.jobs.runtime.libraries import is_library_file
 from backwave_django.jobs.validators import JOB_MODULES
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.descendants import terminate_unless_detached
-from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.node.shutdown import (
     EXIT_DRAINED,
     EXIT_JOBS_ABANDONED,
@@ -28,6 +27,7 @@ from backwave_django.pumps.node.shutdown import (
 )
 from backwave_django.pumps.node.terminal import restore_terminal_modes
 from backwave_django.pumps.own_process.reloading import files_imported_by_pools, reloaded_files
+from backwave_django.pumps.platforms import IS_LINUX
 from backwave_django.pumps.pump.dead_pumps import recover_jobs_of_dead_process
 from backwave_django.pumps.supervisor.children import ChildProcess, kill_children
 

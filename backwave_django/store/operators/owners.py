@@ -3,12 +3,10 @@
 from datetime import datetime
 
 from backwave_django.core.actions import ActionResult, Actor
-from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.owners import ClosedOwner, plan_erasure
 from backwave_django.store.closed_owners import delete_owner, lock_or_insert_owner, update_owner
 from backwave_django.store.job_locks import take_write_lock
 from backwave_django.store.operators.audit import audited_transaction
-from backwave_django.store.pumps import list_running_pumps
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
 
@@ -20,7 +18,6 @@ def close_owner(
     """Close an owner, and perhaps plan its erasure; see ``Store.close_owner``."""
     with audited_transaction(session, actor, now) as audit:
         take_write_lock(session)
-        _raise_if_pumps_are_outdated(session, name, now=now)
         new = ClosedOwner(name, closed_at=now, closing_id=session.new_id(), visit_at=now)
         owner = lock_or_insert_owner(session, new)
         was_closed = owner.closing_id != new.closing_id
@@ -33,15 +30,6 @@ def close_owner(
             update_owner(session, plan_erasure(owner, at=erase_at, now=now))
             after = {"closed": True, "erase_at": erase_at.isoformat()}
             audit.add_entry("erase", target, before, after)
-
-
-def _raise_if_pumps_are_outdated(session: Session, name: str, *, now: datetime) -> None:
-    pumps = list_running_pumps(session, now=now)
-    if not all(pump.knows_owners for pump in pumps):
-        raise UsageError(
-            f"{name!r} cannot be closed while a pump of Backwave 2.0 is alive, because that pump "
-            "would still run its jobs: upgrade every process first"
-        )
 
 
 @retry_after_deadlock

@@ -18,11 +18,12 @@ from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.checkpoints import (
-    INPUT_PREFIX,
-    WAITING_CHECKPOINT,
     StoredCheckpoint,
+    ValueKind,
+    checkpoint_kind,
     checkpoints_to_delete_from_step,
     event_key,
+    is_piece_of_arguments,
 )
 from backwave_django.core.lifecycle.job import NEWEST_WINS_POLICIES, EnqueueResult, IfDuplicate
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState, describe_state
@@ -211,11 +212,7 @@ def _select_kept_checkpoints(
     """Return a job's oversized arguments, and its steps and events before ``from_step``."""
     if from_step is None:
         # Inputs with a label are the old job's notes, such as who has received its email.
-        return [
-            row
-            for row in saved
-            if row.is_from_outside and row.name.removeprefix(INPUT_PREFIX).isdigit()
-        ]
+        return [row for row in saved if row.is_from_outside and is_piece_of_arguments(row.name)]
     first, names = checkpoints_to_delete_from_step(from_step, saved)
     kept = [
         row for row in saved if row.is_from_outside or (row.id < first and row.name not in names)
@@ -226,5 +223,5 @@ def _select_kept_checkpoints(
     return [
         row
         for row in kept
-        if row.name not in later_events and not row.name.startswith(WAITING_CHECKPOINT)
+        if row.name not in later_events and checkpoint_kind(row.name) is not ValueKind.WAITING
     ]

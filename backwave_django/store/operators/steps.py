@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.checkpoints import (
-    EVENT_PREFIX,
     POSITION_CHECKPOINT,
     Checkpoint,
     StoredCheckpoint,
+    ValueKind,
     Wait,
     WaitKind,
     checkpoint_names_for_step,
@@ -24,6 +24,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     encode_waits,
     event_key,
     find_unused_gather_snapshots,
+    parse_checkpoint_name,
     requeue_from_step_problem,
 )
 from backwave_django.core.lifecycle.job import to_stored_version
@@ -240,7 +241,8 @@ def find_events_ahead(session: Session, job_id: UUID) -> list[str]:
 def name_events_ahead(saved: Sequence[StoredCheckpoint]) -> list[str]:
     """Return the names of the events among these checkpoints whose waits are not among them."""
     keys = {row.name for row in saved}
-    events = sorted(key.removeprefix(EVENT_PREFIX) for key in keys if key.startswith(EVENT_PREFIX))
+    names = map(parse_checkpoint_name, keys)
+    events = sorted(subject for kind, subject in names if kind is ValueKind.EVENT)
     return [name for name in events if WaitKind.EVENT.key(name) not in keys]
 
 

@@ -16,6 +16,9 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chain_statements, insert_ignoring_duplicate
 
+#: Whether the schedule ``s`` is neither paused nor retired.
+IS_ACTIVE_SQL: Final = "s.enabled = {true} AND s.retired_at IS NULL"
+
 
 class _StoredSchedule(NamedTuple):
     name: str
@@ -84,9 +87,7 @@ _LOCK_SCHEDULE: Final = Statement(
     _SELECT_SQL + " FROM {schedule} s WHERE s.name = %(name)s {lock:s}", _StoredSchedule
 )
 SELECT_ALL_SCHEDULES: Final = Statement(_SELECT_SQL + " FROM {schedule} s", _StoredSchedule)
-_FROM_ACTIVE_SQL: Final = (
-    " FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL AND "
-)
+_FROM_ACTIVE_SQL: Final = f" FROM {{schedule}} s WHERE {IS_ACTIVE_SQL} AND "
 _SELECT_NON_RUNTIME_SCHEDULES: Final = Statement(
     _SELECT_SQL + " FROM {schedule} s WHERE s.shape = '' AND s.name > %(after)s"
     " AND s.enabled AND s.retired_at IS NULL ORDER BY s.name LIMIT %(limit)s",

@@ -67,15 +67,6 @@ def test_stored_counters_come_back_and_nonsense_reads_as_none():
     assert {buckets.decode_starts(text) for text in (None, "1", "a:b", f"{10**30}:1")} == {()}
 
 
-def test_row_that_an_earlier_release_has_overwritten_counts_by_its_tokens():
-    _, bucket = start_all(QUOTA, [(T0, 1)])
-    now = T0 + 3 * DAY
-    adapted, must_save = buckets.adapt_bucket_to_rate(
-        QUOTA, bucket._replace(full_at=now + DAY / 4), now=now
-    )
-    assert (buckets.allowed_starts(QUOTA, adapted, now=now), must_save) == (7_500, True)
-
-
 def test_longer_period_keeps_the_starts_for_longer():
     _, bucket = start_all(Rate.parse("5/minute strict"), [(T0, 5)])
     adapted, must_save = buckets.adapt_bucket_to_rate(QUOTA, bucket, now=T0)

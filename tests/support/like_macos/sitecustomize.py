@@ -3,7 +3,7 @@
 import os
 import sys
 
-from backwave_django.pumps import limitations
+from backwave_django.pumps import platforms
 
 
 def refuse_proc_and_forks(event, arguments):
@@ -12,6 +12,6 @@ def refuse_proc_and_forks(event, arguments):
         raise FileNotFoundError(arguments[0])
 
 
-limitations.IS_LINUX = False
+platforms.IS_LINUX = False
 del os.waitid, os.sched_getaffinity
 sys.addaudithook(refuse_proc_and_forks)

@@ -4,7 +4,7 @@ import json
 from copy import replace
 
 from backwave_django.core.actions import ActionResult
-from backwave_django.core.lifecycle.checkpoints import EVENT_PREFIX, WAITING_CHECKPOINT, WaitKind
+from backwave_django.core.lifecycle.checkpoints import WAITING_CHECKPOINT, ValueKind, WaitKind
 from backwave_django.core.lifecycle.job import NEWEST_WINS_POLICIES, IfDuplicate
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState, describe_state
 from backwave_django.jobs.tags import RERUN_OF_TAG
@@ -92,7 +92,7 @@ def _copy_earlier_steps(tables, job, copy, from_step):
     delete_checkpoints(tables, copy.id, from_step)
     saved = tables.checkpoints[copy.id]
     for name in tuple(saved):
-        wait = WaitKind.EVENT.key(name.removeprefix(EVENT_PREFIX))
-        is_later_event = name.startswith(EVENT_PREFIX) and wait not in saved
+        wait = WaitKind.EVENT.key(name.removeprefix(ValueKind.EVENT.prefix))
+        is_later_event = name.startswith(ValueKind.EVENT.prefix) and wait not in saved
         if is_later_event or name.startswith(WAITING_CHECKPOINT):
             del saved[name]

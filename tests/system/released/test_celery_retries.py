@@ -1,11 +1,11 @@
-"""Workers of version 1.8.1 and of this one take turns at the retries of one Celery task."""
+"""A retry that 1.8.1 has stored runs, and our workers take turns with the previous release's."""
 
 import os
 
 import pytest
 
 from tests.support.celery.site import Site
-from tests.system.released.archives import unpack
+from tests.system.released.archives import PREVIOUS_RELEASE, unpack
 
 pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("sqlite")]
 
@@ -43,15 +43,18 @@ def test_old_and_new_workers_agree_on_the_arguments_and_the_count_of_retries(tmp
     site.run("django", "migrate")
     site.run("django", "shell", "-c", SEND)
     new = site.environ["PYTHONPATH"]
-    old = os.pathsep.join([str(unpack("1.8.1", directory=tmp_path)), new])
-    for path in (old, new, old, new, old):
+    oldest, old = (
+        os.pathsep.join([str(unpack(release, directory=tmp_path / release)), new])
+        for release in ("1.8.1", PREVIOUS_RELEASE)
+    )
+    for path in (oldest, new, old, new, old):
         site.environ["PYTHONPATH"] = path
         site.run("django", "runpumps", "--max-jobs=1")
     assert (site.place / "notes").read_text().splitlines() == [
         "page 0, retries 0, sent 0",
-        "page 0, retries 1, sent 0",  # The old worker keeps new headers where only it reads them.
+        "page 0, retries 1, sent 0",  # 1.8.1 keeps new headers where only it reads them.
         "page 1, retries 2, sent 2",
-        "page 1, retries 3, sent 2",
+        "page 1, retries 3, sent 3",
         "page 2, retries 4, sent 4",
     ]
     assert site.run("django", "shell", "-v0", "-c", REPORT) == "[('dead_lettered', 5)]"

@@ -22,7 +22,6 @@ lazy from pydantic import (
     WrapValidator,
 )
 
-from backwave_django.jobs.payload.annotations import get_function_parameters
 from backwave_django.jobs.payload.errors import ValueRefused, format_path_segment
 from backwave_django.jobs.payload.typed.classes import find_unwrapper, is_secret_class
 from backwave_django.jobs.payload.typed.layouts import is_pydantic_class
@@ -104,12 +103,10 @@ def _get_list_validator(annotation: Any, config: Any) -> Callable[..., Any]:
     key = id(annotation), id(config)
     if (entry := _validators.get(key)) is None:
         validate = _build_list_adapter(annotation, config).validate_python
-        # Fields are stored and shown by name. Before 2.11, Pydantic only takes their aliases.
-        names = {parameter.name for parameter in get_function_parameters(validate)}
-        options = {"by_name": True} if "by_name" in names else {}
         if len(_validators) >= _MAX_CACHED_VALIDATORS:
             _validators.clear()
-        entry = _validators[key] = partial(validate, strict=False, **options), annotation, config
+        # Fields are stored and shown by their names, not by their aliases.
+        entry = _validators[key] = partial(validate, strict=False, by_name=True), annotation, config
     return entry[0]
 
 

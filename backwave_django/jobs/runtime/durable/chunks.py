@@ -18,10 +18,10 @@ from django.db.models import QuerySet
 from backwave_django.core.bounds import MAX_CHECKPOINT_NAME_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.lifecycle.checkpoints import (
-    LOOP_PREFIX,
     POSITION_CHECKPOINT,
     Checkpoint,
     ReplayMarker,
+    ValueKind,
     checkpoint_names_for_step,
 )
 from backwave_django.core.strings import is_storable
@@ -55,7 +55,7 @@ from backwave_django.jobs.runtime.durable.remaining import UnpageableRows
 
 #: Takes the number of finished rows, and a function for their total, which may cost a query.
 type _ProgressCallback = Callable[[int, Callable[[], int | None]], None]
-_NAMED_LOOP_PREFIX: Final = f"{LOOP_PREFIX}name="
+_NAMED_LOOP_PREFIX: Final = f"{ValueKind.POSITION.prefix}name="
 _MAX_NAME_CHARS: Final = MAX_CHECKPOINT_NAME_CHARS - len(_NAMED_LOOP_PREFIX)
 
 
@@ -117,7 +117,7 @@ class ResumableChunkLoops:
         is_finished = ReplayMarker.FINISHED.key(position_key) in saved
         # A finished loop can be skipped without reading its source, which may have changed since.
         # Only if the job has several loops without names is the source needed, to tell them apart.
-        is_unambiguous = is_named or f"{LOOP_PREFIX}2" not in saved
+        is_unambiguous = is_named or f"{ValueKind.POSITION.prefix}2" not in saved
         if isinstance(rows, QuerySet):
             loop = _resume_by_primary_key(
                 rows, size, position=position, digest=digest, is_named=is_named
@@ -146,7 +146,7 @@ class ResumableChunkLoops:
             if self._unnamed_count == 1:
                 name = POSITION_CHECKPOINT
             else:
-                name = f"{LOOP_PREFIX}{self._unnamed_count}"
+                name = f"{ValueKind.POSITION.prefix}{self._unnamed_count}"
             marker_key = ReplayMarker.WITHIN.key(name)
             enclosing_call_marker = checkpoints.take(marker_key)
             if enclosing_call_marker is None:

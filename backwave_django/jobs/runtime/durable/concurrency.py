@@ -31,10 +31,10 @@ from msgspec import Struct
 from backwave_django import private_apis
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.checkpoints import (
-    REPLAY_MARKER_PREFIXES,
     WAITING_CHECKPOINT,
     Checkpoint,
     ReplayMarker,
+    checkpoint_kind,
 )
 from backwave_django.core.signals import CancelReason, Released
 from backwave_django.jobs.runtime.calls import (
@@ -444,7 +444,7 @@ class StepScheduler:
         """
         rows = self._checkpoints.saved.rows
         return WAITING_CHECKPOINT in rows or any(
-            name.startswith(REPLAY_MARKER_PREFIXES) for name in rows
+            isinstance(checkpoint_kind(name), ReplayMarker) for name in rows
         )
 
     def _pick_task_with_oldest_ended_wait(

@@ -5,8 +5,8 @@ the rows tells these apart, so a loop resumes only if no value has changed, or i
 ``key`` what identifies a row. Each field has its own digest, so that a ``key`` which is added later
 can still be checked.
 
-The content of XML elements has digests of its own. Release 2.0 takes an element for an opaque
-object, and each release must be able to resume a loop that the other has begun.
+The content of XML elements has digests of its own. Positions that release 2.0 has saved lack
+them, because it took an element for an opaque object.
 """
 
 from collections import deque

@@ -11,8 +11,8 @@ from zlib import crc32
 
 from django.db import transaction
 
-from backwave_django.core.database_waits import max_database_wait
 from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.core.signals import GiveUp
 from backwave_django.store.sql.connecting import connect_as_django
 from backwave_django.store.sql.executor import PumpConnection

@@ -12,7 +12,7 @@ from psycopg.pq import Format
 from psycopg.rows import tuple_row
 lazy from psycopg.abc import PQGen
 
-from backwave_django.core.database_waits import max_database_wait
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.logs import SafeLogger
 from backwave_django.store.backends.postgresql.endpoints import examine_for_pump, is_behind_pooler
 from backwave_django.store.sql.arrays import format_array_literal

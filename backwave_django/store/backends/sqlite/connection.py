@@ -14,7 +14,7 @@ from typing import Any
 
 from django.db import connections
 
-from backwave_django.core.database_waits import max_database_wait
+from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.store.sql.connecting import connect_as_django
 from backwave_django.store.sql.executor import PumpConnection
 from backwave_django.store.sql.statements import Dialect, Statement

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
+from backwave_django.core.lifecycle.checkpoints import handle_key
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.store.job_deletion import EndedJob
 from backwave_django.store.sql.session import Session
@@ -137,7 +137,7 @@ def _read_keep_reasons(session: Session, ids: set[UUID]) -> list[_KeepReasonRow]
     """Return the jobs that would directly need one of these jobs or workflows in order to run."""
     fetch = session.executor.fetch
     # A job that has saved another job's handle has a checkpoint with that ID, stored as text.
-    names = [f"{HANDLE_PREFIX}{referenced_id}" for referenced_id in ids]
+    names = [handle_key(referenced_id) for referenced_id in ids]
     handle_rows = fetch(_SELECT_HANDLE_REFERENCES, {"names": names})
     reasons = [row._replace(needed=UUID(str(row.needed))) for row in handle_rows]
     for query in _KEEP_REASON_QUERIES:

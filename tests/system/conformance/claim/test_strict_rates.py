@@ -5,7 +5,6 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from backwave_django import models
 from backwave_django.core.contract import Store
 from backwave_django.core.limits.keys import LimitSpec
 from backwave_django.core.limits.permits import (
@@ -94,17 +93,6 @@ def test_clock_that_was_set_back_costs_one_period(store: Store) -> None:
     assert len(claim(store, "2/second strict", T0).jobs) == 2
     assert claim(store, "2/second strict", T0 - HOUR).jobs == ()
     assert len(claim(store, "2/second strict", T0 - HOUR + 2 * SECOND).jobs) == 2
-
-
-@pytest.mark.on_databases
-def test_starts_by_a_pump_of_an_earlier_release_count(store: Store) -> None:
-    fill(store, 20)
-    claim(store, "10/day strict", T0, limit=1)
-    now = T0 + 3 * DAY
-    models.Bucket.objects.update(
-        full_at=Rate.parse("10/day").full_at_after_starts(None, 6, now=now)
-    )
-    assert len(claim(store, "10/day strict", now).jobs) == 4
 
 
 def count_starts(store: Store, rate: str, now: datetime) -> int:

@@ -61,10 +61,8 @@ class Operator:
             self.drain: 2,
             self.cancel_or_requeue_many: 5,
             save_schedule: 10,
+            self.close_owner: 8,
         }
-        # Closing is refused while pumps of 2.0 run, because they know nothing of owners.
-        if not any(entry.kind == "release.started" for entry in self._journal.read()):
-            self._action_weights[self.close_owner] = 8
 
     def run(self, stop: StopCondition) -> None:
         """Act until told to stop."""

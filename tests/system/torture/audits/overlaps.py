@@ -30,7 +30,7 @@ def check_timed_out_functions_run_alone(evidence: Evidence) -> Iterator[tuple[st
 def _find_runs_on_steady_workers(evidence: Evidence) -> set[tuple[str, int]]:
     """Return the runs on workers of this release that went on to start jobs after them.
 
-    A worker that exits, and one of 1.8.1, keep only the leases of exclusive jobs.
+    A worker that exits keeps only the leases of exclusive jobs.
     """
     last_start_by_pid = {
         entry.pid: entry.at

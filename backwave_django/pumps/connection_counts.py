@@ -1,14 +1,12 @@
-"""The limits that operating systems and connection pools put on pumps.
+"""How many connections the jobs of a group need, and how many Django's pool has.
 
-System checks read them without loading a pump.
+System checks read this without loading a pump.
 
 Each process of a pool is counted as one connection. It has a second one for 5 s after
 ``ctx.throttle`` or ``ctx.spend``. With ``"new_session"`` and Django's pool, it can have up to the
 pool's ``max_size``, because that replaces each closed connection in the background.
 """
 
-import os
-import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -17,23 +15,6 @@ lazy from backwave_django.jobs.declare.registry import AnyJobType
 
 #: The default of psycopg_pool.
 _DEFAULT_POOL_SIZE: Final = 4
-SUPPORTS_OWN_PROCESS: Final = os.name == "posix"
-#: Only Linux is forked, and only there is memory limited.
-IS_LINUX: Final = sys.platform.startswith("linux")
-#: The tag of the checks that query the server. Django skips these unless a command asks for them.
-SERVER_CHECK_TAG: Final = "backwave_server"
-SQLITE_ONE_PUMP_HINT: Final = (
-    "An atomic job locks SQLite for writing while it runs, so no other pump could renew its "
-    "leases. Run one process with one pump, use PostgreSQL, or remove atomic=True."
-)
-
-
-def find_greenlet_patcher() -> str | None:
-    """Return "gevent" or "eventlet" if that library has replaced threads with greenlets."""
-    gevent, eventlet = (sys.modules.get(name) for name in ("gevent.monkey", "eventlet.patcher"))
-    if gevent is not None and gevent.is_module_patched("threading"):
-        return "gevent"
-    return "eventlet" if eventlet is not None and eventlet.is_monkey_patched("thread") else None
 
 
 def pool_capacity(database: Mapping[str, Any]) -> int | None:
