@@ -80,8 +80,8 @@ class Workflow(models.Model):
     """A named set of jobs with dependencies. Its status follows from the states of the jobs.
 
     ``steps`` maps step names to job IDs; ``size`` is how many jobs the workflow began with.
-    ``cancelled_at`` is set from a cancellation until a retry. A restart sets it too, for the
-    sake of release 2.0, and links the two workflows with ``restarted_as`` and ``restart_of``.
+    ``cancelled_at`` is set from a cancellation until a retry. A restart sets it too, and
+    links the two workflows with ``restarted_as`` and ``restart_of``.
     ``deleted_state`` is the worst state among its deleted jobs, unless all of those succeeded.
     """
 

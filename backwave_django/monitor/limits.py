@@ -169,10 +169,15 @@ def has_limit_key_condition(key: str) -> Q:
     return Q(limit_key=key) | (_HAS_MULTIPLE_LIMIT_KEYS & Q(contains_key))
 
 
+def is_recent_hold_condition(clock: datetime) -> Q:
+    """Return the condition for the holds that last, or whose key may still be reopening."""
+    return Q(until__gt=clock - SLOW_START)
+
+
 def is_in_outage_condition(clock: datetime) -> Q:
     """Return the condition for the holds whose outage is under way."""
     # A hold lasts at least as long as its outage's last hold, and only ``until`` has an index.
-    return Q(until__gt=clock - SLOW_START, outage_until__gt=clock - SLOW_START)
+    return is_recent_hold_condition(clock) & Q(outage_until__gt=clock - SLOW_START)
 
 
 def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitView]:

@@ -26,7 +26,7 @@ class _MarkRow(NamedTuple):
     restarted_as: UUID | None
 
 
-# A process of release 2.0 may clear the ``cancelled_at`` of a restarted workflow.
+# A restarted workflow may be stored without ``cancelled_at``, which release 2.0 could clear.
 _SELECT_JOBS_OF_MARKED_WORKFLOWS: Final = Statement(
     """
 SELECT j.id, j.workflow,

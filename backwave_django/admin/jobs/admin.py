@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from django.contrib import admin, messages
+from django.contrib.admin import ActionLocation
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
@@ -161,13 +162,14 @@ class JobAdmin(RowActionsAdmin):
         """Return the rows unchanged, because ``JobChangeList`` applies the search itself."""
         return queryset, False
 
-    def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
+    def get_actions(
+        self, request: HttpRequest, action_location: ActionLocation = ActionLocation.CHANGE_LIST
+    ) -> dict[str, Any]:
         """Return the actions that the user may take on selected jobs, in Django's format.
 
-        Django 6.1 and later also ask for the actions of a job's page. That page has its own
-        buttons, so it gets none.
+        A job's page has its own buttons, so it gets none.
         """
-        if getattr(action_location, "name", "CHANGE_LIST") != "CHANGE_LIST":
+        if action_location != ActionLocation.CHANGE_LIST:
             return {}
         allowed = (
             action for action in _BULK_ACTIONS if self.has_action_permission(request, action)

@@ -7,18 +7,22 @@ from django.db.models import F, Q
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
-from backwave_django.core.limits.holds import OUTAGE_ALERT_AFTER, SLOW_START
+from backwave_django.core.limits.holds import OUTAGE_ALERT_AFTER
 from backwave_django.jobs.records import Alert
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.health.alert_rules import new_alert
-from backwave_django.monitor.limits import describe_limit_key_hold, is_in_outage_condition
+from backwave_django.monitor.limits import (
+    describe_limit_key_hold,
+    is_in_outage_condition,
+    is_recent_hold_condition,
+)
 from backwave_django.monitor.outages import LimitOutage, describe_outage, group_outages
 from backwave_django.monitor.queues import QueueView
 
 
 def hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]:
     """Yield an alert for each limit with a long outage, and one for other holds if jobs are due."""
-    holds = Hold.objects.using(get_config().database).filter(until__gt=clock - SLOW_START)
+    holds = Hold.objects.using(get_config().database).filter(is_recent_hold_condition(clock))
     if not holds.exists():  # As is usual, so each health check saves a query.
         return
     # The alert stays while the key reopens, or it would vanish whenever a job tries the vendor.

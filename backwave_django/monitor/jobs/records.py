@@ -3,8 +3,9 @@
 import json
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from itertools import batched
-from typing import Final, cast
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from django.db.models import QuerySet
@@ -31,24 +32,26 @@ from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: SQLite allows 32,766 parameters in a statement.
 _MAX_IDS_PER_QUERY: Final = 10_000
-#: The attributes of a job that ``to_job_record`` reads.
-_RECORD_COLUMNS: Final = (
-    "pk",
-    "wire_name",
-    "queue",
-    "state",
-    "cause",
-    "priority",
-    "run",
-    "spent",
-    "due_at",
-    "deadline",
-    "created_at",
-    "terminal_at",
-    "tags",
-    "output",
-    "progress",
-)
+
+
+class _RecordRow(NamedTuple):
+    """The columns of a job that its record needs."""
+
+    pk: UUID
+    wire_name: str
+    queue: str
+    state: str
+    cause: str | None
+    priority: int
+    run: int
+    spent: int
+    due_at: datetime
+    deadline: datetime | None
+    created_at: datetime
+    terminal_at: datetime | None
+    tags: dict[str, Any]
+    output: str | None
+    progress: str | None
 
 
 def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
@@ -162,7 +165,7 @@ def _outcome_to_past_attempt(row: Outcome, mask: Callable[[str], str]) -> PastAt
     )
 
 
-def get_job_progress(job: Job, *, lease: Lease | None) -> JobProgress | None:
+def get_job_progress(job: Job | _RecordRow, *, lease: Lease | None) -> JobProgress | None:
     """Return the running attempt's progress, or else the last that an earlier one reported."""
     if lease is not None and lease.progress_done is not None:
         return build_progress(
@@ -181,7 +184,7 @@ def get_job_progress(job: Job, *, lease: Lease | None) -> JobProgress | None:
 
 
 def to_job_record(
-    job: Job, *, lease: Lease | None = None, waiting_for: tuple[str, ...] = ()
+    job: Job | _RecordRow, *, lease: Lease | None = None, waiting_for: tuple[str, ...] = ()
 ) -> JobRecord:
     """Convert a job's row to a ``JobRecord``.
 
@@ -223,11 +226,11 @@ class DatabaseAncestors:
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
         """Return the records of the jobs that still exist, in the order of ``job_ids``."""
         # A gather has thousands of jobs, and a model instance costs more than all the rest.
-        rows = Job.objects.using(get_config().database).values_list(*_RECORD_COLUMNS, named=True)
+        rows = Job.objects.using(get_config().database).values_list(*_RecordRow._fields)
         records = {
-            row.pk: to_job_record(cast("Job", row))
+            row.pk: to_job_record(row)
             for batch in batched(job_ids, _MAX_IDS_PER_QUERY, strict=False)
-            for row in rows.filter(pk__in=batch)
+            for row in map(_RecordRow._make, rows.filter(pk__in=batch))
         }
         return tuple(records[job_id] for job_id in job_ids if job_id in records)
 

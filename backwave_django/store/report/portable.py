@@ -64,7 +64,6 @@ WHERE l.id = %(lease)s {lock:l, j}
 """
 )
 _DELETE_LEASES: Final = Statement("{delete:lease leases}")
-# ``blamed`` is set before ``interrupted``, because MySQL would otherwise read the new value.
 # Unlike on PostgreSQL, the counters have no cap. SQLite needs none, as its integers have 64 bits.
 # On MySQL, a counter can overflow only if somebody has edited the row.
 _UPDATE_JOB_FROM_OUTCOME: Final = Statement(
@@ -78,9 +77,7 @@ UPDATE {job}{index:PRIMARY} SET state = %(state)s, cause = %(cause)s,
   crashed = CASE WHEN %(kind)s IN {survived} THEN 0
     WHEN %(kind)s = 'crashed' THEN crashed + 1 ELSE crashed END,
   blamed = CASE WHEN %(kind)s IN {survived} THEN NULL
-    WHEN %(is_interruption)s THEN %(adds_blame)s
-      + CASE WHEN interrupted > 0 THEN COALESCE(blamed, 0) ELSE 0 END
-    ELSE blamed END,
+    WHEN %(is_interruption)s THEN COALESCE(blamed, 0) + %(adds_blame)s ELSE blamed END,
   interrupted = CASE WHEN %(kind)s IN {survived} THEN NULL
     WHEN %(is_interruption)s THEN COALESCE(interrupted, 0) + 1 ELSE interrupted END,
   due_at = COALESCE(%(next_due)s, due_at), terminal_at = %(terminal_at)s,

@@ -48,8 +48,7 @@ applied AS (
     WHEN v.is_interruption THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
     ELSE j.interrupted END,
   blamed = CASE WHEN v.has_survived THEN NULL
-    WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int
-      + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
+    WHEN v.is_interruption THEN (v.is_blamed IS TRUE)::int + LEAST(COALESCE(j.blamed, 0), 32766)
     ELSE j.blamed END,
   due_at = COALESCE(v.next_due_at, j.due_at),
   terminal_at = CASE WHEN v.ended THEN %(now)s END,

@@ -12,8 +12,7 @@ applied AS (
     WHEN false THEN LEAST(COALESCE(j.interrupted, 0), 32766) + 1
     ELSE j.interrupted END,
   blamed = CASE WHEN True THEN NULL
-    WHEN false THEN (false IS TRUE)::int
-      + CASE WHEN j.interrupted > 0 THEN LEAST(COALESCE(j.blamed, 0), 32766) ELSE 0 END
+    WHEN false THEN (false IS TRUE)::int + LEAST(COALESCE(j.blamed, 0), 32766)
     ELSE j.blamed END,
   due_at = COALESCE(NULL::timestamptz, j.due_at),
   terminal_at = CASE WHEN true THEN %(now)s END,
