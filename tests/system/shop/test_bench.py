@@ -128,6 +128,7 @@ def test_a_round_that_ends_too_soon_is_run_again_with_more_jobs():
         ("--seconds=2 --workload=latency", "does not apply"),
         ("--seconds=2 --compare=HEAD", "instead of --seconds"),
         ("--workload=async-queries --peer=huey", "Only backwave and dramatiq"),
+        ("--peer=huey", "needs --postgres"),
     ],
 )
 def test_options_that_cannot_work_are_refused(options, message):

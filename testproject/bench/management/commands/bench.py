@@ -296,6 +296,9 @@ def _environments(
     """Give each contestant a database and a ledger of its own."""
     if options["prometheus"] and not find_spec("django_prometheus"):
         raise CommandError("--prometheus needs django-prometheus, which is in the bench extra.")
+    if "huey" in contestants and not options["postgres"]:
+        # The other peers refuse a database by themselves, but huey connects when Django starts.
+        raise CommandError("--peer huey needs --postgres.")
     hosting = Hosting(stack, options)
     memory = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
     ledgers = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench", dir=memory))
