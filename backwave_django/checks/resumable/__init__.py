@@ -28,7 +28,7 @@ from backwave_django.jobs.runtime.wrappers import parse_source
 def find_mistakes(job_type: AnyJobType, function: FunctionType) -> Iterator[Mistake]:
     """Yield the mistakes in a job type's function, or none if its source is not available."""
     try:
-        tree = parse_source(function.__code__)
+        tree = parse_source(function)
     except OSError, SyntaxError:
         return
     for node in ast.walk(tree):

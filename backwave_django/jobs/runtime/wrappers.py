@@ -2,9 +2,10 @@
 
 import ast
 import inspect
+import linecache
 import sys
 from collections.abc import Iterator
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import NamedTuple
 
 from backwave_django.jobs.payload.annotations import get_function_parameters
@@ -78,13 +79,19 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
             offset = positional_count + offset - position
 
 
-def parse_source(code: CodeType) -> ast.Module:
+def parse_source(function: FunctionType) -> ast.Module:
     """Return the syntax tree of a function, with the line numbers of its file.
 
     Raises ``OSError`` if there is no source, and ``SyntaxError`` if it cannot be parsed alone.
     """
-    lines, first_line = inspect.getsourcelines(code)
-    source = "".join(lines)
+    # ``inspect.getsourcelines`` would unwrap the function. Given only its code, it would search all
+    # loaded modules, which takes a tenth of a worker's startup.
+    filename, first_line = function.__code__.co_filename, function.__code__.co_firstlineno
+    linecache.checkcache(filename)
+    lines = linecache.getlines(filename, function.__globals__)[first_line - 1 :]
+    if not lines:
+        raise OSError(f"the source of {function.__qualname__} is not available")
+    source = "".join(inspect.getblock(lines))
     if source[:1].isspace():
         # The source of a nested function is indented, so it only parses inside a block.
         source = f"if True:\n{source}"
@@ -96,7 +103,7 @@ def _find_forwarding_calls(wrapper: FunctionType) -> list[_ForwardingCall]:
     """Return the calls in a wrapper's source that pass its ``*args`` to a closure variable."""
     code = wrapper.__code__
     try:
-        tree = parse_source(code)
+        tree = parse_source(wrapper)
         closure_variables = inspect.getclosurevars(wrapper).nonlocals
     except OSError, SyntaxError, ValueError:
         return []
