@@ -37,6 +37,8 @@ def stop_jobs(tables, job_ids, *, now):
     cancel_and_relink(tables, waiting, cause=Cause.OPERATOR, at=now)
     settle_dependents(tables, [job.id for job in waiting], now=now)
     for flow, owner in {(job.new.workflow, job.new.owner) for job in jobs if job.new.workflow}:
+        if flow not in tables.workflows:  # An enqueue may name a workflow that has no row.
+            continue
         members = [job for job in tables.jobs.values() if job.new.workflow == flow]
         is_whole = all(job.new.owner == owner for job in members)
         marked_at = tables.workflows[flow].cancelled_at
