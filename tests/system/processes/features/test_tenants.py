@@ -202,8 +202,18 @@ def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
     assert seen.pop("routes") > 50
     assert seen == {
         "statuses": [404],
-        "acme": {"pages": [404, 404], "panels": [False] * 3, "shared": [200] * 3},
-        "public": {"pages": [200, 200], "panels": [True] * 3, "shared": [200] * 3},
+        "acme": {
+            "pages": [404, 404],
+            "panels": [False] * 3,
+            "shared": [200] * 3,
+            "owner": [False, False, 403],
+        },
+        "public": {
+            "pages": [200, 200],
+            "panels": [True] * 3,
+            "shared": [200] * 3,
+            "owner": [True, True, 200],
+        },
     }
 
 

@@ -206,6 +206,7 @@ REPORTS = {
 #: Other scenarios try these from another tenant.
 COVERED_BY_SCENARIOS = {
     "admin.BackwaveJobsAdminMixin": "browsing",
+    "admin.BackwaveOwnerAdminMixin": "browsing",
     "backwave.on_outcome": "observing",
     "backwave.owned_by": "closing_owners",
     "backwave.current_owner": "closing_owners",

@@ -456,6 +456,11 @@ def browsing(tenants):
             ],
             "panels": ["/admin/backwave/" in client.get(url).text for url in shared],
             "shared": [client.get(url).status_code for url in shared],
+            "owner": [
+                all(section in client.get(shared[1]).text for section in ("bw-jobs", "bw-owner")),
+                "close-owner" in client.get("/admin/auth/group/").text,
+                client.get("/admin/auth/group/1/backwave/close-owner/").status_code,
+            ],
         }
     client = clients["acme"]
     answers = (

@@ -4,13 +4,13 @@ from django.http import HttpResponse
 from django.template import RequestContext, Template
 from django.urls import path
 
-from backwave_django.admin import BackwaveJobsAdminMixin
+from backwave_django.admin import BackwaveJobsAdminMixin, BackwaveOwnerAdminMixin
 
 admin.site.unregister(Group)
 
 
 @admin.register(Group)
-class GroupAdmin(BackwaveJobsAdminMixin, admin.ModelAdmin):
+class GroupAdmin(BackwaveJobsAdminMixin, BackwaveOwnerAdminMixin, admin.ModelAdmin):
     pass
 
 
