@@ -184,20 +184,24 @@ def _warn_of_outside_dependents(workflow: monitor.WorkflowDetail) -> Iterator[st
     return warn_of_waiting_dependents(monitor.read_workflow_job_ids(workflow.record.id))
 
 
-def _warn_of_refusal(action: str, workflow: monitor.WorkflowDetail) -> Iterator[str]:
-    if refusal := find_refusal_to_start(action, workflow.record.id):
-        yield _("This workflow cannot run: %(why)s.") % {"why": refusal}
+def _describe_refusal(action: str, workflow: monitor.WorkflowDetail) -> str:
+    refusal = find_refusal_to_start(action, workflow.record.id)
+    return refusal and _("This workflow cannot run: %(why)s.") % {"why": refusal}
 
 
 def _warn_of_restart(workflow: monitor.WorkflowDetail) -> Iterator[str]:
-    yield from _warn_of_refusal("restart", workflow)
+    if refusal := _describe_refusal("restart", workflow):
+        yield refusal
+        return
     if workflow.record.cancelled_at is not None:
         yield _("This workflow was cancelled. A restart runs all its jobs despite that.")
     yield from warn_of_at_most_once_members(workflow)
 
 
 def _warn_of_retry(workflow: monitor.WorkflowDetail) -> Iterator[str]:
-    yield from _warn_of_refusal("retry", workflow)
+    if refusal := _describe_refusal("retry", workflow):
+        yield refusal
+        return
     if workflow.record.cancelled_at is not None:
         yield _("This workflow was cancelled. A retry takes the cancellation back.")
         names = monitor.read_cancelled_step_names(workflow.record, count=MAX_LISTED + 1)

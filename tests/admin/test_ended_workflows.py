@@ -342,6 +342,9 @@ def test_parts_of_a_stopped_workflow_are_not_run_from_their_own_row(
     assert f'<a href="{url("change", flow)}">' in page
     assert "Retry workflow…" not in page
     assert "Restart workflow…" not in page
+    confirmation = Form(admin_client, url("retry", parts)).text
+    assert "This workflow cannot run" in confirmation
+    assert "takes the cancellation back" not in confirmation
     if stop == "cancel":
         flow.retry(with_parts=True, actor="maria")
         harness.run_until_idle()
