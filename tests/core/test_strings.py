@@ -8,6 +8,7 @@ from backwave_django.core.strings import (
     is_storable,
     make_storable,
     mask_passwords,
+    quote_start,
     shorten_with_hash,
     strings_in_list,
     to_ascii,
@@ -71,3 +72,10 @@ def test_long_and_unstorable_names_stay_distinct_when_they_are_shortened():
     assert shortened[0] == names[0]
     assert len(set(shortened)) == len(names)
     assert all(len(name) <= 40 and name.isalnum() for name in shortened)
+
+
+def test_value_that_is_too_deep_for_repr_is_named_by_its_type():
+    value = []
+    for _ in range(200_000):
+        value = [value]
+    assert quote_start(value) == "<deeply nested list>"

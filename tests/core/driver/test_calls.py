@@ -8,6 +8,7 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.call_outcomes import CallJudge
 from backwave_django.core.driver.follower_budget import Allowance, FollowerBudget
+from backwave_django.core.driver.slots import HeldLeases
 from backwave_django.core.driver.verdicts import decide_outcome
 from backwave_django.core.lifecycle.batches import BatchKey, call_size
 from backwave_django.core.lifecycle.outcomes import ReportStatus
@@ -240,3 +241,47 @@ def test_full_pump_looks_for_other_jobs_once_per_interval():
     pump.send(d.TICK, 2.5)
     passing = [each for each in pump.sent(c.Claim) if each.request.passed_over]
     assert len(passing) == 2
+
+
+def test_snooze_gives_all_jobs_one_due_time():
+    snooze = e.AttemptSnoozed(
+        lease_id=d.lease(1), started_at=d.T0, finished_at=d.T0, delay=5 * d.SECOND
+    )
+    pump = start(call(1, 2), call(3))
+    pump.send(e.AttemptsEnded((snooze, d.attempt_succeeded(3))), 1)
+    pump.send(d.TICK, 2)
+    assert [(each.kind, each.due_at, each.leader) for each in list_outcomes(pump)] == [
+        ("snoozed", d.at(6), d.job(1).job_id),
+        ("snoozed", d.at(6), d.job(1).job_id),
+        ("succeeded", None, None),
+    ]
+
+
+def test_commit_of_an_atomic_call_ends_all_its_leases():
+    pump = start(call(1, 2, 3), call(4, 5))
+    pump.send(d.attempt_committed(1), 1)
+    pump.send(d.TICK, 20)
+    assert pump.sent(c.Heartbeat)[-1].leases == (d.lease(4), d.lease(5))
+    assert list_outcomes(pump) == []
+
+
+def test_timeout_of_a_shared_call_is_not_written_into_its_leaders_lease():
+    pump = start(call(1, 2), call(3), timeouts={"shop.pack": d.SECOND})
+    for second in range(1, 21):
+        pump.send(d.TICK, second)
+    pending = {each.job_id.int for beat in pump.sent(c.Heartbeat) for each in beat.timeouts}
+    assert pending == {3}
+    assert [job_id.int for job_id in pump.driver.unrecorded_job_ids] == [1, 2, 3]
+
+
+def test_job_with_a_key_runs_alone_if_the_pump_knows_no_batch():
+    pump = Pump(call(1))
+    pump.send(d.attempt_failed(1), 1)
+    pump.send(d.TICK, 2)
+    assert [(each.kind, each.batch_key) for each in list_outcomes(pump)] == [("failed", None)]
+
+
+def test_locked_row_whose_outcome_is_gone_is_not_reported_again():
+    held = HeldLeases(pool_size=1)
+    held.end_reported(d.report_busy(1).answer.rows)
+    assert held.outcomes() == ()

@@ -37,3 +37,8 @@ def test_mark_decides_whether_a_workflow_is_retried_or_restarted(mark, state, re
 def test_refusal_of_a_requeue_points_to_a_retry_or_to_the_copy():
     assert "retry" in CANCELLED.requeue_refusal
     assert str(COPY) in RESTARTED.requeue_refusal
+
+
+def test_refusal_for_parts_names_the_workflow_to_use():
+    assert str(CANCELLED.workflow_id) in CANCELLED.refusal_for_parts
+    assert str(COPY) in RESTARTED.refusal_for_parts

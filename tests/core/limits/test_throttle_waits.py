@@ -24,7 +24,12 @@ from backwave_django.core.limits.throttle_waits import (
     check_throttle,
     list_strict_keys,
 )
-from backwave_django.core.limits.throttling import TokenRequest, answer_requests, prepare_retry
+from backwave_django.core.limits.throttling import (
+    Clearance,
+    TokenRequest,
+    answer_requests,
+    prepare_retry,
+)
 from tests.support.builders import SECOND, T0, uid
 
 ONE = Rate.parse("1/second strict")
@@ -181,3 +186,19 @@ def test_strict_keys_are_those_that_a_job_can_wait_for_with_the_shortest_period_
     rates = {"a": "5/second strict", "b": "9/minute strict", "c": "9/day strict", "d": "9/second"}
     declared = LimitTable({key: LimitSpec(8, Rate.parse(rate)) for key, rate in rates.items()})
     assert list_strict_keys(join_keys([*rates, "unlimited"]), declared) == ["b", "a"]
+
+
+def test_hold_makes_a_job_wait_and_counts_nothing_new():
+    rate, until = Rate.parse("100/second"), T0 + timedelta(minutes=1)
+    request = {"key": "llm", "amount": 5, "queue": "default"}
+    request["declared"] = LimitTable({"llm": LimitSpec(8, rate)})
+    new = TokenRequest(**request)
+    counted = TokenRequest(**request, counted=Clearance(T0, rate, T0, is_counted=True))
+    answers, changed = answer_requests(
+        [new, counted], {}, chosen=LimitTable(), holds={"llm": until}, now=T0
+    )
+    assert [(each.ready_at, each.is_counted) for each in answers.values()] == [
+        (until, False),
+        (until, True),
+    ]
+    assert changed == {}

@@ -52,6 +52,18 @@ CLAIMS = (
         "True",
     ),
     Mutation(
+        "a shared call gives up for all its jobs",
+        "driver.call_outcomes:CallJudge.decide",
+        "self._narrow_down(call, outcome)",
+        "repeat_for_each_job(call, outcome)",
+    ),
+    Mutation(
+        "a call takes jobs of any key",
+        "claim.calls:_group_of",
+        "job.batch_key",
+        "None",
+    ),
+    Mutation(
         "changed limits go unnoticed",
         "claim.queues:QueueSearch._notice_changed_limits",
         "self._recheck_keys(changed)",

@@ -1,0 +1,53 @@
+"""The marks and the slot keys of kept limits."""
+
+import pytest
+
+from backwave_django.core.bounds import STARVING_AFTER
+from backwave_django.core.claim.ledger import CapacityLedger
+from backwave_django.core.limits.capacity import BlockedSubqueue, Capacity
+from backwave_django.core.limits.kept import add_slot_mark, list_marked_keys, remove_slot_marks
+from backwave_django.core.limits.keys import (
+    LimitSpec,
+    LimitTable,
+    join_keys,
+    resolve_limit,
+    slot_key,
+)
+from backwave_django.core.limits.reservations import plan_reservations
+from backwave_django.core.limits.subqueues import Subqueue
+from tests.support.builders import SECOND, T0
+
+
+@pytest.mark.parametrize("stored", ["shop:7", join_keys(["shop:7", "vendor"])])
+def test_mark_is_added_once_and_leaves_no_trace(stored):
+    marked = add_slot_mark(stored, "shop:7")
+    assert (list_marked_keys(marked), add_slot_mark(marked, "shop:7")) == (("shop:7",), marked)
+    assert remove_slot_marks(marked) == remove_slot_marks(stored) == stored
+
+
+def test_slots_are_unlimited_once_the_limit_is_no_longer_kept():
+    declared = LimitTable({"shop:*": LimitSpec(1)})
+    effective = resolve_limit(slot_key("shop:7"), chosen=LimitTable(), declared=declared)
+    assert effective.limit.number is None
+
+
+def full_capacity():
+    capacity = Capacity(LimitSpec(1), T0, running=1)
+    capacity.evaluate(clock=T0)
+    return capacity
+
+
+def test_job_that_waits_for_a_slot_reserves_no_key_that_the_holders_need():
+    key = add_slot_mark(join_keys(["shop:7", "vendor"]), "shop:7")
+    waiter = BlockedSubqueue(Subqueue("default", 0, key=key), T0 - 2 * STARVING_AFTER)
+    capacities = {name: full_capacity() for name in ("shop:7", "vendor", slot_key("shop:7"))}
+    plan = plan_reservations([waiter], capacities, {}, next_claim_within=SECOND, now=T0)
+    assert plan.keys() == {slot_key("shop:7")}
+
+
+def test_slot_key_that_another_claim_has_locked_is_not_measured_again():
+    ledger = CapacityLedger(None, now=T0)
+    ledger.capacities = {"locked": full_capacity(), "free": full_capacity()}
+    ledger.busy = {"locked"}
+    ledger.forget_slot_keys(["locked", "free"])
+    assert ledger.capacities.keys() == {"locked"}
