@@ -167,3 +167,10 @@ def test_saved_schedule_keeps_its_owner_unless_it_gets_another(store, observe):
     assert save(job_owner="acme", even_if_closed=True) == ("acme", True)
     assert save(priority=1) == ("acme", True)
     assert save(job_owner="") == ("", False)
+
+
+def test_closing_cancels_a_job_whose_workflow_has_no_row(store):
+    store.enqueue([acme_job(1, workflow=uid(500))])
+    close(store)
+    visit(store)
+    assert states(store) == {1: CANCELLED}
