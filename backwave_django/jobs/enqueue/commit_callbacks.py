@@ -6,6 +6,7 @@ Django has no hook for a new callback, so the block compares the pending ones at
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import singledispatch, wraps
+from typing import Any
 
 from django.db import connections
 
@@ -16,21 +17,29 @@ type OpenContext = Callable[[], AbstractContextManager[object]]
 @contextmanager
 def bind_new_callbacks(open_context: OpenContext) -> Iterator[None]:
     """Make the callbacks that the block leaves pending run inside ``open_context()``."""
-    # A rollback to a savepoint rebuilds the entries, but each keeps its own set of savepoints.
-    # Holding on to those sets keeps their identities from being reused.
     earlier = {
-        id(savepoints): savepoints
+        connection: (connection.run_on_commit, len(connection.run_on_commit))
         for connection in connections.all(initialized_only=True)
-        for savepoints, *_rest in connection.run_on_commit
     }
     try:
         yield
     finally:
         for connection in connections.all(initialized_only=True):
             pending = connection.run_on_commit
-            for index, (savepoints, callback, is_robust) in enumerate(pending):
-                if id(savepoints) not in earlier:
-                    pending[index] = (savepoints, bind_callback(callback, open_context), is_robust)
+            start = _count_remaining(pending, *earlier.get(connection, ([], 0)))
+            pending[start:] = [
+                (savepoints, bind_callback(callback, open_context), is_robust)
+                for savepoints, callback, is_robust in pending[start:]
+            ]
+
+
+def _count_remaining(pending: list[Any], earlier: list[Any], count: int) -> int:
+    """Return how many of the first ``count`` entries of an ``earlier`` list are still pending."""
+    if pending is earlier:
+        return count
+    # A commit or a rollback starts a new list, but each entry keeps its own set of savepoints.
+    known = {id(savepoints) for savepoints, *_rest in earlier[:count]}
+    return sum(id(savepoints) in known for savepoints, *_rest in pending)
 
 
 @singledispatch

@@ -80,8 +80,7 @@ class Scope(NamedTuple):
     A job's scope ends with its ``attempt``, because a copy of its context can outlive it, as in an
     event loop that a module keeps. Later jobs must not work for that owner there.
 
-    The scope of an ``owned_by`` block has the ``outer`` one in which the block began. In a
-    callback that the block has left behind, it ``is_after_commit``, where an error would lose work.
+    The scope of an ``owned_by`` block has the ``outer`` one in which the block began.
     """
 
     owner: str | None = None
@@ -90,7 +89,6 @@ class Scope(NamedTuple):
     outer: Scope | None = None
     #: Those of the ``marked`` owners whose mark comes from a block, and not from the running job.
     marked_by_block: frozenset[str] = frozenset()
-    is_after_commit: bool = False
 
     def __deepcopy__(self, _memo: object) -> Scope:
         """Return the scope itself, because scopes are told apart by their identity."""
@@ -99,6 +97,10 @@ class Scope(NamedTuple):
 
 _NO_SCOPE: Final = Scope()
 owner_scope: Final[ContextVar[Scope | None]] = ContextVar("backwave_owner", default=None)
+#: In a callback that a block has left behind, that block's scope. An error there would lose work.
+_scope_after_commit: Final[ContextVar[Scope | None]] = ContextVar(
+    "backwave_owner_after_commit", default=None
+)
 
 
 class _ThreadState(threading.local):
@@ -144,7 +146,7 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     True
     """
     scope = _get_scope()
-    scope = scope._replace(outer=scope, is_after_commit=False)
+    scope = scope._replace(outer=scope)
     if owner is NOBODY:
         scope = scope._replace(owner=None)
     elif owner is not None:
@@ -157,13 +159,20 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     previous = owner_scope.get()
     owner_scope.set(scope)
     try:
-        with bind_new_callbacks(lambda: owner_scope.set(scope._replace(is_after_commit=True))):
+        with bind_new_callbacks(lambda: _reenter_after_commit(scope)):
             yield
     finally:
         # A token would not do. Under ASGI, each hook of a middleware runs in its own context. And a
         # generator may end after the block around it, whose owner must not come back.
         if _is_within(owner_scope.get(), scope):
             owner_scope.set(previous)
+
+
+@contextmanager
+def _reenter_after_commit(scope: Scope) -> Iterator[None]:
+    # A copy of the scope would not do, because a signature recognizes the blocks around its own.
+    with owner_scope.set(scope), _scope_after_commit.set(scope):
+        yield
 
 
 def _is_within(inner: Scope | None, scope: Scope) -> bool:
@@ -205,7 +214,7 @@ def current_owner() -> str | None:
 def is_in_unmarked_scope_of(owner: str) -> bool:
     """Return whether closing ``owner`` would cancel the work that the caller starts."""
     scope = _get_scope()
-    return scope.owner == owner and owner not in scope.marked and not scope.is_after_commit
+    return scope.owner == owner and owner not in scope.marked
 
 
 def is_marked_by_block(owner: str | None) -> bool:
@@ -351,7 +360,7 @@ def add_owner(
     if owner is None:
         return job
     if stated is None and job.unique_key is not None:
-        if scope.is_after_commit:
+        if scope is _scope_after_commit.get():
             return job
         hint = (
             f"{job.wire_name} has a unique key, so its job may serve several owners, and inherits "

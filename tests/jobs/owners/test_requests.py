@@ -1,5 +1,6 @@
 """``owned_by`` in views and middleware."""
 
+import sys
 from contextlib import suppress
 from functools import partial
 
@@ -11,7 +12,7 @@ from django.http import HttpResponse
 from django.utils.deprecation import MiddlewareMixin
 from django.utils.functional import SimpleLazyObject
 
-from backwave_django import current_owner, operations, owned_by
+from backwave_django import UsageError, current_owner, operations, owned_by
 from backwave_django.models import Job
 from tests.jobs.owners.conftest import owner_of, state_of
 
@@ -85,3 +86,68 @@ def test_commit_callback_runs_in_its_block_and_no_other_does(harness, note, ran,
     assert ran == ["before", "farewell", "keyed", "inner", "after"]
     owners = Job.objects.order_by("pk").values_list("owner", flat=True)
     assert list(owners) == [None, "acme", None, "globex", None]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_signature_keeps_its_own_block_in_a_callback_of_the_outer_one(note):
+    with transaction.atomic(), owned_by("agency"):
+        with owned_by("acme", even_if_closed=True):
+            call = note.s()
+        transaction.on_commit(call.enqueue)
+    assert list(Job.objects.values_list("owner", "exemption")) == [("acme", "marked")]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_commit_callback_needs_the_mark_to_close_the_owner_of_its_block(harness, note, ran):
+    def say_goodbye():
+        operations.close_owner("acme", actor="ada")
+        note.enqueue("farewell")
+
+    with pytest.raises(UsageError, match="even_if_closed"), transaction.atomic(), owned_by("acme"):
+        transaction.on_commit(say_goodbye)
+    with transaction.atomic(), owned_by("acme", even_if_closed=True):
+        transaction.on_commit(say_goodbye)
+    harness.run_until_idle()
+    assert ran == ["farewell"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_block_finds_its_callbacks_after_a_rollback():
+    owners = []
+
+    def put_off():
+        transaction.on_commit(lambda: owners.append(current_owner()))
+
+    with transaction.atomic():
+        put_off()
+        with owned_by("acme"):
+            put_off()
+            with suppress(KeyError), transaction.atomic():
+                put_off()
+                raise KeyError
+            put_off()
+        put_off()
+    assert owners == [None, "acme", "acme", None]
+
+
+def test_cost_of_a_block_does_not_grow_with_the_pending_callbacks(db):
+    def count_lines():
+        events = []
+
+        def trace(_frame, event, _argument):
+            events.append(event)
+            return trace
+
+        previous = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            with owned_by("acme"):
+                transaction.on_commit(int)
+        finally:
+            sys.settrace(previous)
+        return events.count("line")
+
+    first = count_lines()
+    for _ in range(1000):
+        transaction.on_commit(int)
+    assert count_lines() <= first
