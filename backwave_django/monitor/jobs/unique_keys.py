@@ -35,5 +35,5 @@ def _find_shortened_fallback_keys(key: str) -> set[str]:
     return {
         str(stored)
         for stored, wire_name, owner in candidates.values_list("unique_key", "wire_name", "owner")
-        if stored == format_fallback_key(key, wire_name, owner)
+        if stored in {format_fallback_key(key, wire_name, each) for each in (None, owner)}
     }

@@ -2,11 +2,11 @@
 
 An enqueue raises if a job of another type or owner has its unique key. After a commit, nothing can
 be undone, so raising would lose the work. The job gets a *fallback key* instead, which adds its
-type and owner to its key. Every enqueue also looks for a holder of that key, so the job goes on
-deduplicating those of its type and owner, even once the plain key is free.
+type to its key. Every enqueue also looks for a holder of that key, so the job goes on
+deduplicating those of its type, even once the plain key is free.
 
-Between owners, that holds only for a job that would replace the holder. If its policy drops
-duplicates, the key says that the work must not be done twice, so the enqueue still raises.
+A job that would replace the holder adds its owner too. If its policy drops duplicates instead, the
+key says that the work must not be done twice, so a second owner's enqueue still raises.
 """
 
 from typing import Final
@@ -20,9 +20,10 @@ from backwave_django.core.strings import shorten_with_hash
 FALLBACK_MARKER: Final = " (backwave: only for"
 
 
-def build_fallback_key(job: NewJob) -> str:
-    """Return the fallback key of a job that has a unique key."""
-    return format_fallback_key(str(job.unique_key), job.wire_name, job.owner)
+def list_fallback_keys(job: NewJob) -> list[str]:
+    """Return the fallback key of a job, and then any other that an earlier release gave it."""
+    owners = [job.owner] if job.owner is None or replaces_holder(job) else [None, job.owner]
+    return [format_fallback_key(str(job.unique_key), job.wire_name, owner) for owner in owners]
 
 
 def format_fallback_key(unique_key: str, wire_name: str, owner: str | None) -> str:
@@ -35,7 +36,7 @@ def format_fallback_key(unique_key: str, wire_name: str, owner: str | None) -> s
 
 def with_fallback_key(job: NewJob) -> NewJob:
     """Return ``job`` with its fallback key in place of its unique key."""
-    return replace(job, unique_key=build_fallback_key(job))
+    return replace(job, unique_key=list_fallback_keys(job)[0])
 
 
 def replaces_holder(job: NewJob) -> bool:

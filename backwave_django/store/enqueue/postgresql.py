@@ -24,7 +24,7 @@ from backwave_django.core.errors import KeyOfOtherJobType, KeyOfOtherOwner
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.store.enqueue.fallback_keys import build_fallback_key
+from backwave_django.store.enqueue.fallback_keys import list_fallback_keys
 from backwave_django.store.enqueue.owned_keys import check_holders_owner
 from backwave_django.store.enqueue.shared_keys import check_holders_job_type
 from backwave_django.store.insert import build_keyed_job_row, non_null_columns
@@ -78,6 +78,9 @@ WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
   AND (SELECT {is_blocking} {from_newest_ended}) IS NOT TRUE
   AND (SELECT j.id FROM {job} j WHERE j.unique_key {is_key:%(fallback_key)s}
     ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) IS NULL
+  AND (%(earlier_key)s::text IS NULL
+    OR (SELECT j.id FROM {job} j WHERE j.unique_key {is_key:%(earlier_key)s}
+      ORDER BY j.unique_key DESC, j.id DESC LIMIT 1) IS NULL)
 ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
 RETURNING id, state, wire_name, owner, created_at;
 
@@ -149,7 +152,8 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
         values["quiet"] = job.debounce.quiet.total_seconds()
         values["max_wait"] = None if max_wait is None else max_wait.total_seconds()
     else:
-        values["fallback_key"] = build_fallback_key(job)
+        values["fallback_key"], *earlier = list_fallback_keys(job)
+        values["earlier_key"] = earlier[0] if earlier else None
     try:
         # A row that has changed during the wait for its lock stays locked, even if not returned.
         rows = run_script(session.executor, script, values, locks_rows=job.debounce is not None)

@@ -24,13 +24,14 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from backwave_django.core.lifecycle.job import EnqueueResult, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.store.endings.finish import Ending, finish_jobs, record_endings
-from backwave_django.store.enqueue.fallback_keys import with_fallback_key
+from backwave_django.store.enqueue.fallback_keys import list_fallback_keys
 from backwave_django.store.enqueue.owned_keys import (
     check_holders_owner,
     may_stand_for,
@@ -203,7 +204,7 @@ def _deduplicate_and_insert(
     # 1. Read the holders, and lock those that are about to lose their keys.
     replacing = sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
     locked_keys = database.lock_unique_key_holders(executor, replacing, started=False)
-    fallbacks = [with_fallback_key(job) for job in jobs]
+    fallbacks = [replace(job, unique_key=key) for job in jobs for key in list_fallback_keys(job)]
     candidates = [*jobs, *fallbacks]
     live, locked = _read_holders_and_lock_replaceable(session, candidates, last_try=last_try)
     stopping = _lock_stopping_holders(session, live, last_try=last_try)

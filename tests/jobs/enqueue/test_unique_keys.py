@@ -186,6 +186,29 @@ def test_job_whose_key_was_refused_keeps_its_policy(after_commit, policy, runs_a
     assert ship.enqueue(1).created is runs_again
 
 
+@pytest.mark.parametrize("is_key_free", [False, True])
+@pytest.mark.parametrize("owner", ["bob", backwave.NOBODY])
+def test_key_of_a_third_job_type_lets_no_second_owner_repeat_the_work(
+    after_commit, owner, is_key_free
+):
+    receipt, ship = declare_rivals("types", "reject")
+    holder = receipt.enqueue(1)
+    after_commit(ship.options(owner="ada"))
+    if is_key_free:
+        Job.objects.filter(pk=holder.id).delete()
+    with pytest.raises(backwave.InvalidOption, match="another owner"):
+        after_commit(ship.options(owner=owner))
+    assert Job.objects.filter(wire_name=ship.wire_name).count() == 1
+
+
+def test_stored_fallback_key_with_an_owner_still_blocks():
+    ship = declare("ship", unique=by_order, if_duplicate="reject").options(owner="ada")
+    stored = ship.enqueue(1)
+    key = f"{by_order(1)} (backwave: only for keys.ship of ada)"
+    Job.objects.update(unique_key=key, unique_live=key)
+    assert ship.enqueue(1) == stored
+
+
 @pytest.mark.parametrize("separator", ["@", ":", "/", " "])
 def test_key_that_ends_in_the_job_name_is_just_another_key(separator):
     ship = declare("ship", unique=by_order, if_duplicate="reject")
