@@ -28,7 +28,10 @@ WAIT = '\nctx.snooze("pause", 60)'
 LOOP = "\nfor chunk in ctx.chunks(ids):\n  with chunk as rows:\n    "
 GATHER = '\nparts = ctx.gather("all", [charge.s(row) for row in rows])\n'
 INNER_LOOP = "\n  for chunk in ctx.chunks(ids):\n    with chunk as rows:\n      "
-PAGES = "for page in ids[ctx.position or 0 :]:\n  with ctx.checkpoint(page):\n    "
+PAGES = "for page in ids[ctx.position or 0 :]:\n  with ctx.checkpoint(page + 1):\n    "
+SAVE = "\n  with ctx.checkpoint({}):\n    pass\n  charge.enqueue(item)"
+AFTER = "start = ctx.position or 0\nfor item in User.objects.filter(pk__{}=start):"
+CURSOR = "cursor = ctx.position\nwhile True:\n  item = fetch(cursor)"
 ZIP = "return list(zip(rows, parts))"
 
 WRONG = [
@@ -57,7 +60,7 @@ WRONG = [
     f"Group.objects.filter(name=ids).delete()  # here{LOOP}Group(name=ids).save()",
     f"with open(f'{{ids}}.csv', 'w') as file:  # here{INNER_LOOP}file.write(rows)",
     f"file = Path(ids).open('w')  # here\nout = csv.writer(file){LOOP}out.writerows(rows)",
-    f"seen = {{}}{LOOP}seen[1] = 2  # here\nreturn len(seen)",
+    f"seen = {{}}{LOOP}seen[rows[0]] = 2  # here\nreturn len(seen)",
     f"found = set(){LOOP}found.update(rows)  # here\nreturn sorted(found)",
     f"found = list(){LOOP}found.insert(0, rows)  # here\nfor pk in found:\n  charge.enqueue(pk)",
     f"by = {{}}{LOOP}by.setdefault(1, []).append(rows)  # here\nctx.output = by",
@@ -72,6 +75,11 @@ WRONG = [
     "handles = [charge.enqueue(pk) for pk in ids]  # here" + WAIT,
     f"{PAGES}pass\n  charge.enqueue(page)  # here",
     f"{PAGES}pass\n  send_mail('a', 'b', None, [page])  # here",
+    AFTER.format("gt") + SAVE.format("item.pk") + "  # here",
+    "for item in range((ctx.position or 0) + 1, 9):" + SAVE.format("item") + "  # here",
+    "for item in fetch(ctx.position):" + SAVE.format("item.next_page") + "  # here",
+    CURSOR + "\n  cursor = item.next" + SAVE.format("cursor") + "  # here",
+    f"n, by = 0, {{}}{LOOP}n += 1\n    by['n'] = n  # here\nreturn by",
 ]
 CORRECT = [
     "ctx.snooze('pause', 60)\ncharge.enqueue(7)",
@@ -128,6 +136,13 @@ CORRECT = [
     f"{PAGES}charge.enqueue(page)\n  logger.info('done')\nsend_mail('a', 'b', None, ids)",
     f"{PAGES}pass\n  if page == 9:\n    break\n  keyed.enqueue(page)",
     f"{LOOP[1:]}pass\n  charge.enqueue(rows)",
+    "for item in range(ctx.position or 0, len(ids) + 1):" + SAVE.format("item"),
+    AFTER.format("gte") + SAVE.format("item.pk"),
+    AFTER.format("gt") + SAVE.format("item.pk - 1"),
+    CURSOR + SAVE.format("cursor") + "\n  cursor = item.next",
+    f"headers = {{}}{LOOP}headers['Token'] = log_in()\nreturn fetch(headers=headers)",
+    f"fields = {{'site': 'a'}}{LOOP}fields.update(name=rows[0])\ncharge.enqueue(render(fields))",
+    f"found = set()\nload(into=found){LOOP}found.update(rows)\nreturn len(found)",
 ]
 
 

@@ -8,7 +8,7 @@ from backwave_django.checks.resumable.effects import (
     iter_certain_calls,
     may_leave,
 )
-from backwave_django.checks.resumable.source import FunctionSource, Mistake
+from backwave_django.checks.resumable.source import FunctionSource, Mistake, list_names
 
 
 def find_skipped_effects(source: FunctionSource) -> Iterator[Mistake]:
@@ -18,7 +18,7 @@ def find_skipped_effects(source: FunctionSource) -> Iterator[Mistake]:
         return
     for loop in source.statements:
         if isinstance(loop, ast.For | ast.While):
-            yield from _find_in_body(source, loop.body)
+            yield from _find_in_loop(source, loop)
 
 
 def _reads_position(source: FunctionSource, node: ast.AST) -> bool:
@@ -29,12 +29,19 @@ def _reads_position(source: FunctionSource, node: ast.AST) -> bool:
     )
 
 
-def _find_in_body(source: FunctionSource, body: list[ast.stmt]) -> Iterator[Mistake]:
-    checkpoints = [index for index, each in enumerate(body) if _is_checkpoint(source, each)]
+def _find_in_loop(source: FunctionSource, loop: ast.For | ast.While) -> Iterator[Mistake]:
+    checkpoints = [
+        (index, position)
+        for index, statement in enumerate(loop.body)
+        for position in _list_saved_positions(source, statement)
+    ]
     if not checkpoints:
         return
     # An effect between two checkpoints may be a stage of its own, to which the position leads back.
-    for statement in body[checkpoints[-1] + 1 :]:
+    index, position = checkpoints[-1]
+    if not _leads_past_item(source, loop, loop.body[:index], position):
+        return
+    for statement in loop.body[index + 1 :]:
         if may_leave(statement):
             return
         for call in iter_certain_calls(statement):
@@ -46,7 +53,45 @@ def _find_in_body(source: FunctionSource, body: list[ast.stmt]) -> Iterator[Mist
                 )
 
 
-def _is_checkpoint(source: FunctionSource, statement: ast.stmt) -> bool:
-    return isinstance(statement, ast.With) and any(
-        source.find_steps(item.context_expr, {"checkpoint"}) for item in statement.items
-    )
+def _list_saved_positions(source: FunctionSource, statement: ast.stmt) -> list[ast.expr]:
+    if not isinstance(statement, ast.With):
+        return []
+    return [
+        position
+        for item in statement.items
+        for call in source.find_steps(item.context_expr, {"checkpoint"})
+        for position in call.args
+    ]
+
+
+def _leads_past_item(
+    source: FunctionSource, loop: ast.For | ast.While, earlier: list[ast.stmt], position: ast.expr
+) -> bool:
+    """Return whether a job resumes behind the current item. It may also resume at that item."""
+    if isinstance(position, ast.BinOp):
+        return isinstance(position.op, ast.Add)
+    if isinstance(loop, ast.While):
+        # The cursor has moved on if the loop has assigned it before the checkpoint.
+        return any(
+            isinstance(node, ast.Name)
+            and isinstance(node.ctx, ast.Store)
+            and node.id in list_names(position)
+            for statement in earlier
+            for node in ast.walk(statement)
+        )
+    if list_names(position).isdisjoint(list_names(loop.target)):
+        return False
+    return "next" in ast.unparse(position) or _starts_behind_position(source, loop.iter)
+
+
+def _starts_behind_position(source: FunctionSource, node: ast.AST) -> bool:
+    """Return whether an expression has the likes of ``pk__gt=position`` or ``position + 1``."""
+    if isinstance(node, ast.expr):
+        node = source.expand(node)
+    if isinstance(node, ast.keyword) and (node.arg or "").endswith(("__gt", "__lt")):
+        start = node.value
+    elif isinstance(node, ast.BinOp) and ast.unparse(node).endswith(" + 1"):
+        start = node.left
+    else:
+        return any(_starts_behind_position(source, part) for part in ast.iter_child_nodes(node))
+    return any(_reads_position(source, part) for part in ast.walk(source.expand(start)))

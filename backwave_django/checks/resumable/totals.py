@@ -129,7 +129,8 @@ def _find_growth(source: FunctionSource, loop: ast.For, name: str) -> int | None
         if _grows(node, name):
             if node not in in_loop:
                 return None
-            lines.append(node.lineno)
+            if not _overwrites_field(loop, node, name):
+                lines.append(node.lineno)
     return min(lines, default=None)
 
 
@@ -141,7 +142,25 @@ def _may_fill_before(loop: ast.For, node: ast.AST, name: str) -> bool:
         or get_method_name(node) == "progress"
     ):
         return False
-    return name in map(ast.unparse, node.args)
+    return name in map(ast.unparse, [*node.args, *(keyword.value for keyword in node.keywords)])
+
+
+def _overwrites_field(loop: ast.For, node: ast.AST, name: str) -> bool:
+    """Return whether a node only replaces a fixed entry of a dict, such as a request's header."""
+    if isinstance(node, ast.Assign) and isinstance(target := node.targets[0], ast.Subscript):
+        is_fixed = isinstance(target.value, ast.Name) and isinstance(target.slice, ast.Constant)
+        values = [node.value]
+    elif isinstance(node, ast.Call) and get_method_name(node) == "update":
+        is_fixed = not node.args and all(keyword.arg for keyword in node.keywords)
+        values = [keyword.value for keyword in node.keywords]
+    else:
+        return False
+    statements = [each for each in walk_scope(loop) if isinstance(each, ast.stmt)]
+    return is_fixed and not any(
+        used == name or any(_adds_to(statement, used) for statement in statements)
+        for value in values
+        for used in list_names(value)
+    )
 
 
 def _grows(node: ast.AST, name: str) -> TypeGuard[ast.Call | ast.stmt]:
