@@ -176,6 +176,21 @@ def test_retry_leaves_out_a_step_that_was_cancelled_by_itself(harness, stop):
     assert done == ["ship"]
 
 
+def test_retry_with_nothing_to_run_lets_a_step_be_requeued_again(harness):
+    with backwave.workflow("order") as flow:
+        gift = flow.add(work.s("gift"))
+        flow.add(work.s("wrap"), after=gift)
+    gift.cancel(actor="ada")
+    flow.handle.cancel(actor="bob")
+    assert gift.requeue(actor="bob").result == "refused"
+    answer = flow.handle.retry(actor="bob")
+    assert (answer.result, answer.jobs) == ("done", ())
+    assert "requeue" in answer.detail
+    gift.requeue(actor="bob")
+    harness.run_until_idle()
+    assert done == ["gift", "wrap"]
+
+
 @pytest.mark.parametrize("days_before", [3, 20])
 def test_restart_keeps_the_delay_of_each_step(harness, days_before):
     late = work.options(due_at=harness.now + timedelta(days=100)).s("late")

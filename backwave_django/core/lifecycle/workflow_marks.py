@@ -19,7 +19,8 @@ The parts that a step has gathered form a workflow of their own. While the step'
 marked, that one can be neither retried nor restarted.
 
 A step that had been cancelled before the mark was not meant to come back with the workflow, so a
-retry leaves it alone. The times tell the two kinds apart.
+retry leaves it alone. The times tell the two kinds apart. Even if that leaves nothing to run, the
+retry lifts the mark, or the step could never be requeued.
 """
 
 from collections.abc import Collection, Iterable
@@ -37,6 +38,7 @@ WORKFLOW_CANCELLED: Final = "its workflow was cancelled, so only a retry of the 
 WORKFLOW_RESTARTED: Final = "its workflow was restarted"
 STILL_STOPPING: Final = "the workflow is being cancelled: wait until its running jobs have stopped"
 WORKFLOW_NOT_ENDED: Final = "the workflow has not finished: cancel its remaining jobs first"
+ONLY_REOPENED: Final = "no job runs yet: you can now requeue the steps that were cancelled earlier"
 PARTS_NOT_ENDED: Final = "parts of its jobs have not finished: wait for them, or cancel them"
 
 

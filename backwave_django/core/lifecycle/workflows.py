@@ -222,6 +222,11 @@ def failed_parents_message(parents: Mapping[UUID, JobState | None]) -> str:
     return f"requeue its parent first: {', '.join(sorted(map(str, parents)))}"
 
 
+def has_step_cancelled_by_itself(members: Iterable[StateAndCause]) -> bool:
+    """Return whether a cancelled workflow has a step that only its own requeue brings back."""
+    return any(member.ended_before_mark and member.cause is Cause.OPERATOR for member in members)
+
+
 def nothing_to_retry_message(
     members: Iterable[StateAndCause], *, is_cancelled: bool = False
 ) -> str:

@@ -27,6 +27,7 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.workflow_marks import (
+    ONLY_REOPENED,
     PARTS_NOT_ENDED,
     choose_time_of_mark,
     find_restart_refusal,
@@ -41,6 +42,7 @@ from backwave_django.core.lifecycle.workflows import (
     StateAndCause,
     count_by_state,
     find_duplicate_unique_key,
+    has_step_cancelled_by_itself,
     is_retryable,
     nothing_to_retry_message,
     partly_purged_message,
@@ -371,6 +373,9 @@ def _requeue_failed_jobs(
     members |= dict.fromkeys(repeats, StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED))
     if repeats:
         chosen = choose(members, all_edges, outside)
+    if not chosen and has_step_cancelled_by_itself(members.values()):
+        lift_marks(session, [action.workflow_id])
+        return action.build_result(ActionResult.DONE, detail or ONLY_REOPENED)
     if not chosen:
         detail = detail or nothing_to_retry_message(members.values(), is_cancelled=is_cancelled)
         return action.build_result(ActionResult.REFUSED, detail)

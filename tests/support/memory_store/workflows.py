@@ -17,6 +17,7 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.workflow_marks import (
+    ONLY_REOPENED,
     choose_time_of_mark,
     find_restart_refusal,
     find_retry_refusal,
@@ -28,6 +29,7 @@ from backwave_django.core.lifecycle.workflows import (
     StateAndCause,
     count_by_state,
     find_duplicate_unique_key,
+    has_step_cancelled_by_itself,
     is_retryable,
     nothing_to_retry_message,
     partly_purged_message,
@@ -135,6 +137,9 @@ class WorkflowActions:
         chosen = select_jobs_to_retry(
             members, edges, outside, scope=scope, is_cancelled=is_cancelled
         )
+        if not chosen and has_step_cancelled_by_itself(members.values()):
+            tables.change_workflow(self._id, cancelled_at=None)
+            return self._build_result(ActionResult.DONE, ONLY_REOPENED)
         if not chosen:
             return self._build_result(
                 ActionResult.REFUSED,
