@@ -169,8 +169,8 @@ def test_saved_schedule_keeps_its_owner_unless_it_gets_another(store, observe):
     assert save(job_owner="") == ("", False)
 
 
-def test_closing_cancels_a_job_whose_workflow_has_no_row(store):
+def test_closing_cancels_a_job_whose_workflow_has_no_row(store, observe):
     store.enqueue([acme_job(1, workflow=uid(500))])
     close(store)
     visit(store)
-    assert states(store) == {1: CANCELLED}
+    assert states(observe(), 1) == (CANCELLED,)
