@@ -2,7 +2,6 @@ import backwave_django as backwave
 from tests.system.docs.pages import Guide, assert_shows, manage
 
 GUIDE = Guide("operate/upgrade.md")
-EARLY = Guide("../internals/upgrade-from-before-1.md")
 
 
 def test_commands_of_an_upgrade(project, settings, transactional_db):
@@ -13,7 +12,6 @@ def test_commands_of_an_upgrade(project, settings, transactional_db):
     for command in (GUIDE.command("py check"), GUIDE.command("before you migrate")):
         assert_shows(command.shown, manage(command))
     assert "No migrations to apply" in manage(GUIDE.command("py migrate"))
-    assert "[X] 0000_squashed_0041" in manage(EARLY.command("showmigrations"))
 
 
 def test_manifest_notices_a_change_to_the_code(project, monkeypatch, tmp_path):

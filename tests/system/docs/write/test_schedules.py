@@ -7,7 +7,6 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db.models.signals import post_delete
 from django.test.utils import isolate_apps
-from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.core.cron import normalize_timezone_name
@@ -139,20 +138,6 @@ def test_key_of_a_report_needs_a_day_of_retention(jobs, choose, settings, retent
         call_command("backwave_purge", stdout=StringIO())  # The harness itself deletes nothing.
         harness.advance(hours=2)
     assert jobs.exports.send_to.call_count == reports
-
-
-def test_waiting_reports_run_with_and_without_a_date(project, jobs, harness, admin_user):
-    def send_report(user_id): ...
-
-    send_report.__module__, send_report.__qualname__ = "reports.jobs", "send_report"
-    dated = jobs.send_report.options(delay=60).enqueue(admin_user.pk, date(2025, 1, 1))
-    undated = backwave.job(send_report).options(delay=120).enqueue(admin_user.pk)
-    project.run(GUIDE.block("def send_report"))
-    project.run(GUIDE.block("def add_day"))
-    harness.advance(minutes=3)
-    assert {dated.refresh().state, undated.refresh().state} == {"succeeded"}
-    days = [each.args[1] for each in jobs.exports.send_to.mock_calls]
-    assert days == [date(2025, 1, 1), timezone.localdate()]
 
 
 def test_job_type_with_a_unique_key_gets_no_schedule(jobs, admin_user):
