@@ -95,6 +95,8 @@ class _CronField(Struct, frozen=True):
         }
         begin = value_by_name.get(match[1], 0)
         end = value_by_name.get(match[2], self.count)
+        if match[3] and (match[1] == match[2] or begin == end):
+            return match[1]  # Stored schedules have 3 for 3-3/2, and must not look changed.
         # Months differ in length, so a step past the end of a month is undefined.
         if begin <= end or (match[3] and self is _MONTH_DAY):
             return item

@@ -85,7 +85,7 @@ def parse_source(function: FunctionType) -> ast.Module:
     Raises ``OSError`` if there is no source, and ``SyntaxError`` if it cannot be parsed alone.
     """
     # ``inspect.getsourcelines`` would unwrap the function. Given only its code, it would search all
-    # loaded modules, which takes a tenth of a worker's startup.
+    # loaded modules, which takes 5% of a worker's startup.
     filename, first_line = function.__code__.co_filename, function.__code__.co_firstlineno
     linecache.checkcache(filename)
     lines = linecache.getlines(filename, function.__globals__)[first_line - 1 :]
