@@ -111,10 +111,17 @@ def run_tests(session: nox.Session, *arguments: str, part: str = "tests") -> Non
 
 def run_process_tests(session: nox.Session, *arguments: str) -> None:
     """Run tests that often wait: two per core, but the sensitive ones with a core each."""
+    listing = folder_of(session.name) / "files.txt"
+    listing.parent.mkdir(parents=True, exist_ok=True)
+    listing.unlink(missing_ok=True)
+    # A rerun collects only the failures of its first part, so it would list too few files.
+    save = [] if "--last-failed" in session.posargs else [f"--save-files={listing}"]
     try:
-        run_tests(session, *arguments, "-m", "cost(sensitive=True)", part="sensitive")
+        run_tests(session, *arguments, *save, "-m", "cost(sensitive=True)", part="sensitive")
     finally:
-        run_tests(session, *arguments, "-m", "not cost(sensitive=True)", f"-n{min(2 * CORES, 6)}")
+        only = [f"--only-files={listing}"] if listing.exists() else []
+        workers = f"-n{min(2 * CORES, 6)}"
+        run_tests(session, *arguments, *only, "-m", "not cost(sensitive=True)", workers)
 
 
 def run_on_bundled_databases(session: nox.Session, *arguments: str) -> None:

@@ -36,6 +36,7 @@ pytest_plugins = [
     "tests.support.plugins.platforms",
     "tests.support.plugins.pools",
     "tests.support.plugins.replays",
+    "tests.support.plugins.selections",
     "tests.support.plugins.tiers",
 ]
 

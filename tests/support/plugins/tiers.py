@@ -27,6 +27,7 @@ from django.db import connection
 from django.test import TransactionTestCase
 
 from tests.support.paths import ROOT
+from tests.support.plugins.selections import save_files
 
 VENDORS = ("postgresql", "sqlite", "mysql")
 DATABASE_FIXTURES = {"db", "transactional_db", "live_server"}
@@ -111,6 +112,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return not (path.startswith(wanted) or any(name.startswith(path) for name in wanted)) or None
 
 
+@pytest.hookimpl(tryfirst=True)  # The saved files must include those that -m then leaves out.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tiers, chosen, others = _chosen_tiers(config), [], []
     for item in items:
@@ -121,6 +123,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (chosen if tier and is_wanted else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = chosen
+    save_files(config, chosen)
 
 
 def _chosen_tiers(config: pytest.Config) -> list[str]:
