@@ -336,8 +336,7 @@ def free_threaded(session: nox.Session) -> None:
 
 @nox.session(python=PYTHON, tags=["matrix"])
 def applications(session: nox.Session) -> None:
-    """Move three published applications from Celery's broker, and use them."""
-    machine.install_from_debian(PROGRAMS)
+    """Set published applications up with Backwave, and use them."""
     install(session)
     session.run("python", "-m", "tests.system.applications", f"--python={session.bin}/python")
 

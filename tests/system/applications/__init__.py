@@ -1,1 +1,1 @@
-"""Published applications, moved to ``backwave://`` by the guide."""
+"""Published applications, set up with Backwave by its guides."""

@@ -1,19 +1,17 @@
-"""Move published applications to Backwave as the guide describes, and use them.
+"""Set published applications up with Backwave as the guides describe, and use them.
 
-Each gets its own environment, a private PostgreSQL, a mail sink, and a private Redis as its cache.
-The install line and the settings are read from the guide. Needs git and redis-server.
+Each gets its own environment, a new project, a private PostgreSQL and a mail sink. The install line
+and the settings are read from the guides.
 """
 
 import argparse
 import os
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack
 from importlib import import_module
-from itertools import product
 from pathlib import Path
 
 from aiosmtpd.controller import Controller
@@ -21,17 +19,22 @@ from aiosmtpd.handlers import Mailbox
 
 from testproject.devpostgres import PrivatePostgres, free_port
 from tests.support.paths import ROOT
-from tests.system.message_brokers.brokers import Redis
 
-GUIDE = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()
-NAMES = ("nautobot", "pretalx", "pretix")
-POOLS = ("prefork", "processes")
-#: These settings replace the guide's prefork pool with Backwave's own pool of processes.
+GUIDES = ROOT / "docs/how-to/integrate"
+NAMES = ("helpdesk", "wagtail")
+POOLS = ("guide", "processes")
+SERVERS = """
+DATABASES["default"] = dict(
+    ENGINE="django.db.backends.postgresql", NAME="site", USER="postgres", HOST="127.0.0.1"
+)
+DATABASES["default"]["PORT"] = {postgres}
+SINK = dict(host="127.0.0.1", port={smtp})
+MAILERS = dict(default=dict(BACKEND="django.core.mail.backends.smtp.EmailBackend", OPTIONS=SINK))
+"""
+#: These settings replace the guide's pool with Backwave's own pool of processes.
 PROCESSES = """
-CELERY_BROKER_TRANSPORT_OPTIONS["pool"] = "threads"
-del CELERY_WORKER_CONCURRENCY
-BACKWAVE.setdefault("GROUPS", {}).setdefault("default", {})
-BACKWAVE["GROUPS"]["default"] |= {"POOL_TYPE": "processes", "POOL_SIZE": 4}
+CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}
+BACKWAVE["GROUPS"] = {"default": {"POOL_TYPE": "processes", "POOL_SIZE": 4}}
 """
 
 
@@ -42,81 +45,61 @@ def run(*command, **options):
 def install(package: str, venv: Path, python: str) -> None:
     """Install the application, and then Backwave as the guide does."""
     uv = (sys.executable, "-m", "uv", "-q")
-    if not venv.exists():
-        run(*uv, "venv", "--no-python-downloads", "-p", python, venv)
-    line = re.search(r"pip install '(.*?)'", GUIDE)[1]
+    line = re.search(r"pip install '(.*?)'", (GUIDES / "come-from-celery.md").read_text())[1]
+    run(*uv, "venv", "--no-python-downloads", "-p", python, venv)
     run(*uv, "pip", "install", "-p", venv, package)
     run(*uv, "pip", "install", "-p", venv, "--reinstall-package=backwave-django", line, cwd=ROOT)
 
 
-def copy_database(server: PrivatePostgres, source: Path, target: Path) -> None:
-    """Copy the files of a cluster. The server keeps its own port."""
-    settings = (server.data_dir / "postgresql.conf").read_text()
-    server.stop()
-    shutil.rmtree(target, ignore_errors=True)
-    run("cp", "-a", source, target)
-    (server.data_dir / "postgresql.conf").write_text(settings)
-    server.start()
-
-
-def move_application(name: str, directory: Path, python: str, *, pool: str) -> None:
-    """Move one application. Raises ``CalledProcessError`` if a step fails."""
-    application = import_module(f"{__package__}.{name}")
-    home, migrated = directory / "run", directory / "migrated"
-    shutil.rmtree(home, ignore_errors=True)
-    home.mkdir(parents=True)
-    install(application.PACKAGE, directory / "venv", python)
+def start_project(application, home: Path, python: Path, *, servers: str, pool: str) -> None:
+    """Create a project whose settings have the application, and the first example of its guide."""
+    run(python, "-m", "django", "startproject", "project", home)
     (home / "tests").symlink_to(ROOT / "tests")
-    guide = re.search(r"```python\n(.*?)```", GUIDE, flags=re.DOTALL)[1]
-    settings = application.SETTINGS.replace("# The guide\n", guide)
-    (home / "moved.py").write_text(settings + (PROCESSES if pool == "processes" else ""))
+    page = (GUIDES / application.GUIDE).read_text()
+    guide = re.search(r"```python\n(.*?)```", page, flags=re.DOTALL)[1]
+    guide += PROCESSES if pool == "processes" else ""
+    with (home / "project/settings.py").open("a") as settings:
+        settings.write(servers + application.SETTINGS.replace("# The guide\n", guide))
+    with (home / "project/urls.py").open("a") as urls:
+        urls.write(f"from django.urls import include\nurlpatterns += [{application.URLS}]\n")
+
+
+def use_application(application, home: Path, python: Path, *, pool: str) -> None:
+    """Use one application. Raises ``CalledProcessError`` if a step fails."""
+    home.mkdir()
     with ExitStack() as stack:
         server = stack.enter_context(PrivatePostgres(settings={"fsync": "off"}))
-        cache = Redis(home)
-        stack.callback(cache.close)
-        cache.start()
+        server.create_database("site")
         sink = Controller(Mailbox(home / "mails"), hostname="127.0.0.1", port=free_port())
         sink.start()
         stack.callback(sink.stop)
+        servers = SERVERS.format(postgres=server.port, smtp=sink.port)
+        start_project(application, home, python, servers=servers, pool=pool)
         environ = {"PATH": os.environ["PATH"], "HOME": str(home), "PYTHONPATH": str(home)}
-        environ |= {"LANG": "C.UTF-8", "DJANGO_SETTINGS_MODULE": "moved", "TESTED_POOL": pool}
-        placeholders = {
-            "home": home,
-            "postgres": server.port,
-            "redis": cache.url,
-            "smtp": sink.port,
-        }
-        environ |= {
-            key: template.format(**placeholders) for key, template in application.ENVIRON.items()
-        }
-        module = (directory / "venv" / "bin" / "python", "-m")
-        if migrated.exists():
-            copy_database(server, migrated, server.data_dir)
-        else:
-            server.create_database(name)
-        run(*module, application.MANAGE, "migrate", "-v0", cwd=home, env=environ)
-        copy_database(server, server.data_dir, migrated)
-        run(*module, application.__name__, cwd=home, env=environ)
+        environ |= {"LANG": "C.UTF-8", "DJANGO_SETTINGS_MODULE": "project.settings"}
+        run(python, "-m", "django", "migrate", "-v0", cwd=home, env=environ)
+        run(python, "-m", application.__name__, cwd=home, env=environ)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
     parser.add_argument("name", nargs="?", choices=NAMES, help="without it, all of them")
     parser.add_argument("--pool", choices=POOLS, help="without it, both of them")
-    parser.add_argument("--keep", type=Path, help="reuse the packages and tables in this folder")
     parser.add_argument("--python", default=">=3.15", help="the applications' interpreter")
     options = parser.parse_args()
-    if not Redis.program:
-        parser.error("the applications need the program redis-server for their caches")
-    with tempfile.TemporaryDirectory() as temporary:
-        folder = (options.keep or Path(temporary)).resolve()
-        names = [options.name] if options.name else NAMES
-        for name, pool in product(names, [options.pool] if options.pool else POOLS):
-            try:
-                move_application(name, folder / name, options.python, pool=pool)
-            except subprocess.CalledProcessError as error:
-                sys.exit(f"FAILED {name} with {pool}: {error}")
-            sys.stdout.write(f"PASSED {name} with {pool}\n")
+    for name in [options.name] if options.name else NAMES:
+        application = import_module(f"{__package__}.{name}")
+        with tempfile.TemporaryDirectory() as temporary:
+            folder = Path(temporary)
+            install(application.PACKAGE, folder / "venv", options.python)
+            for pool in [options.pool] if options.pool else POOLS:
+                try:
+                    use_application(
+                        application, folder / pool, folder / "venv/bin/python", pool=pool
+                    )
+                except subprocess.CalledProcessError as error:
+                    sys.exit(f"FAILED {name} with {pool}: {error}")
+                sys.stdout.write(f"PASSED {name} with {pool}\n")
     return 0
 
 

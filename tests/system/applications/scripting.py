@@ -6,7 +6,6 @@ import re
 import signal
 import subprocess
 import sys
-from collections import Counter
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -14,17 +13,16 @@ from pathlib import Path
 from tests.support import waiting
 
 until = partial(waiting.until, seconds=240)
-IS_PREFORK = os.environ.get("TESTED_POOL") == "prefork"
 
 
 def print_step(text):
     print(f"  {text}", flush=True)  # noqa: T201 - the command's output
 
 
-def run_system_check(manage):
+def run_system_check():
     """Run ``check``, and return the IDs of our messages and the whole text."""
     process = subprocess.run(
-        [sys.executable, "-m", manage, "check"], capture_output=True, text=True, check=False
+        [sys.executable, "-m", "django", "check"], capture_output=True, text=True, check=False
     )
     text = process.stdout + process.stderr
     assert process.returncode == 0, text
@@ -32,11 +30,11 @@ def run_system_check(manage):
 
 
 @contextmanager
-def run_command_in_background(manage, *arguments):
+def run_command_in_background(*arguments):
     """Run a command with its output in a file, and expect that SIGTERM ends it well."""
     log = Path(f"{arguments[0]}.log")
     with log.open("w") as output:
-        command = [sys.executable, "-m", manage, *arguments]
+        command = [sys.executable, "-m", "django", *arguments]
         process = subprocess.Popen(command, stdout=output, stderr=output, start_new_session=True)
     try:
         yield log
@@ -53,12 +51,3 @@ def run_command_in_background(manage, *arguments):
 def read_received_mails():
     """Return the recipient and subject of each mail in the sink."""
     return sorted((message["To"], message["Subject"]) for message in mailbox.Maildir("mails"))
-
-
-def until_all_jobs_have_ended():
-    """Wait for each job of a task, and return how many ended in each state."""
-    from backwave_django.models import Job  # noqa: PLC0415 - after django.setup()
-
-    jobs = Job.objects.filter(wire_name__startswith="celery:")
-    until(lambda: not jobs.filter(terminal_at=None).exists(), what="the end of all jobs")
-    return Counter(jobs.values_list("state", flat=True))
