@@ -66,7 +66,8 @@ def finish_claim(
     )
     if not request.batch_sizes:
         return result
-    may_end_waits = request.ends_batch_waits and result.exhausted and not result.jobs
+    has_only_later_jobs = result.exhausted and result.next_due and not result.jobs
+    may_end_waits = request.ends_batch_waits and has_only_later_jobs
     if may_end_waits and end_batch_waits(session, request.queues, now=now):
         return replace(result, exhausted=False, next_due=now)
     return form_calls(SqlCallTables(session, request, now=now), request, result, now=now)

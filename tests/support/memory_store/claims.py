@@ -41,7 +41,8 @@ def claim(tables: Tables, request: ClaimRequest, *, now: datetime) -> ClaimResul
     """Lease due jobs; see the contract."""
     view = MemoryClaimTables(tables, request, now=now)
     result = ClaimSearch(view, tables.claim_cache, request, tuning=tables.tuning, now=now).run()
-    may_end_waits = request.ends_batch_waits and result.exhausted and not result.jobs
+    has_only_later_jobs = result.exhausted and result.next_due and not result.jobs
+    may_end_waits = request.ends_batch_waits and has_only_later_jobs
     if may_end_waits and end_batch_waits(tables, request.queues, now=now):
         return replace(result, exhausted=False, next_due=now)
     calls = MemoryCallTables(tables, lambda job: _lease_job(tables, job, request, now=now), now=now)

@@ -144,6 +144,11 @@ def test_burst_runs_once(run, harness):
     assert harness.advance(minutes=1) == 1
 
 
+def test_items_share_a_call(run, harness):
+    run(SHEET.block("def index")).index.enqueue([43])
+    assert (harness.advance(seconds=1), states()) == (1, ["succeeded"] * 2)
+
+
 def test_click_during_a_sync_is_not_lost(run, harness, api):
     sync_stock = run(SHEET.block("def sync_stock")).sync_stock
 

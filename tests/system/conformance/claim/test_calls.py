@@ -107,8 +107,9 @@ def test_job_in_its_wait_follows_but_one_that_backs_off_does_not(store):
     assert calls_of(claim(store, now=T0 + MINUTE)) == [(1,)]
 
 
-def test_claim_that_finds_nothing_may_end_the_waits(store):
-    store.enqueue([*items(2, "60000:a"), item(3, "60000:a", due_at=T0 + SECOND)])
+@pytest.mark.parametrize("options", [{}, {"limit_key": "k"}, {"share": "s", "limit_key": "k"}])
+def test_claim_that_finds_nothing_may_end_the_waits(store, options):
+    store.enqueue([*items(2, "60000:a", **options), item(3, "60000:a", due_at=T0 + SECOND)])
     assert not claim(store, ends_batch_waits=True).exhausted
     assert calls_of(claim(store, ends_batch_waits=True)) == [(1, 2)]
     assert claim(store, ends_batch_waits=True).exhausted

@@ -177,7 +177,10 @@ def check_stale_attempts_inert(evidence: Evidence) -> Violations:
         for run in (int(name[1:]) for name in own_tags if re.fullmatch(r"r\d+", name)):
             if kinds.get(run) in {None, "lapsed", "unroutable", "undecodable", "expired"}:
                 yield "stale-outcome-inert", f"{job_id}: a tag of run {run}: {kinds.get(run)}"
-        if job["state"] == "succeeded" and not evidence.is_late_duplicate(job_id):
+        if job["wire_name"] == "torture.index":  # The jobs of a batch store no output.
+            if job["output"] is not None:
+                yield "stale-outcome-inert", f"{job_id}: a job of a batch has an output"
+        elif job["state"] == "succeeded" and not evidence.is_late_duplicate(job_id):
             match = re.search(r'"run":\s*(\d+)', job["output"] or "")
             output_run = int(match[1]) if match else None
             if kinds.get(output_run) != "succeeded":
