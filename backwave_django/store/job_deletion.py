@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.freed_slots import free_slots_of_deleted_jobs
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
@@ -164,6 +165,7 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
     ids = [job.id for job in jobs]
     unsuccessful = session.executor.fetch(_SELECT_UNSUCCESSFUL_JOBS, {"jobs": ids})
     _delete_child_edges(session, ids, unsuccessful={job.id for job in unsuccessful})
+    free_slots_of_deleted_jobs(session, ids, is_by_operator=may_wait)
     for statement in _DELETE_WITH_RELATED:
         session.executor.execute(statement, {"jobs": ids})
     record_deleted_states(

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import ValueKind
-from backwave_django.core.limits.kept import list_marked_keys, remove_slot_marks
+from backwave_django.core.limits.kept import remove_slot_marks
 from backwave_django.store.job_locks import take_write_lock
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
@@ -96,21 +96,6 @@ def keep_slot(session: Session, *, lease_id: UUID, key: str) -> bool:
         executor.execute(_UPDATE_LEASE, {"lease": lease_id, "limit_key": limit_key})
         executor.execute(_UPDATE_JOB, {"job": leases[0].job_id, "limit_key": limit_key, "key": key})
     return True
-
-
-def keep_or_free_slot(session: Session, job_id: UUID, new_key: str | None) -> str | None:
-    """Return the limit key to store for a locked job whose next call has ``new_key``.
-
-    A holder keeps its slot if that call needs the same one. If it needs another, the job gives up
-    its slot, because two jobs that swap their keys would otherwise wait for each other.
-    """
-    marked = list_marked_keys(new_key)
-    if new_key is None or not marked:
-        return new_key
-    if any(holder.kept_key in marked for holder in find_holders_among(session, [job_id])):
-        return remove_slot_marks(new_key)
-    clear_kept_keys(session, [job_id])
-    return new_key
 
 
 def find_jobs_under_way(session: Session, job_ids: Collection[UUID]) -> dict[UUID, JobUnderWay]:

@@ -21,7 +21,7 @@ from backwave_django.store.claim.buckets import (
     BUCKETS_WITHOUT_LATERAL_SQL,
     save_buckets,
 )
-from backwave_django.store.claim.limit_changes import record_limit_change
+from backwave_django.store.limit_changes import record_limit_change
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 

@@ -10,12 +10,12 @@ from typing import Final
 from uuid import UUID
 
 from backwave_django.core.claim.tables import Level, ShelfPosition
-from backwave_django.store.claim.counters import try_take_next_number
 from backwave_django.store.claim.indexes import (
     JOBS_BY_SHELF,
     NEWEST_UNSHELVED_JOBS,
     position_parameters,
 )
+from backwave_django.store.counters import try_take_next_number
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql

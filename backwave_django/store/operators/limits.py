@@ -17,9 +17,9 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import parse_stored_rate
 from backwave_django.core.limits.windows import Window
-from backwave_django.store.claim.limit_changes import record_limit_change
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_locks import lock_jobs
+from backwave_django.store.limit_changes import record_limit_change
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import UPDATE_DUE_TIME
 from backwave_django.store.operators.queues import ENSURE_QUEUE_ROW

@@ -8,8 +8,8 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.store.freed_slots import keep_or_free_slots
 from backwave_django.store.hints import announce_due_jobs
-from backwave_django.store.kept_slots import keep_or_free_slot
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -53,6 +53,8 @@ def save_next_calls(session: Session, applied: Sequence[Outcome], *, now: dateti
 
     Call this in the transaction that has applied the outcomes, and so has locked their jobs.
     """
+    new_keys = {each.job_id: each.next_call.limit_key for each in applied if each.next_call}
+    limit_keys = keep_or_free_slots(session, new_keys)
     calls = []
     due_levels = []
     for outcome in applied:
@@ -60,7 +62,7 @@ def save_next_calls(session: Session, applied: Sequence[Outcome], *, now: dateti
             continue
         if call.drops_secrets:
             _mask_history(session, outcome.job_id)
-        limit_key = keep_or_free_slot(session, outcome.job_id, call.limit_key)
+        limit_key = limit_keys[outcome.job_id]
         calls.append(call._asdict() | {"job": outcome.job_id, "limit_key": limit_key})
         if outcome.due_at is not None and outcome.due_at <= now:
             due_levels.append((call.queue, -call.priority))

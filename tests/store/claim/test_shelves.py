@@ -15,8 +15,8 @@ from backwave_django.core.housekeeping import Housekeeping
 from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
 from backwave_django.core.limits.keys import join_keys, split_keys
 from backwave_django.store import default_store
-from backwave_django.store.claim.counters import try_take_next_number
 from backwave_django.store.claim.rekeying import set_limit_keys
+from backwave_django.store.counters import try_take_next_number
 from tests.support.builders import (
     ACTOR,
     DAY,

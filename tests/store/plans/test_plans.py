@@ -18,7 +18,6 @@ from backwave_django.monitor.failures import SELECT_HOURLY_FAILURE_COUNTS
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim.fast_path import FastPathCache
 from backwave_django.store.claim.lease import LOCK_FIRST_KEYED_JOBS, LOCK_FIRST_PLAIN_JOBS
-from backwave_django.store.claim.limit_changes import SELECT_LIMIT_CHANGES
 from backwave_django.store.claim.pages import (
     SELECT_DUE_JOBS_PAGE,
     SELECT_NEWEST_PAGE,
@@ -35,6 +34,7 @@ from backwave_django.store.claim.subqueues import (
 )
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
 from backwave_django.store.enqueue.unique_keys import SELECT_LAST_ENDED_PER_KEY
+from backwave_django.store.limit_changes import SELECT_LIMIT_CHANGES
 from backwave_django.store.maintenance.deadlines import TRY_LOCK_JOBS_PAST_DEADLINE
 from backwave_django.store.maintenance.expired import SELECT_EXPIRED_LEASES
 from backwave_django.store.maintenance.heartbeat import (

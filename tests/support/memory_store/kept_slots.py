@@ -21,12 +21,13 @@ def keep_slot(tables, *, lease_id, key):
     return True
 
 
-def keep_or_free_slot(job, new_key):
+def keep_or_free_slot(tables, job, new_key):
     """Return the limit key to store for a job whose next call has ``new_key``."""
     marked = list_marked_keys(new_key)
     if job.kept_key in marked:
         return remove_slot_marks(new_key)
-    if marked:
+    if marked and job.kept_key is not None:
+        tables.limit_changes.append(slot_key(job.kept_key))
         job.kept_key = None
     return new_key
 

@@ -106,7 +106,7 @@ def _record_outcome(
             for row in tables.outcomes[job.id]
         ]
     if outcome.next_call is not None:
-        _replace_call(job, outcome.next_call)
+        _replace_call(tables, job, outcome.next_call)
     if state in TERMINAL_JOB_STATES:
         ended.append(job.id)
     if state is JobState.SUCCEEDED or outcome.output is not None:
@@ -128,7 +128,7 @@ def _save_holds(tables: Tables, outcome: Outcome) -> None:
             )
 
 
-def _replace_call(job: JobRow, call: NextCall) -> None:
+def _replace_call(tables: Tables, job: JobRow, call: NextCall) -> None:
     job.deadline = call.deadline
     job.new = replace(
         job.new,
@@ -136,7 +136,7 @@ def _replace_call(job: JobRow, call: NextCall) -> None:
         queue=call.queue,
         priority=-call.priority,
         own_timeout_seconds=call.own_timeout_seconds,
-        limit_key=keep_or_free_slot(job, call.limit_key),
+        limit_key=keep_or_free_slot(tables, job, call.limit_key),
     )
 
 

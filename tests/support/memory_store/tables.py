@@ -254,6 +254,8 @@ class Tables:
     def delete_job(self, job: JobRow) -> None:
         """Delete a job with its history, and its edges except those that needed its success."""
         assert job.state in TERMINAL_JOB_STATES, f"purge of a live job: {job.id} is {job.state}"
+        if job.kept_key is not None:
+            self.limit_changes.append(job.kept_key)
         del self.jobs[job.id]
         del self.by_state[job.state][job.id]
         self.outcomes.pop(job.id, None)

@@ -3,7 +3,8 @@
 import pytest
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING
-from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.outcomes import NextCall, OutcomeKind
+from backwave_django.core.limits.kept import add_slot_mark
 from tests.support.builders import (
     ACTOR,
     DAY,
@@ -79,31 +80,50 @@ def test_holder_keeps_its_slot_when_its_lease_is_lost(subject, loses_lease):
     assert numbers(ask(store, now=later + HOUR).jobs) == (1,)
 
 
-@pytest.mark.parametrize("keys", [1, MANY])
-@pytest.mark.parametrize("end", ["cancel", "deadline", "requeue", "raise"])
-def test_each_pump_learns_of_a_free_slot_within_a_poll(store, keys, end):
-    deadline = T0 + 20 * SECOND if end == "deadline" else None
-    store.enqueue([job_needing_slot(1, deadline=deadline)])
+def fill_keys(store, keys, **options_of_first):
+    """Give each key a sleeping holder and a waiting job, and let two pumps see that."""
+    store.enqueue([job_needing_slot(1, **options_of_first)])
     store.enqueue([job_needing_slot(1 + key, f"shop:{key}") for key in range(1, keys)])
     start_and_sleep(store, until=T0 + DAY)
     store.enqueue([job_needing_slot(1_000 + key, f"shop:{key}") for key in range(keys)])
     store.enqueue([job_needing_slot(2_000)])
     for pump in (PUMP, OTHER_PUMP) * 3:
         assert ask(store, pump_id=pump).jobs == ()
+
+
+@pytest.mark.parametrize("keys", [1, MANY])
+@pytest.mark.parametrize("end", ["cancel", "deadline", "requeue", "delete", "erase", "raise"])
+def test_each_pump_learns_of_a_free_slot_within_a_poll(store, keys, end):
+    fill_keys(store, keys, owner="acme", deadline=T0 + 20 * SECOND if end == "deadline" else None)
     now = T0 + MINUTE / 2
     if end == "raise":
         store.set_limit("shop:0", number=2, actor=ACTOR, now=now)
     elif end == "deadline":
         store.settle(limit=10, now=now)
+    elif end == "erase":
+        store.close_owner("acme", erase_at=now, actor=ACTOR, now=now)
+        while store.settle(limit=10, now=now).full:
+            pass
     else:
         store.cancel([uid(1)], actor=ACTOR, now=now)
     if end == "requeue":
         store.requeue([uid(1)], actor=ACTOR, now=now + HOUR)
+    elif end == "delete":
+        store.delete([uid(1)], actor=ACTOR, now=now)
     (job,) = ask(store, now=now).jobs
     assert job.job_id == uid(1_000)
     # The first pump has used up the announcement, but leaves the slot to the second.
     store.report([make_outcome(job, OutcomeKind.RELEASED, due_at=T0 + DAY)], now=now)
     assert numbers(ask(store, pump_id=OTHER_PUMP, now=now).jobs) == (2_000,)
+
+
+def test_slot_of_a_holder_that_moves_to_another_key_is_taken_within_a_poll(store):
+    fill_keys(store, MANY)
+    store.run_now([uid(1)], actor=ACTOR, now=T0)
+    (holder,) = ask(store).jobs
+    call = NextCall("[]", "default", 0, None, None, add_slot_mark("shop:1", "shop:1"))
+    store.report([failed(holder, due_at=T0, next_call=call)], now=T0)
+    assert numbers(ask(store, pump_id=OTHER_PUMP).jobs) == (1_000,)
 
 
 def test_holder_that_is_deleted_by_hand_frees_its_slot(subject):

@@ -5,26 +5,28 @@ has ended serves as a note: it still has its ``kept_key``. The pump that first s
 into a change of the slot key, for ``limit_changes`` to pass on, and clears the column. This finds
 every end, however late it commits, and adds nothing to the transaction that ends the job.
 
-A holder that is deleted before a pump has seen its end leaves no note, nor does one that moves to
-another key. Beside many full keys, only the next refresh finds its slot; see ``core.claim.queues``.
+Whatever destroys that note before a pump has seen it must record the change itself: a requeue, a
+deletion, or a move to another key. An operator's transaction may be slow, so it records a change of
+the limit key instead. Pumps write the row of the slot key, and would have to wait for its lock.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_BATCH
+from backwave_django.core.limits.kept import list_marked_keys, remove_slot_marks
 from backwave_django.core.limits.keys import slot_key
-from backwave_django.store.claim.limit_changes import (
+from backwave_django.store.kept_slots import clear_kept_keys, find_holders_among
+from backwave_django.store.limit_changes import (
     record_limit_change,
     save_changes_of_slot_keys,
     try_take_change_number,
 )
-from backwave_django.store.kept_slots import clear_kept_keys, find_holders_among
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import lock_by_ids_sql
+from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql
 
 
 class _EndedHolderRow(NamedTuple):
@@ -46,6 +48,11 @@ _TRY_LOCK_ENDED_HOLDERS: Final = Statement(
         columns=", t.kept_key",
         extra_condition="AND (t.terminal_at IS NOT NULL AND t.kept_key IS NOT NULL) IS TRUE",
     ),
+    _EndedHolderRow,
+)
+_SELECT_ENDED_HOLDERS_AMONG: Final = chunked_statement(
+    "SELECT j.id, j.kept_key FROM {job} j{index:PRIMARY}"
+    " WHERE j.id {any:jobs} AND (j.kept_key IS NOT NULL) IS TRUE",
     _EndedHolderRow,
 )
 
@@ -71,6 +78,43 @@ def free_slots_of_requeued_jobs(session: Session, job_ids: Sequence[UUID]) -> No
     """Keep jobs that this transaction has requeued from being holders again."""
     if holders := find_holders_among(session, job_ids):
         clear_kept_keys(session, [job.id for job in holders])
-        # No pump has announced these slots yet.
-        for key in sorted({job.kept_key for job in holders}):
-            record_limit_change(session, key)
+        _record_changes(session, (job.kept_key for job in holders))
+
+
+def free_slots_of_deleted_jobs(
+    session: Session, job_ids: Sequence[UUID], *, is_by_operator: bool
+) -> None:
+    """Announce the slots of ended jobs that this transaction is about to delete."""
+    holders = session.executor.fetch(_SELECT_ENDED_HOLDERS_AMONG, {"jobs": list(job_ids)})
+    keys = [job.kept_key for job in holders]
+    _record_changes(session, keys if is_by_operator else map(slot_key, keys))
+
+
+def keep_or_free_slots(
+    session: Session, new_keys: Mapping[UUID, str | None]
+) -> dict[UUID, str | None]:
+    """Return the limit keys to store for locked jobs whose next calls have ``new_keys``.
+
+    A holder keeps its slot if that call needs the same one. If it needs another, the job gives up
+    its slot, because two jobs that swap their keys would otherwise wait for each other.
+    """
+    stored = dict(new_keys)
+    marked = {job_id: key for job_id, key in new_keys.items() if key and list_marked_keys(key)}
+    if not marked:
+        return stored
+    moving = []
+    for holder in find_holders_among(session, marked):
+        if holder.kept_key in list_marked_keys(marked[holder.id]):
+            stored[holder.id] = remove_slot_marks(marked[holder.id])
+        else:
+            moving.append(holder)
+    if moving:
+        clear_kept_keys(session, [job.id for job in moving])
+        _record_changes(session, (slot_key(job.kept_key) for job in moving))
+    return stored
+
+
+def _record_changes(session: Session, keys: Iterable[str]) -> None:
+    # Taking the rows in any other order could deadlock.
+    for key in sorted(set(keys)):
+        record_limit_change(session, key)

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from backwave_django.core.limits.keys import parse_slot_key
-from backwave_django.store.claim.counters import try_take_next_number
+from backwave_django.store.counters import try_take_next_number
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chunked_statement
@@ -64,11 +64,15 @@ def try_take_change_number(session: Session, *, now: datetime) -> int | None:
 def save_changes_of_slot_keys(session: Session, keys: Collection[str], *, number: int) -> None:
     """Note that these slot keys have changed, in the transaction that has taken ``number``."""
     executor = session.executor
-    executor.execute_many(_UPSERT_NUMBERED_CHANGE, [{"key": key, "number": number} for key in keys])
+    changes = [{"key": key, "number": number} for key in sorted(keys)]
+    executor.execute_many(_UPSERT_NUMBERED_CHANGE, changes)
     # The lower bound skips the operators' old changes, which stay.
     bounds = {"oldest": number - 2 * _NUMBERS_KEPT, "newest": number - _NUMBERS_KEPT}
     old = executor.fetch(_SELECT_OLD_CHANGES, bounds)
-    if rows := [{"key": change.key} for change in old if parse_slot_key(change.key)]:
+    if old_keys := [change.key for change in old if parse_slot_key(change.key)]:
+        # A key that another transaction is noting, or has noted just now, must stay.
+        locked = executor.fetch(_TRY_LOCK_CHANGES, {"keys": old_keys})
+        rows = [{"key": change.key} for change in locked if change.number is not None]
         executor.execute_many(_DELETE_CHANGE, rows)
 
 
