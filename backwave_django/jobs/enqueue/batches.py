@@ -123,8 +123,8 @@ def prepare_for_batch(
     if batch.ignore_carried and CARRY_TAG_PREFIX in job.tags:
         job = replace(job, tags=_drop_carried_values(job.tags, batch.ignore_carried))
     wait = batch.wait
-    # A debounce sets the due time itself, and a job needs time to start before its deadline.
-    if job.debounce or (job.deadline and job.deadline - (job.due_at or now()) < 2 * wait):
+    # A job needs time to start before its deadline.
+    if job.deadline and job.deadline - (job.due_at or now()) < 2 * wait:
         wait = timedelta(0)
     return _with_key(job, wait=wait, count=count, others=others)
 

@@ -112,7 +112,8 @@ _UNIQUE_SQL_BY_POLICY: Final = {
 _DEBOUNCE_SQL: Final = fill_sql(
     """
 INSERT INTO {job} ({columns}, run, spent, created_at, due_at)
-SELECT {values}, 0, 0, began_at, began_at + make_interval(secs => LEAST(%(quiet)s, %(max_wait)s))
+SELECT {values}, 0, 0, began_at,
+  began_at + make_interval(secs => LEAST(%(quiet)s, %(max_wait)s)){batch_wait}
 FROM COALESCE({instant:now}, {now}) began_at
 WHERE NOT EXISTS (SELECT FROM {job} j WHERE j.unique_live = %(unique_key)s)
 ON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING
@@ -121,7 +122,7 @@ RETURNING id, state, wire_name, owner, created_at;
 -- The subquery waits for the lock, so the quiet period begins after that wait.
 UPDATE {job} SET {overwritten_columns}, shelf = NULL, due_at = LEAST(
   COALESCE({instant:now}, {clock}) + make_interval(secs => %(quiet)s),
-  created_at + make_interval(secs => %(max_wait)s))
+  created_at + make_interval(secs => %(max_wait)s)){batch_wait}
 WHERE id = (
   SELECT j.id FROM {job} j
   WHERE j.unique_live = %(unique_key)s AND j.id <> %(id)s
@@ -183,5 +184,5 @@ def try_enqueue_in_one_query(session: Session, job: NewJob) -> EnqueueResult | N
 def _build_script(sql: str, columns: tuple[str, ...]) -> Statement[_ResultRow]:
     names = [name for name in columns if name != "due_at"]
     values = ", ".join(map(parameter_sql, names))
-    sql = sql.replace("{batch_wait}", batch_wait_sql(columns))  # A debounce has no such wait.
+    sql = sql.replace("{batch_wait}", batch_wait_sql(columns))
     return Statement(fill_sql(sql, columns=", ".join(names), values=values), _ResultRow)

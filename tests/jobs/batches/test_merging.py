@@ -144,6 +144,24 @@ def test_database_adds_the_wait_in_each_kind_of_enqueue(transactional_db, calls)
     assert waits == [timedelta(seconds=10)] * 4
 
 
+@pytest.mark.database(each=True)
+@pytest.mark.parametrize("is_bulk", [False, True])
+def test_wait_follows_the_quiet_period_of_a_debounce(harness, calls, is_bulk):
+    batch = backwave.Batch(5, wait=10)
+    index = declare(calls, batch, unique=lambda ids: f"product:{ids[0]}", debounce=5)
+    for seconds, product in [(0, 1), (1, 2), (1, 3), (1, 1), (9, 4)]:
+        harness.advance(seconds=seconds)
+        if is_bulk:
+            index.enqueue_many([([product],)] * 2)
+        else:
+            index.enqueue([product])
+    assert calls == []
+    harness.advance(seconds=4)
+    assert list(map(sorted, calls)) == [[1, 2, 3]]
+    harness.advance(seconds=11)
+    assert calls[1:] == [[4]]
+
+
 def test_wait_never_costs_a_job_its_deadline(harness, calls):
     handle = declare(calls, backwave.Batch(5, wait=60)).options(deadline=30).enqueue([1])
     harness.advance(seconds=100)

@@ -16,7 +16,8 @@ def enqueue_in_key_order(tables, job, *, at):
         policy = {"if_duplicate": last.new.if_duplicate, "debounce": last.new.debounce}
         kept = {"id": last.id, "owner": last.new.owner, "exemption": last.new.exemption}
         last.new, last.tags, last.shelf = replace(job, **kept, **policy), job.tags, None
-        last.due_at = job.debounce.due_at(first=last.created_at, last=at)
+        due_at = job.debounce.due_at(first=last.created_at, last=at)
+        last.due_at = add_batch_wait(due_at, job.batch_key)
         return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
     due_at = job.debounce.due_at(first=at, last=at) if job.debounce else job.due_at or at
     due_at = add_batch_wait(due_at, job.batch_key)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
 from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.limits.keys import LimitSpec
 from tests.support.builders import (
@@ -49,6 +50,15 @@ def test_claimed_jobs_are_merged_and_their_calls_filled(store, observe, limit, c
     assert calls_of(result) == calls
     leases = {job.lease_id for leader in result.jobs for job in leader.jobs}
     assert len(leases) == len(observe().leases) == 3 * len(calls)
+
+
+def test_overwritten_job_waits_for_its_batch_too(store):
+    debounce = Debounce(HOUR, max_wait=MINUTE)
+    options = {"unique_key": "k", "if_duplicate": IfDuplicate.WAIT, "debounce": debounce}
+    (first,) = store.enqueue([item(1, "1000:a", due_at=None, **options)])
+    store.enqueue([item(2, "1000:a", due_at=None, **options)])
+    assert calls_of(claim(store, now=first.created_at + MINUTE)) == []
+    assert calls_of(claim(store, now=first.created_at + MINUTE + SECOND)) == [(1,)]
 
 
 def test_one_claim_fills_the_calls_of_several_keys(store):
