@@ -34,7 +34,6 @@ class HeldCalls:
     def __init__(self) -> None:
         self._calls: dict[UUID, _Call] = {}
         self._judge = CallJudge()
-        self.follower_count = 0
 
     def __bool__(self) -> bool:
         return bool(self._calls)
@@ -42,14 +41,21 @@ class HeldCalls:
     def add(self, job: LeasedJob) -> None:
         """Hold the call that a claimed job leads."""
         self._calls[job.lease_id] = _Call(job, [each.lease_id for each in job.jobs])
-        self.follower_count += len(job.followers or ())
 
     def remove(self, lease_id: UUID, *, has_succeeded: bool = False) -> None:
         """Forget the call that this lease leads, if any, because its leases have ended."""
-        if call := self._calls.pop(lease_id, None):
-            self.follower_count -= len(call.lease_ids) - 1
-            if has_succeeded:
-                self._judge.record_success(call.leader)
+        call = self._calls.pop(lease_id, None)
+        if call and has_succeeded:
+            self._judge.record_success(call.leader)
+
+    def count_followers(self, *, leaving: Iterable[UUID] = ()) -> dict[str, int]:
+        """Return the followers of each job type, without those whose leaders are ``leaving``."""
+        counts: dict[str, int] = {}
+        for lease_id in self._calls.keys() - leaving:
+            call = self._calls[lease_id]
+            name = call.leader.wire_name
+            counts[name] = counts.get(name, 0) + len(call.lease_ids) - 1
+        return counts
 
     def is_shared(self, lease_id: UUID) -> bool:
         """Return whether this lease leads a call with followers."""

@@ -161,11 +161,16 @@ class ClaimBuilder:
         return max(0, size)
 
     def build_claims(
-        self, size: int, *, is_idle: bool, followers: int = 0, now: datetime
+        self,
+        size: int,
+        *,
+        is_idle: bool,
+        followers: Mapping[str, int] = frozendict(),
+        now: datetime,
     ) -> tuple[Claim, ...]:
         """Return the claims that fill ``size`` slots.
 
-        A pump ``is_idle`` if it holds no jobs. ``followers`` counts its leases beyond its slots.
+        A pump ``is_idle`` if it holds no jobs. ``followers`` counts those of each job type.
         """
         may_be_last = self._config.stop.once or (self._stops_when_idle and is_idle)
         # A claim may leave hard-to-find jobs to a later poll, but only if there will be one. The

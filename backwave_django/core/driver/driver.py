@@ -356,7 +356,7 @@ class Driver:
         budget = self._claiming.follower_budget
         budget.record_result(request, result, now=self._now)
         rests_until = budget.find_end_of_rest(
-            held=self._held.calls.follower_count,
+            held=self._held.calls.count_followers(),
             sizes=request.batch_sizes,
             interval=self._config.poll_interval,
             now=self._now,
@@ -875,11 +875,9 @@ class Driver:
         if not (size and is_time_to_claim):
             return ()
         self._pacing.record_poll(now=self._now, leaving=bool(leaving))
-        calls = self._held.calls
-        leaving_followers = len(calls.with_followers(leaving)) - len(leaving)
         return self._claiming.build_claims(
             size,
             is_idle=self._held.is_empty(),
-            followers=calls.follower_count - leaving_followers,
+            followers=self._held.calls.count_followers(leaving=leaving),
             now=self._now,
         )

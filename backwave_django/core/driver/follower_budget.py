@@ -1,17 +1,22 @@
-"""How a pump keeps the followers of its calls under ``MAX_FOLLOWERS_PER_PUMP``.
+"""How a pump keeps the followers of its calls near ``MAX_FOLLOWERS_PER_PUMP``.
 
 While claims bring calls, they take only as many jobs as could each lead a full one. Without room
 for even one, a claim *passes over* the job types with batches, so that other jobs get the free
 slots. That reads past the whole backlog of those types, so it happens once per poll interval.
+
+Even then, each type has a *reserve* of followers, and is not passed over while a call fits into it.
+Otherwise, a backlog of slow calls would stop all other batches, however many slots were free.
 """
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from backwave_django.core.contract import ClaimRequest, ClaimResult
-from backwave_django.core.lifecycle.batches import MAX_FOLLOWERS_PER_PUMP
+from backwave_django.core.lifecycle.batches import MAX_BATCH_ITEMS, MAX_FOLLOWERS_PER_PUMP
 from backwave_django.core.lifecycle.job import LeasedJob
+
+_RESERVE: Final = MAX_BATCH_ITEMS
 
 
 class Allowance(NamedTuple):
@@ -27,28 +32,44 @@ class FollowerBudget:
 
     def __init__(self) -> None:
         self._expects_calls = False
+        #: The same for the claims that pass over some types, which find different jobs.
+        self._expects_calls_from_reserve = False
         #: How many calls the last claim has brought, if they were all full.
         self._full_calls: int | None = None
         #: When a claim that passed over the batches last found that no other job was left.
         self._exhausted_at: datetime | None = None
 
-    def allow(self, jobs: int, *, held: int, sizes: Mapping[str, int]) -> Allowance:
-        """Return the allowance for ``jobs`` free slots, while ``held`` followers have leases."""
+    def allow(self, jobs: int, *, held: Mapping[str, int], sizes: Mapping[str, int]) -> Allowance:
+        """Return the allowance for ``jobs`` free slots. ``held`` has each type's followers."""
         if not sizes:
             return Allowance(jobs)
         calls = _count_calls_that_fit(held, sizes)
         if not calls:
-            return Allowance(jobs, passed_over=tuple(sizes))
-        followers = MAX_FOLLOWERS_PER_PUMP - held
+            return self._allow_from_reserve(jobs, held=held, sizes=sizes)
+        followers = MAX_FOLLOWERS_PER_PUMP - sum(held.values())
         if self._expects_calls:
             # In a backlog, further jobs would only become followers, which costs a transaction.
             jobs = min(jobs, calls, self._full_calls or jobs)
         return Allowance(jobs, followers)
 
+    def _allow_from_reserve(
+        self, jobs: int, *, held: Mapping[str, int], sizes: Mapping[str, int]
+    ) -> Allowance:
+        fitting = {
+            name: size for name, size in sizes.items() if held.get(name, 0) + size <= _RESERVE
+        }
+        passed_over = tuple(name for name in sizes if name not in fitting)
+        if not fitting:
+            return Allowance(jobs, passed_over=passed_over)
+        if self._expects_calls_from_reserve:
+            jobs = min(jobs, _RESERVE // max(fitting.values()))
+        return Allowance(jobs, _RESERVE, passed_over)
+
     def record_result(self, request: ClaimRequest, result: ClaimResult, *, now: datetime) -> None:
         """Note whether a claim has brought calls, or has looked for other jobs in vain."""
         if request.passed_over:
             self._exhausted_at = None if result.jobs else now
+            self._expects_calls_from_reserve = any(job.batch_key for job in result.jobs)
             return
         are_full = all(_is_full(job, request.batch_sizes) for job in result.jobs)
         self._full_calls = len(result.jobs) if are_full else None
@@ -56,7 +77,12 @@ class FollowerBudget:
             self._expects_calls = any(job.batch_key for job in result.jobs)
 
     def find_end_of_rest(
-        self, *, held: int, sizes: Mapping[str, int], interval: timedelta, now: datetime
+        self,
+        *,
+        held: Mapping[str, int],
+        sizes: Mapping[str, int],
+        interval: timedelta,
+        now: datetime,
     ) -> datetime | None:
         """Return the earliest time for the next poll, if that would pass over the batches again."""
         if self._exhausted_at is None or _count_calls_that_fit(held, sizes):
@@ -70,5 +96,5 @@ def _is_full(call: LeasedJob, sizes: Mapping[str, int]) -> bool:
     return sum(job.batch_items or 1 for job in call.jobs) >= sizes[call.wire_name]
 
 
-def _count_calls_that_fit(held: int, sizes: Mapping[str, int]) -> int:
-    return max(MAX_FOLLOWERS_PER_PUMP - held, 0) // (max(sizes.values()) - 1)
+def _count_calls_that_fit(held: Mapping[str, int], sizes: Mapping[str, int]) -> int:
+    return max(MAX_FOLLOWERS_PER_PUMP - sum(held.values()), 0) // (max(sizes.values()) - 1)

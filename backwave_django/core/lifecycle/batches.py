@@ -23,7 +23,8 @@ MAX_BATCH_ITEMS: Final = 1_000
 MAX_BATCH_WAIT: Final = timedelta(hours=1)
 #: The size of the payloads of one call. A single payload has at most a quarter of that.
 MAX_CALL_BYTES: Final = 4 * 1024 * 1024
-#: The leases that a pump holds beyond its slots. With many more, its shutdown would take too long.
+#: The leases that a pump holds beyond its slots, apart from a reserve for each job type. With many
+#: more, its shutdown would take too long.
 MAX_FOLLOWERS_PER_PUMP: Final = 4_000
 #: After this many interruptions in a row, a job runs alone. It is far from those that end a job.
 INTERRUPTIONS_BEFORE_RUNNING_ALONE: Final = 5

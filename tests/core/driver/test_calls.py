@@ -218,10 +218,24 @@ def test_requested_retry_applies_to_all_jobs(numbers):
 
 def test_claims_leave_room_for_full_calls_and_then_pass_over_batches():
     budget = FollowerBudget()
-    assert budget.allow(50, held=0, sizes=SIZES) == Allowance(50, 4_000)
+    assert budget.allow(50, held={}, sizes=SIZES) == Allowance(50, 4_000)
     budget.record_result(claim_request(batch_sizes=SIZES), d.claimed(call(1, 2)).answer, now=d.T0)
-    assert budget.allow(50, held=3_000, sizes=SIZES) == Allowance(5, 1_000)
-    assert budget.allow(50, held=3_900, sizes=SIZES) == Allowance(50, 0, ("shop.pack",))
+    assert budget.allow(50, held={"shop.pack": 3_000}, sizes=SIZES) == Allowance(5, 1_000)
+    assert budget.allow(50, held={"shop.pack": 3_900}, sizes=SIZES) == Allowance(
+        50, 0, ("shop.pack",)
+    )
+
+
+def test_full_pump_passes_over_only_the_types_that_have_used_their_reserve():
+    budget, sizes = FollowerBudget(), {"shop.pack": 200, "shop.embed": 1_000}
+    held = {"shop.embed": 3_996, "shop.pack": 796}
+    assert budget.allow(50, held=held, sizes=sizes) == Allowance(50, 1_000, ("shop.embed",))
+    request = claim_request(batch_sizes=sizes, passed_over=("shop.embed",))
+    for found, jobs in [(call(1, 2), 5), (d.job(3), 50)]:
+        budget.record_result(request, d.claimed(found).answer, now=d.T0)
+        assert budget.allow(50, held=held, sizes=sizes).jobs == jobs
+    held["shop.pack"] += 199
+    assert budget.allow(50, held=held, sizes=sizes) == Allowance(50, 0, tuple(sizes))
 
 
 def test_claim_in_a_backlog_asks_for_as_many_jobs_as_the_last_has_brought_full_calls():
@@ -229,7 +243,7 @@ def test_claim_in_a_backlog_asks_for_as_many_jobs_as_the_last_has_brought_full_c
     full = call(*range(1, 201))
     for calls, jobs in [((full, full), 2), ((full, d.job(201)), 10), ((full,), 1), ((), 10)]:
         budget.record_result(request, d.claimed(*calls).answer, now=d.T0)
-        assert budget.allow(10, held=0, sizes=SIZES).jobs == jobs
+        assert budget.allow(10, held={}, sizes=SIZES).jobs == jobs
 
 
 def test_full_pump_looks_for_other_jobs_once_per_interval():

@@ -44,6 +44,12 @@ def index(ids: list[int], gate: str = "", ctx: backwave.JobContext = backwave.co
     _run_until_open(ids, gate, ctx)
 
 
+@backwave.job("field.embed", batch=backwave.Batch(1_000), limit=backwave.Limit("embeddings", 4))
+def embed(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Run until the gate is open, in calls of the largest size."""
+    _run_until_open(ids, gate, ctx)
+
+
 @backwave.job("field.aindex", batch=backwave.Batch(4, wait=600), retry=QUICK)
 async def aindex(ids: list[int], ctx: backwave.JobContext = backwave.context()) -> None:
     """Run on the event loop, after a long wait for the batch."""

@@ -9,6 +9,7 @@ from tests.system.processes.app.batch_jobs import (
     HANGING,
     REJECTED,
     aindex,
+    embed,
     index,
     index_apart,
     read_calls,
@@ -65,6 +66,14 @@ def test_call_stops_once_all_its_jobs_are_cancelled(runner, await_calls):
     for handle in handles:
         handle.cancel(actor="ada")
     assert await_ends(runner) == [("cancelled", 0)] * 3
+
+
+def test_slow_calls_of_one_type_keep_no_other_batch_from_a_free_slot(runner, await_calls):
+    enqueue(embed, range(4_100), str(runner.gate))
+    runner.runpumps(POOL_SIZE=8)
+    await_calls(4)
+    enqueue(index, [1, 2, 3, 4])
+    assert await_calls(5)[4:] == [[1, 2, 3, 4]]
 
 
 def test_only_the_item_that_hangs_times_out(runner):
