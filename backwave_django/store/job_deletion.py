@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.store.freed_slots import free_slots_of_deleted_jobs
+from backwave_django.store.claim.freed_slots import free_slots_of_deleted_jobs
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement

@@ -3,13 +3,15 @@
 A holder frees its slot merely by ending, so no way of ending a job has anything to do here.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import ValueKind
-from backwave_django.core.limits.kept import remove_slot_marks
+from backwave_django.core.limits.kept import list_marked_keys, remove_slot_marks
+from backwave_django.core.limits.keys import slot_key
 from backwave_django.store.job_locks import take_write_lock
+from backwave_django.store.limit_changes import record_limit_changes
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chunked_statement
@@ -96,6 +98,30 @@ def keep_slot(session: Session, *, lease_id: UUID, key: str) -> bool:
         executor.execute(_UPDATE_LEASE, {"lease": lease_id, "limit_key": limit_key})
         executor.execute(_UPDATE_JOB, {"job": leases[0].job_id, "limit_key": limit_key, "key": key})
     return True
+
+
+def keep_or_free_slots(
+    session: Session, new_keys: Mapping[UUID, str | None]
+) -> dict[UUID, str | None]:
+    """Return the limit keys to store for locked jobs whose next calls have ``new_keys``.
+
+    A holder keeps its slot if that call needs the same one. If it needs another, the job gives up
+    its slot, because two jobs that swap their keys would otherwise wait for each other.
+    """
+    stored = dict(new_keys)
+    marked = {job_id: key for job_id, key in new_keys.items() if key and list_marked_keys(key)}
+    if not marked:
+        return stored
+    moving = []
+    for holder in find_holders_among(session, marked):
+        if holder.kept_key in list_marked_keys(marked[holder.id]):
+            stored[holder.id] = remove_slot_marks(marked[holder.id])
+        else:
+            moving.append(holder)
+    if moving:
+        clear_kept_keys(session, [job.id for job in moving])
+        record_limit_changes(session, (slot_key(job.kept_key) for job in moving))
+    return stored
 
 
 def find_jobs_under_way(session: Session, job_ids: Collection[UUID]) -> dict[UUID, JobUnderWay]:

@@ -4,7 +4,7 @@ An operator's transaction may be slow, so it only notes the key. The pump that f
 numbers it, and the other pumps read the numbers that they do not have yet.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -79,6 +79,12 @@ def save_changes_of_slot_keys(session: Session, keys: Collection[str], *, number
 def record_limit_change(session: Session, key: str) -> None:
     """Note, in the open transaction, that a key or a pattern may let more jobs start."""
     session.executor.execute(_UPSERT_CHANGE, {"key": key})
+
+
+def record_limit_changes(session: Session, keys: Iterable[str]) -> None:
+    """Note several keys, in sorted order, because any other could deadlock."""
+    for key in sorted(set(keys)):
+        record_limit_change(session, key)
 
 
 def read_limit_changes(session: Session, *, after: int, now: datetime) -> tuple[set[str], int]:

@@ -18,9 +18,10 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
-from backwave_django.store import freed_slots, limit_changes
+from backwave_django.store import limit_changes
 from backwave_django.store.claim import (
     capacity,
+    freed_slots,
     pages,
     reservations,
     shelves,

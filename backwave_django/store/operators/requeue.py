@@ -37,9 +37,9 @@ from backwave_django.core.lifecycle.workflows import (
     find_requeued_parent,
 )
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.store.claim.freed_slots import free_slots_of_requeued_jobs
 from backwave_django.store.enqueue.dependencies import read_job_states, set_edges_settled
 from backwave_django.store.enqueue.lines import move_to_end_of_line
-from backwave_django.store.freed_slots import free_slots_of_requeued_jobs
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import AuditLogBuffer, audited_transaction

@@ -8,8 +8,8 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.jobs.masking.quotes import JobSecrets
-from backwave_django.store.freed_slots import keep_or_free_slots
 from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.kept_slots import keep_or_free_slots
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 

@@ -13,6 +13,7 @@ from backwave_django.core.limits.keys import LimitTable
 from backwave_django.core.limits.spending import Expense
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE, SELECT_LIMIT_USAGE_WITH_HOLDERS
+from backwave_django.store.claim.freed_slots import SELECT_ENDED_HOLDERS
 from backwave_django.store.claim.pages import (
     SELECT_DUE_JOBS_PAGE,
     SELECT_NEWEST_PAGE,
@@ -31,7 +32,6 @@ from backwave_django.store.claim.subqueues import (
     SELECT_FIRST_JOBS_OF_KEY,
 )
 from backwave_django.store.claim.survey import SELECT_QUEUE_LEVELS
-from backwave_django.store.freed_slots import SELECT_ENDED_HOLDERS
 from backwave_django.store.sql.session import _TRY_LOCK_LIMIT_KEYS
 from backwave_django.store.sql.statements import Statement
 from tests.support.builders import ACTOR, DAY, MINUTE, T0, claim_request, new_job

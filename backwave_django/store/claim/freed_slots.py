@@ -10,17 +10,16 @@ deletion, or a move to another key. An operator's transaction may be slow, so it
 the limit key instead. Pumps write the row of the slot key, and would have to wait for its lock.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_BATCH
-from backwave_django.core.limits.kept import list_marked_keys, remove_slot_marks
 from backwave_django.core.limits.keys import slot_key
 from backwave_django.store.kept_slots import clear_kept_keys, find_holders_among
 from backwave_django.store.limit_changes import (
-    record_limit_change,
+    record_limit_changes,
     save_changes_of_slot_keys,
     try_take_change_number,
 )
@@ -78,7 +77,7 @@ def free_slots_of_requeued_jobs(session: Session, job_ids: Sequence[UUID]) -> No
     """Keep jobs that this transaction has requeued from being holders again."""
     if holders := find_holders_among(session, job_ids):
         clear_kept_keys(session, [job.id for job in holders])
-        _record_changes(session, (job.kept_key for job in holders))
+        record_limit_changes(session, (job.kept_key for job in holders))
 
 
 def free_slots_of_deleted_jobs(
@@ -87,34 +86,4 @@ def free_slots_of_deleted_jobs(
     """Announce the slots of ended jobs that this transaction is about to delete."""
     holders = session.executor.fetch(_SELECT_ENDED_HOLDERS_AMONG, {"jobs": list(job_ids)})
     keys = [job.kept_key for job in holders]
-    _record_changes(session, keys if is_by_operator else map(slot_key, keys))
-
-
-def keep_or_free_slots(
-    session: Session, new_keys: Mapping[UUID, str | None]
-) -> dict[UUID, str | None]:
-    """Return the limit keys to store for locked jobs whose next calls have ``new_keys``.
-
-    A holder keeps its slot if that call needs the same one. If it needs another, the job gives up
-    its slot, because two jobs that swap their keys would otherwise wait for each other.
-    """
-    stored = dict(new_keys)
-    marked = {job_id: key for job_id, key in new_keys.items() if key and list_marked_keys(key)}
-    if not marked:
-        return stored
-    moving = []
-    for holder in find_holders_among(session, marked):
-        if holder.kept_key in list_marked_keys(marked[holder.id]):
-            stored[holder.id] = remove_slot_marks(marked[holder.id])
-        else:
-            moving.append(holder)
-    if moving:
-        clear_kept_keys(session, [job.id for job in moving])
-        _record_changes(session, (slot_key(job.kept_key) for job in moving))
-    return stored
-
-
-def _record_changes(session: Session, keys: Iterable[str]) -> None:
-    # Taking the rows in any other order could deadlock.
-    for key in sorted(set(keys)):
-        record_limit_change(session, key)
+    record_limit_changes(session, keys if is_by_operator else map(slot_key, keys))
