@@ -62,9 +62,25 @@ def test_settings_are_checked_too(settings, declared, overridden):
         backwave.job("batch.index", **declared)(index)
 
 
+def test_tenant_cannot_be_ignored(settings):
+    settings.BACKWAVE = {"CARRY": {"tenant": ("os.getcwd", "os.chdir")}}
+    with pytest.raises(backwave.InvalidOption, match="no call may mix tenants"):
+        backwave.job("batch.index", batch=backwave.Batch(3, ignore_carried=["tenant"]))(index)
+
+
 def test_observer_has_no_batch():
     with pytest.raises(backwave.InvalidDeclaration, match="does not work on an observer"):
         backwave.on_outcome("dead_lettered")(backwave.job("batch.index", batch=BATCH)(index))
+
+
+def task_function(ids: list[int]) -> None:
+    pass
+
+
+def test_settings_give_no_batch_to_a_task_of_django(settings):
+    settings.BACKWAVE = {"JOB_OPTIONS": {"batch.task": {"batch": BATCH}}}
+    with pytest.raises(backwave.BackwaveError, match="batch does not work on"):
+        backwave.job_of(task(backwave.job_options("batch.task")(task_function)))
 
 
 def test_task_of_django_has_no_batch():
