@@ -63,7 +63,7 @@ def index_apart(ids: list[int], ctx: backwave.JobContext = backwave.context()) -
     _begin_call(ids, ctx)
 
 
-if os.environ.get("FIELD_ATOMIC"):
+if os.environ.get("FIELD_ATOMIC_BATCH"):
 
     @backwave.job("field.count", batch=backwave.Batch(4), retry=QUICK, atomic=True)
     def count(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:

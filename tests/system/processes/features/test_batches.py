@@ -113,7 +113,7 @@ def test_jobs_of_a_stopped_worker_come_back_in_full_calls(runner, await_calls, i
 def test_atomic_call_commits_nothing_if_one_lease_is_lost(runner, await_calls):
     handles = enqueue(index, [1, 2, 3], str(runner.gate))
     Job.objects.update(wire_name="field.count")
-    runner.runpumps(environ={"FIELD_ATOMIC": "1"})
+    runner.runpumps(environ={"FIELD_ATOMIC_BATCH": "1"})
     await_calls(1)
     Lease.objects.filter(job_id=handles[1].id).delete()
     runner.open_gate()
