@@ -14,7 +14,7 @@ from django.contrib import admin, messages
 from django.contrib.admin import ActionLocation
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
-from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect, QueryDict
 from django.urls import URLPattern, path
 from django.utils import timezone
 from django.utils.html import format_html
@@ -191,22 +191,17 @@ class JobAdmin(RowActionsAdmin):
         job_id = parse_id_or_none(term)
         if job_id is not None and self.get_queryset(request).filter(pk=job_id).exists():
             return HttpResponseRedirect(self.row_url(job_id))
-        name = guess_filter_for_term(term)
-        # A term that looks like a filter moves to that filter, unless the filter is in use. For
-        # users who may search arguments, ``a=b`` stays a search, because it may be an argument too.
-        if (
-            name
-            and not query.get(name)
-            and not (name == "tag" and can_view_sensitive_data(request))
-        ):
-            query[name] = term
+        if filter_name := _choose_filter_for_term(request, term, query):
+            query[filter_name] = term
             del query["q"]
-        elif not is_search_post:
-            context = {"horizon": _describe_job_retention(), **(extra_context or {})}
-            return super().changelist_view(request, context)
-        elif term.strip():
-            query["q"] = save_search_term(request, term)
-        return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
+            return _redirect_to_list(request, query)
+        if is_search_post:
+            if term.strip():
+                # The term may be a job's argument, so the URL gets only its key in the session.
+                query["q"] = save_search_term(request, term)
+            return _redirect_to_list(request, query)
+        context = {"horizon": _describe_job_retention(), **(extra_context or {})}
+        return super().changelist_view(request, context)
 
     def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
         name = request.POST.get("action", "")
@@ -250,6 +245,7 @@ class JobAdmin(RowActionsAdmin):
     def describe_target(self, target: JobSelection, *, clock: datetime) -> ConfirmationDetails:
         """Return the number of selected jobs and the first few, for the confirmation page."""
         row = target.jobs[0] if target.total == 1 else None
+        # A single job is listed only if the user has not picked it, but chosen all that match.
         has_samples = row is None or target.selection is not None
         samples = target.format_sample_jobs(clock=clock) if has_samples else []
         lines = list(target.iter_summary_lines(clock=clock))
@@ -322,6 +318,21 @@ class JobAdmin(RowActionsAdmin):
         if job.cause is None or job.state == JobState.SUCCEEDED:
             return cells.EMPTY_CELL
         return getattr(job, "cause_label", "") or monitor.cause_label(job.cause)
+
+
+def _choose_filter_for_term(request: HttpRequest, term: str, query: QueryDict) -> str | None:
+    """Return the filter that a search term looks like, unless ``query`` already uses it."""
+    name = guess_filter_for_term(term)
+    if not name or query.get(name):
+        return None
+    # For users who may search arguments, ``a=b`` stays a search, because it may be an argument too.
+    if name == "tag" and can_view_sensitive_data(request):
+        return None
+    return name
+
+
+def _redirect_to_list(request: HttpRequest, query: QueryDict) -> HttpResponse:
+    return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
 
 
 def _format_cell_with_note(text: str, note: str) -> SafeString:

@@ -1,8 +1,12 @@
 """Permits, which make a strict rate count the moment at which a job's function is called.
 
-A claim counts a job when it leases it, and so admits jobs at the right pace. But a function may be
-called much later: its process has to start, or the machine is overloaded. Late calls would then
-bunch up with punctual ones. So a second sliding window counts the calls themselves.
+A strict rate is a sliding window, whose counts are stored in a *bucket*. A start counts for the
+rate's period plus a small *margin*. The window *opens* when it has room for one more start.
+
+A claim counts a job when it leases it, which is the job's *admission*. That admits jobs at the
+right pace. But a function may be called much later: its process has to start, or the machine is
+overloaded. Late calls would then bunch up with punctual ones. So a second sliding window, with a
+bucket of its own, counts the calls themselves.
 
 Just before the call, the job gets a permit, which is valid for a moment. The permit counts until a
 whole period after that moment, so no period can contain more calls than the rate allows. A job that
@@ -18,11 +22,10 @@ is postponed to match. Otherwise its successor would be admitted too early and w
 as would that job's successor, and so on.
 
 A running job gets a permit for each ``ctx.throttle`` too, which counts only in the second window.
-Whoever asks first gets an opening, so either calls or starts would win each time, if only because
-their way to the database is shorter. So they take turns: in every other window, calls are granted
-further ahead than starts. Among calls, the one that has waited longest is granted furthest ahead.
-
-A job's *admission* is the start that its claim has counted in the first window.
+Such *throttles* compete with the jobs that are about to start. Whoever asks first gets an opening,
+so one side would win each time, if only because its way to the database is shorter. So they take
+turns of about one period each: in their turn, throttles are granted further ahead than starts.
+Among throttles, the one that has waited longest is granted furthest ahead.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -46,10 +49,10 @@ LEAD_TIME: Final = timedelta(milliseconds=250)
 #: How much longer than usual a permit can be valid. One that ends even later is taken as a sign
 #: that the clock has been set back.
 MAX_EXTRA_TIME: Final = timedelta(seconds=10)
-#: The lead time of a new call when it is the turn of calls, and when it is that of starts. While
-#: the call waits, its lead grows by up to ``_LEAD_FOR_WAITING``.
-_CALL_LEAD_IN_TURN: Final = timedelta(milliseconds=300)
-_CALL_LEAD_OUT_OF_TURN: Final = timedelta(milliseconds=100)
+#: The lead time of a new throttle when it is the turn of throttles, and when it is that of starts.
+#: While the throttle waits, its lead grows by up to ``_LEAD_FOR_WAITING``.
+_THROTTLE_LEAD_IN_TURN: Final = timedelta(milliseconds=300)
+_THROTTLE_LEAD_OUT_OF_TURN: Final = timedelta(milliseconds=100)
 _LEAD_FOR_WAITING: Final = timedelta(milliseconds=100)
 #: A permit's delivery takes this plus twice the recent round trips, of which a slow one is
 #: forgotten gradually.
@@ -179,26 +182,34 @@ def grant_permits(
         if application.missed:
             calls.give_back(application.rates, counted_at=application.missed.counted_at)
     for application in request.applications:
-        lease_id, rates, admitted_at, process_time, _missed, extra_time, _throttled_for = (
-            application
-        )
+        rates = application.rates
         opens_at = calls.opens_at(rates)
         granted_from = opens_at - _find_lead_time(application, opens_at)
         if granted_from > calls.now:
-            retry_at[lease_id] = granted_from
+            retry_at[application.lease_id] = granted_from
             continue
-        counted_at = max(
-            opens_at + min(extra_time, MAX_EXTRA_TIME), calls.now + request.delivery_time
+        permit = _build_permit(
+            application, opens_at=opens_at, delivery_time=request.delivery_time, now=calls.now
         )
-        calls.count(rates, at=counted_at)
-        margin = min(buckets.window_margin(each.rate) for each in rates)
-        valid_until = counted_at + margin * _VALID_FRACTION_OF_MARGIN
-        # If the call comes later than this after the admission, the admission is postponed.
-        usual_delay = 2 * (process_time + request.delivery_time)
-        permits[lease_id] = Permit(
-            CallWindow(opens_at, valid_until), counted_at, max(admitted_at, opens_at - usual_delay)
-        )
+        calls.count(rates, at=permit.counted_at)
+        permits[application.lease_id] = permit
     return PermitResult(permits=permits, retry_at=retry_at, clock=clock), calls.changed
+
+
+def _build_permit(
+    application: PermitApplication, *, opens_at: datetime, delivery_time: timedelta, now: datetime
+) -> Permit:
+    """Return a permit that is valid from ``opens_at``, and for long enough to reach its job."""
+    # The call is counted at the latest moment at which we expect it.
+    extra_time = min(application.extra_time, MAX_EXTRA_TIME)
+    counted_at = max(opens_at + extra_time, now + delivery_time)
+    # It counts for a margin longer than the period, so it may come a part of that margin later.
+    margin = min(buckets.window_margin(each.rate) for each in application.rates)
+    valid_until = counted_at + margin * _VALID_FRACTION_OF_MARGIN
+    # If the call comes later than this after the admission, the admission is postponed.
+    usual_delay = 2 * (application.process_time + delivery_time)
+    admitted_at = max(application.admitted_at, opens_at - usual_delay)
+    return Permit(CallWindow(opens_at, valid_until), counted_at, admitted_at)
 
 
 def _find_lead_time(application: PermitApplication, opens_at: datetime) -> timedelta:
@@ -207,8 +218,9 @@ def _find_lead_time(application: PermitApplication, opens_at: datetime) -> timed
     if waited_for is None:
         return LEAD_TIME
     ((_key, rate),) = application.rates
-    is_turn_of_calls = buckets.number_window(rate, opens_at) % 2 == 0
-    lead_time = _CALL_LEAD_IN_TURN if is_turn_of_calls else _CALL_LEAD_OUT_OF_TURN
+    is_turn_of_throttles = buckets.number_window(rate, opens_at) % 2 == 0
+    lead_time = _THROTTLE_LEAD_IN_TURN if is_turn_of_throttles else _THROTTLE_LEAD_OUT_OF_TURN
+    # The fraction is 0 at first and 1/2 after one period, and never reaches 1.
     return lead_time + _LEAD_FOR_WAITING * (waited_for / (waited_for + rate.period))
 
 

@@ -1,4 +1,9 @@
-"""The backend for Django's tasks, and its class of tasks. Imports no models."""
+"""The backend for Django's tasks, and its class of tasks. Imports no models.
+
+The backend serves two *frameworks*: ``django.tasks``, and its *backport*, the ``django_tasks``
+package. Each has its own classes, errors and signals. ``framework_of_backend`` returns the modules
+of the one that has created a backend, so ``framework.base.Task`` is that framework's ``Task``.
+"""
 
 # Django's ``Task`` is generic only for type checkers.
 from __future__ import annotations
@@ -124,7 +129,9 @@ class BackwaveBackend(BaseTaskBackend):
     supports_async_task = True
     supports_get_result = True
     supports_priority = True
+    # ``job_type._with_our_backend`` recognizes our backends by this attribute.
     _stores_jobs = True
+    # This is ``None`` if ``QUEUES`` is not set.
     _queues: set[str] | None
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:

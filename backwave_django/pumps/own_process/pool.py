@@ -1,5 +1,9 @@
 """A pump's pool of processes, each of which runs one job after another.
 
+A group of processes runs its jobs here. A group of threads has a pool too, but uses it only as a
+precaution, for jobs that may hang or crash. So only a group of processes keeps its last process,
+and lets jobs wait when memory is short.
+
 The pool grows while jobs wait. Processes start on threads of their own, and only a few at a time,
 because each may have to import the project. A job does not wait for a particular one: whichever
 process becomes free next goes to the job that has waited longest. While no job has to wait long,
@@ -263,6 +267,7 @@ class ProcessPool:
             self._finish_start(None)
 
     def _finish_start(self, result: JobProcess | MemoryIsShort | None) -> None:
+        """Take a start's result: a process, a lack of memory, or ``None`` if it has failed."""
         self._starting -= 1
         if result is None:
             self._backoff.record_failure()
@@ -277,7 +282,10 @@ class ProcessPool:
             notify()
 
     def _pass_on_failure(self, shortage: MemoryIsShort | None) -> None:
-        """Tell the oldest waiting job that no process has started, unless it must wait anyway."""
+        """Tell the oldest waiting job that no process has started, unless it must wait anyway.
+
+        ``shortage`` is ``None`` if the reason was not a lack of memory.
+        """
         if shortage is None:
             self._requests.popleft().answer.set_result(None)
         elif self._group.uses_processes:

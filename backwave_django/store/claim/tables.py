@@ -1,5 +1,10 @@
 """The database as one claim sees it: each read and write that ``core.claim`` asks for.
 
+Read the docstring of this package first. It follows two jobs through a claim, and defines *survey*,
+*level*, *subqueue*, *keyed*, *shelf* and the reserving of slots. To *park* a job is to postpone it
+until its type's pause ends, and to *restore* it is to undo that. A *floor* is a position below
+which the pump has seen no job, so that a read can begin there.
+
 A lock on a limit key is separate from the rows of limits. So a key needs no row, and a claim never
 waits for an operator who changes a limit. A claim locks only the keys of the jobs that it plans to
 start, because PostgreSQL can hold only a few thousand locks.
@@ -82,6 +87,7 @@ class SqlClaimTables(ClaimTables):
         """
         session = self._session
         now = self._now
+        # Only the test harness has a short survey.
         if short_survey := session.try_short_survey(self._request, now=now):
             return short_survey
         queues = tuple(dict.fromkeys(self._request.queues))
@@ -100,9 +106,14 @@ class SqlClaimTables(ClaimTables):
         session.get_state(FastPathCache).store_survey(queues, result, pause=pause, ttl=ttl, now=now)
         has_more_to_park = park_paused_jobs(session, result, self.housekeeping, now=now)
         self.is_moving_paused_jobs = has_more_to_park or pauses.has_more_to_restore
-        others = session.get_state(SkippedJobTypes).list_for_pump(self._request.pump_id, now=now)
-        skipped = frozenset((*pauses.names, *others, *self._request.passed_over))
-        return result._replace(skipped_types=skipped)
+        return result._replace(skipped_types=self._collect_skipped_types(pauses))
+
+    def _collect_skipped_types(self, pauses: PausedJobTypeCache) -> frozenset[str]:
+        """Return the job types that are paused, that this pump cannot run, or that it declines."""
+        request = self._request
+        skipped = self._session.get_state(SkippedJobTypes)
+        unroutable = skipped.list_for_pump(request.pump_id, now=self._now)
+        return frozenset((*pauses.names, *unroutable, *request.passed_over))
 
     def read_newest(self, level: Level, *, since: datetime, size: int) -> JobsPage:
         """Read the newest unshelved keyed jobs of a level."""

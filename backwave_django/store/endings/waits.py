@@ -1,10 +1,14 @@
-"""The second step of a snooze: jobs whose wait is over become due, others await their parents.
+"""Wakes the jobs that have paused for an event or for other jobs, if their wait is already over.
 
-The report has locked the jobs by then. Its own statement cannot do this, because it does not see
-the events and edges that were committed between its start and its locks.
+A job pauses by snoozing, so the report first schedules it for later. But the event may have
+arrived, or the other jobs may have ended, while it was still running. So the report then calls this
+module, with the job locked. Its own statement cannot do this, because it does not see the events
+and edges that were committed between its start and its locks.
 
-An *edge* is a row of ``Dependency``. A gathering job has one to each of its parts, which is *open*
-until that part has ended.
+A job *gathers* other jobs, its *parts*, with ``ctx.gather``. It has an *edge*, a row of
+``Dependency``, to each of them, which is *open* until that part has ended. A job that waits for
+nothing else becomes ``awaiting``, like any child of unfinished parents. One that has other waits
+too stays scheduled, and its ``Wait.part`` names the part whose end wakes it.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -60,6 +64,7 @@ def update_snoozed_jobs_from_waits(
     waits = read_waits(session, snoozed)
     gathering = [job for job, job_waits in waits.items() if waits_only_for_gather(job_waits)]
     others = {job: job_waits for job, job_waits in waits.items() if job not in gathering}
+    # A job that only gathers is always made due. Its state then holds it back, if any part is open.
     due = {
         *gathering,
         *_find_jobs_with_received_event(session, others),
@@ -67,11 +72,11 @@ def update_snoozed_jobs_from_waits(
     }
     if due:
         session.executor.execute(_MAKE_JOBS_DUE, {"jobs": sorted(due), "now": now})
-        awaiting = (
+        awaiting_count = (
             session.executor.execute(_MARK_JOBS_AWAITING, {"jobs": gathering}) if gathering else 0
         )
-        # Some of the jobs have not become ``awaiting``, so they can start now.
-        if awaiting < len(due):
+        # Any due job that has not become ``awaiting`` can start now.
+        if awaiting_count < len(due):
             announce_jobs_in_any_queue(session)
 
 

@@ -1,9 +1,17 @@
 """Enqueueing jobs with unique keys and parents: keys first, then edges and initial states.
 
-An *edge* is a row of ``Dependency``. It is *settled* once the child no longer waits for that
-parent. Its ``kind`` is NULL for a parent that the caller has named, ``line`` for the job ahead in a
-line, and ``gather`` for a part, which is the parent of the job that gathers it. For ``inherited``,
-see ``resolve_parent_dependencies``. A key's *holder* is the job that has it.
+An *edge* is a row of ``Dependency``. It is *open* while the child waits for that parent, and
+*settled* after that. A job's ``pending_parents`` counts its open edges.
+
+A new job is a *duplicate* if another job, the key's *holder*, has its unique key. A duplicate is
+not stored, so its children wait for the holder instead.
+
+An edge's ``kind`` says where the parent comes from:
+
+- NULL: the caller has named it.
+- ``inherited``: it is the parent of a duplicate that the caller has named.
+- ``line``: it is the job ahead in a line.
+- ``gather``: it is a *part*, a job that the running child waits for with ``ctx.gather``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -136,7 +144,7 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
     job = {"job": job_id}
     with executor.transaction():
         # Under this lock, no other transaction settles an edge into the job.
-        pending = sum(count for (count,) in executor.fetch(_LOCK_JOB, job))
+        pending_parents = sum(count for (count,) in executor.fetch(_LOCK_JOB, job))
         states = read_job_states(session, gathered)
         unfinished = [
             parent_id for parent_id, state in states.items() if not has_parent_ended(state)
@@ -144,15 +152,18 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
         _raise_if_gather_cycle(session, job_id, unfinished)
         parts = list(dict.fromkeys(gathered))
         settled = dict(executor.fetch(_SELECT_EDGES_FROM_PARENTS, job | {"parents": parts}))
-        open_count = sum(is_settled is False for is_settled in settled.values())
+        # A part may have an edge from an earlier attempt. If it has none, ``settled`` has ``None``.
+        already_open_count = sum(is_settled is False for is_settled in settled.values())
         new = [part for part in parts if part in states and settled[part] is None]
-        count = _link_parts(session, job_id, new, unfinished, settled)
-        if count:
+        opened_count = _link_parts(session, job_id, new, unfinished, settled)
+        if opened_count:
             request_early_sweep(session, is_urgent=False)
-        if pending > open_count:
-            count -= _settle_other_gathers(session, job_id, parts)
-        executor.execute(_ADD_TO_PENDING_PARENTS, job | {"count": count})
-        # One of them may end before we commit, and its report cannot see these edges.
+        dropped_count = 0
+        if pending_parents > already_open_count:
+            # The job has open edges from other jobs too, which it no longer gathers.
+            dropped_count = _settle_other_gathers(session, job_id, parts)
+        executor.execute(_ADD_TO_PENDING_PARENTS, job | {"count": opened_count - dropped_count})
+        # A part may end before we commit, and its report cannot see these edges.
         add_to_settle_queue(session, sorted(unfinished))
 
 
@@ -171,6 +182,7 @@ def _link_parts(
         session.executor.execute(_INSERT_GATHER_DEPENDENCIES, {"job": job_id, "parents": new})
     already_ended = sorted(set(new).difference(unfinished))
     set_edges_settled(session, {job_id: already_ended}, is_settled=True)
+    # A part that is unfinished although its edge is settled has been requeued since.
     requeued = [part for part in unfinished if settled[part]]
     set_edges_settled(session, {job_id: requeued}, is_settled=False)
     return len(new) - len(already_ended) + len(requeued)
@@ -209,7 +221,8 @@ def enqueue_with_keys_and_parents(
     edges: dict[UUID, ParentModes] = {}
     kinds: dict[tuple[UUID, UUID], str] = {}
     for job in jobs:
-        if job.id not in keys.holders:
+        is_duplicate = job.id in keys.holders
+        if not is_duplicate:
             edges[job.id], inherited = resolve_parent_dependencies(
                 job, holders=keys.holders, batch=batch
             )
@@ -316,11 +329,13 @@ def _write_initial_states(
     *,
     clock: datetime,
 ) -> None:
+    """Settle the edges from ended parents, and store ``initial_states``."""
     ended_parents = {
         child: [parent for parent in parent_modes if has_parent_ended(states.get(parent))]
         for child, parent_modes in edges.items()
     }
     set_edges_settled(session, ended_parents, is_settled=True)
+    # A job that a later one of the batch has replaced is already cancelled.
     to_cancel = [
         job_id
         for job_id, initial in initial_states.items()
@@ -329,7 +344,7 @@ def _write_initial_states(
     changed: list[dict[str, Any]] = [
         {
             "job": job_id,
-            # A job without a parent began as scheduled; one to be cancelled is cancelled below.
+            # A job to be cancelled is awaiting for now, and gets its proper ending below.
             "state": JobState.AWAITING.value if job_id in to_cancel else initial.state.value,
             "pending": initial.pending,
         }

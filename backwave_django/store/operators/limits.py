@@ -1,4 +1,10 @@
-"""Operator actions on limits by key, and on windows of queues."""
+"""Operator actions on limits by key, on holds, and on windows of queues.
+
+A *hold* keeps the jobs of a limit key from starting for a while. An *outage* is a series of holds
+because a vendor is down. ``core.limits.holds`` has the rules for both.
+
+The ``source`` of a limit's row tells a limit on one key from a limit on a pattern of keys.
+"""
 
 from datetime import datetime
 from typing import Final, NamedTuple, Unpack
@@ -86,11 +92,15 @@ def set_limit(
     with audited_transaction(session, actor, now) as audit:
         session.executor.execute(_ENSURE_LIMIT_ROW, row)
         stored = session.executor.fetch(_LOCK_LIMIT, row)
-        before = LimitSpec(stored[0][0], parse_stored_rate(stored[0][1])) if stored else UNLIMITED
+        before = UNLIMITED
+        if stored:
+            number, rate = stored[0]
+            before = LimitSpec(number, parse_stored_rate(rate))
         after = apply_limit_change(before, change)
         if after == UNLIMITED:
             session.executor.execute(_DELETE_LIMIT, row)
         else:
+            # The table has the same two values as the audit log: ``limit`` and ``rate``.
             session.executor.execute(_UPSERT_LIMIT, {**row, **limit_to_audit_values(after)})
         record_limit_change(session, key)
         audit.add_entry(
@@ -108,17 +118,19 @@ def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> boo
         holds = session.executor.fetch(LOCK_HOLD, {"key": key})
         if not holds:
             return False
-        outage = holds[0].outage
+        hold = holds[0]
+        outage = hold.outage
         if outage is not None and outage.is_under_way(now=now):
+            # The row stays, so that the same outage goes on if the vendor is still down.
             lifted = outage.lift(now=now)
             session.executor.execute(_LIFT_OUTAGE, {"key": key, "held_until": lifted.held_until})
             _wake_jobs_of_outage(session, key, now=now)
-        elif holds[0].until > now:
+        elif hold.until > now:
             session.executor.execute(_DELETE_HOLD, {"key": key})
         else:
             return False
         record_limit_change(session, key)
-        before = {"held_until": holds[0].until.isoformat()}
+        before = {"held_until": hold.until.isoformat()}
         audit.add_entry("lift_hold", audit_target_for_limit_key(key), before, {"held_until": None})
     return True
 
@@ -126,11 +138,13 @@ def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> boo
 def _wake_jobs_of_outage(session: Session, key: str, *, now: datetime) -> None:
     """Make the jobs due that still have the due time that the outage of ``key`` gave them."""
     outcomes = session.executor.fetch(_SELECT_OUTCOMES_OF_OUTAGE, {"key": key, "now": now})
-    waits = set(outcomes)
+    locked = lock_jobs(session, (outcome.job_id for outcome in outcomes))
+    # A job that has run again since its outcome, or has got another due time, is left alone.
+    postponements = {(outcome.job_id, outcome.run, outcome.next_due_at) for outcome in outcomes}
     waiting = [
         job
-        for job in lock_jobs(session, (outcome.job_id for outcome in outcomes)).values()
-        if job.state is JobState.SCHEDULED and (job.id, job.run, job.due_at) in waits
+        for job in locked.values()
+        if job.state is JobState.SCHEDULED and (job.id, job.run, job.due_at) in postponements
     ]
     session.executor.execute_many(UPDATE_DUE_TIME, [{"job": job.id, "due": now} for job in waiting])
     announce_due_jobs(session, [(job.queue, -job.priority) for job in waiting])

@@ -11,7 +11,7 @@ CLAIMS = (
     ),
     Mutation(
         "a permit never expires",
-        "limits.permits:grant_permits",
+        "limits.permits:_build_permit",
         "margin * _VALID_FRACTION_OF_MARGIN",
         "margin * 1_000",
     ),
