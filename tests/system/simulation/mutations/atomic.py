@@ -49,7 +49,7 @@ ATOMIC = (
     Mutation(
         "what was decided without a committed body is reported",
         "driver.slots:Slots.forget_committed",
-        "self._held.drop_outcome(lease_id)",
+        "self._held.drop_outcome(lease_id, has_succeeded=True)",
         "pass",
     ),
     Mutation(

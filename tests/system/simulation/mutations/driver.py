@@ -71,14 +71,14 @@ DRIVER = (
     ),
     Mutation(
         "an outcome is kept after it was answered",
-        "driver.driver:Driver._on_report_returned",
+        "driver.slots:HeldLeases.end_reported",
         "buffered.pop(row.lease_id, None) or",
         "buffered.get(row.lease_id, None) or",
     ),
     Mutation(
         "a busy outcome is dropped",
-        "driver.driver:Driver._on_report_returned",
-        "busy[row.lease_id] = outcome",
+        "driver.slots:HeldLeases.end_reported",
+        "self.busy[row.lease_id] = outcome",
         "outcome = None",
     ),
     Mutation(
