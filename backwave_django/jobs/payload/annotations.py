@@ -9,8 +9,9 @@ import inspect
 import sys
 from annotationlib import Format, call_annotate_function, get_annotations
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache, partial
-from types import FunctionType, MethodType, SimpleNamespace
+from types import FunctionType, LazyImportType, MethodType, SimpleNamespace
 from typing import Any, ForwardRef, NamedTuple, get_type_hints
 
 
@@ -48,11 +49,14 @@ def _build_stand_in(function: Any, *, follow_wrapped: bool) -> Any:
         return MethodType(build(call), function)
     if type(function) is not FunctionType or function.__annotate__ is None:
         return function
-    annotate: Any = _copy_without_globals(function.__annotate__)
+    try:
+        annotate: Any = _copy_without_globals(function.__annotate__)
+        texts = call_annotate_function(annotate, Format.STRING)
+    except Exception:  # An f-string has no text, nor have the annotations of a generated function.
+        return function
     stand_in = _copy_without_globals(function)
     stand_in.__annotations__ = {
-        name: _Unevaluated(function, name, text)
-        for name, text in call_annotate_function(annotate, Format.STRING).items()
+        name: _Unevaluated(function, name, text) for name, text in texts.items()
     }
     return stand_in
 
@@ -66,14 +70,28 @@ def is_annotated_as(parameter: inspect.Parameter, cls: type) -> bool:
     """Return whether a parameter's annotation is ``cls`` or ``cls[...]``, without evaluating it."""
     annotation = parameter.annotation
     if isinstance(annotation, _Unevaluated):
-        if _get_globals(annotation.function).get(annotation.text) is cls:
-            return True
+        if (found := _look_up(annotation)) is not None:
+            return found is cls
         annotation = annotation.text
     elif isinstance(annotation, ForwardRef):
         annotation = annotation.__forward_arg__
     if isinstance(annotation, str):
         return annotation.partition("[")[0].rpartition(".")[2] == cls.__name__
     return annotation is cls
+
+
+def _look_up(annotation: _Unevaluated) -> object:
+    """Return what a dotted name stands for, or ``None`` if that is undefined or not yet loaded."""
+    function: Any = annotation.function
+    annotate = function.__annotate__
+    first, *attributes = annotation.text.split(".")
+    found = _get_globals(function).get(first)
+    if annotate is not None and first in annotate.__code__.co_freevars:
+        with suppress(ValueError):  # The enclosing function may not have set it yet.
+            found = annotate.__closure__[annotate.__code__.co_freevars.index(first)].cell_contents
+    for attribute in attributes:
+        found = getattr(found, "__dict__", {}).get(attribute)
+    return None if type(found) is LazyImportType else found
 
 
 def read_annotation(parameter: inspect.Parameter) -> Any:

@@ -16,7 +16,7 @@ from backwave_django.jobs.runtime.context import JobContext
 Parameter = inspect.Parameter
 
 VARIADIC_KINDS: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
-_CONTEXT_DEFAULT: Final = sentinel("context()")
+_CONTEXT_DEFAULT: Final = sentinel("_CONTEXT_DEFAULT", repr="context()")
 
 
 class _ServiceDefault:
