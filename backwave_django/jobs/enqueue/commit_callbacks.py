@@ -5,7 +5,7 @@ Django has no hook for a new callback, so the block compares the pending ones at
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from functools import singledispatch, wraps
+from functools import singledispatch
 from typing import Any
 
 from django.db import connections
@@ -45,13 +45,32 @@ def _count_remaining(pending: list[Any], earlier: list[Any], count: int) -> int:
 @singledispatch
 def bind_callback(callback: Callback, open_context: OpenContext) -> Callback:
     """Return a callback that calls ``callback`` inside ``open_context()``."""
-    # These start no work, and Backwave finds them again by their classes.
+    # Our own callbacks are bound to an inner block already, or they start no work, and Backwave
+    # finds them again by their classes.
     if type(callback).__module__.startswith("backwave_django."):
         return callback
+    return _BoundCallback(callback, open_context)
 
-    @wraps(callback)
-    def call_in_context() -> object:
-        with open_context():
-            return callback()
 
-    return call_in_context
+class _BoundCallback:
+    """A callback with a context. It looks like the original to a test that has captured it."""
+
+    def __init__(self, callback: Callback, open_context: OpenContext) -> None:
+        self.__wrapped__ = callback
+        self._open_context = open_context
+
+    def __call__(self) -> object:
+        with self._open_context():
+            return self.__wrapped__()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "__wrapped__"), name)
+
+    def __eq__(self, other: object) -> bool:
+        return self.__wrapped__ == other
+
+    def __hash__(self) -> int:
+        return hash(self.__wrapped__)
+
+    def __repr__(self) -> str:
+        return repr(self.__wrapped__)

@@ -89,6 +89,8 @@ class Scope(NamedTuple):
     outer: Scope | None = None
     #: Those of the ``marked`` owners whose mark comes from a block, and not from the running job.
     marked_by_block: frozenset[str] = frozenset()
+    #: Whether this is a block that names no owner.
+    keeps_owner: bool = False
 
     def __deepcopy__(self, _memo: object) -> Scope:
         """Return the scope itself, because scopes are told apart by their identity."""
@@ -146,7 +148,7 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
     True
     """
     scope = _get_scope()
-    scope = scope._replace(outer=scope)
+    scope = scope._replace(outer=scope, keeps_owner=owner is None)
     if owner is NOBODY:
         scope = scope._replace(owner=None)
     elif owner is not None:
@@ -173,6 +175,14 @@ def _reenter_after_commit(scope: Scope) -> Iterator[None]:
     # A copy of the scope would not do, because a signature recognizes the blocks around its own.
     with owner_scope.set(scope), _scope_after_commit.set(scope):
         yield
+
+
+def _has_owner_of_committed_block(scope: Scope) -> bool:
+    """Return whether ``scope`` has its owner from the block whose commit callback is running."""
+    if scope is _scope_after_commit.get():
+        return True
+    outer = scope.outer
+    return scope.keeps_owner and outer is not None and _has_owner_of_committed_block(outer)
 
 
 def _is_within(inner: Scope | None, scope: Scope) -> bool:
@@ -360,7 +370,7 @@ def add_owner(
     if owner is None:
         return job
     if stated is None and job.unique_key is not None:
-        if scope is _scope_after_commit.get():
+        if _has_owner_of_committed_block(scope):
             return job
         hint = (
             f"{job.wire_name} has a unique key, so its job may serve several owners, and inherits "

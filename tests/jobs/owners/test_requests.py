@@ -151,3 +151,24 @@ def test_cost_of_a_block_does_not_grow_with_the_pending_callbacks(db):
     for _ in range(1000):
         transaction.on_commit(int)
     assert count_lines() <= first
+
+
+def test_captured_callback_of_a_block_still_looks_like_the_original(
+    db, django_capture_on_commit_callbacks
+):
+    callback = partial(print, "farewell")
+    with django_capture_on_commit_callbacks() as captured, owned_by("acme"):
+        transaction.on_commit(callback)
+    assert captured == [callback]
+    assert (captured[0].func, captured[0].args) == (print, ("farewell",))
+
+
+@pytest.mark.django_db(transaction=True)
+def test_block_without_an_owner_does_not_lose_the_keyed_job_of_a_callback(note):
+    def enqueue():
+        with owned_by(None):
+            note.options(unique="key", if_duplicate="reject").enqueue()
+
+    with transaction.atomic(), owned_by("acme"):
+        transaction.on_commit(enqueue)
+    assert list(Job.objects.values_list("owner", flat=True)) == [None]
