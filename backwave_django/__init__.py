@@ -11,6 +11,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from backwave_django import api_suggestions as _suggestions
+from backwave_django.core import lazy_names as _lazy_names
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import (
     BackwaveError,
@@ -152,6 +153,8 @@ __all__ = [
     "status",
     "workflow",
 ]
+
+_lazy_names.hide_lazy_names(sys.modules[__name__])
 
 if TYPE_CHECKING:
     # It needs the models, so it is imported only when Django starts.

@@ -1,8 +1,8 @@
 """The tables. Only the store, operations, the monitor and the admin may touch them."""
 
-import inspect
 import sys
 
+from backwave_django.core.lazy_names import load_lazy_names
 from backwave_django.models import celery, environment, owner, submission  # noqa: F401 - These tables are not public.
 from backwave_django.models.action import OperatorAction
 from backwave_django.models.attempt_count import AttemptCount, JobType
@@ -39,4 +39,4 @@ __all__ = [
 ]
 
 # With ``PYTHON_LAZY_IMPORTS=all``, Django would not learn of a model until its name is used.
-inspect.getmembers(sys.modules[__name__])
+load_lazy_names(sys.modules[__name__])

@@ -1,5 +1,7 @@
 """Jobs in tests that freeze the time with freezegun, whose dates have classes of their own."""
 
+import subprocess
+import sys
 from contextlib import nullcontext
 from datetime import UTC, date, datetime, timedelta
 
@@ -11,6 +13,7 @@ import backwave_django as backwave
 from backwave_django.core.lifecycle.checkpoints import StoredCheckpoint
 from backwave_django.store.sql.values import StringValueConverter, build_row_factory
 from backwave_django.testing import Harness
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.django_db
 
@@ -62,3 +65,21 @@ def test_virtual_now_outlasts_a_freeze_inside_the_harness():
             assert timezone.now() == start
         with freeze_time("2027-01-05"):
             assert timezone.now() == datetime(2027, 1, 5, tzinfo=UTC)
+
+
+FREEZE_AFTER_STARTUP = """
+import sys, django, freezegun
+django.setup()
+import backwave_django.testing.plugin
+loaded = set(sys.modules)
+with freezegun.freeze_time("2027-01-05"):
+    print(*sorted(name for name in set(sys.modules) - loaded if name.startswith("backwave")))
+"""
+
+
+@pytest.mark.cost("slow")
+def test_freezing_loads_none_of_our_modules():
+    """They would keep the frozen classes in their tables, and so would the libraries they load."""
+    command = [sys.executable, "-c", FREEZE_AFTER_STARTUP]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
+    assert result.stdout.split() == []

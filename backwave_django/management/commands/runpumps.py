@@ -5,7 +5,6 @@ first use. By then, a deploy may have replaced their files, and the worker would
 """
 
 import argparse
-import inspect
 import logging
 import os
 import socket
@@ -29,6 +28,7 @@ from backwave_django.conf import Config, GroupSettings, get_alert_recipient, get
 from backwave_django.conf.reference import format_settings_help
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import PumpStopConditions
+from backwave_django.core.lazy_names import load_lazy_names
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.durable import steps
 from backwave_django.logs import FALLBACK_HANDLER, STDERR_FORMATTER, SafeLogger
@@ -172,7 +172,7 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the pumps, and exit with one of the codes in ``EPILOG``."""
         for module in (monitor, steps):
-            inspect.getmembers(module)  # This resolves lazy imports; see the module's docstring.
+            load_lazy_names(module)  # See the module's docstring.
         if (verbosity := options["verbosity"]) != 1 and self._is_run_from_command_line():
             logging.getLogger("backwave").setLevel(logging.DEBUG if verbosity else logging.WARNING)
         if options["forkserver_of"] is not None:

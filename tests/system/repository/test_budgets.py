@@ -108,7 +108,7 @@ def test_modules_that_setup_loads():
 
 
 LOAD_LAZY_NAMES = """
-import json, sys, django, freezegun
+import contextlib, json, sys, django
 from django.conf import settings
 settings.configure(
     INSTALLED_APPS=["backwave_django"],
@@ -119,8 +119,10 @@ import backwave_django.templatetags.backwave, backwave_django.web
 loaded = None
 while loaded != set(sys.modules):
     loaded = set(sys.modules)
-    with freezegun.freeze_time("2027-01-01"):
-        pass
+    for module in [sys.modules[name] for name in loaded if name.startswith("backwave_django")]:
+        for name in tuple(vars(module)):
+            with contextlib.suppress(ImportError):
+                getattr(module, name)
 print(json.dumps(sorted(loaded)))
 """
 
