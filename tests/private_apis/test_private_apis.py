@@ -51,6 +51,8 @@ OURS = {
     *("_error_if_unchecked", "_guard_output", "_has_read_state", "_seen_state"),
     *("_backwave_owner", "_checked_steps", "_guard_step"),
     *("_open_throttle", "_throttles"),
+    *("_find_stated_mark", "_get_delay", "_get_stated_mark", "_inherits_owner", "_states_owner"),
+    *("_build_event_for_return", "_refuse_batches"),
     "_backwave_own_tenant",
     "_backwave_tenant_choice",
 }
