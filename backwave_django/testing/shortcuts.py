@@ -26,6 +26,7 @@ MAX_DUE_JOBS_READ: Final = 32
 class _DueJobRow(NamedTuple):
     """A due job, or the pause of a job type, for which a claim may have to park or restore jobs.
 
+    A later job with ``batch`` counts too, because a claim ends its wait only if it knows of it.
     ``needs_survey`` is false only for a plain job, while operators have changed no queue or limit.
     """
 
@@ -41,6 +42,8 @@ SELECT j.queue, j.priority,
     AS needs_survey
 FROM {job} j WHERE j.state = 'scheduled' AND j.due_at <= %(now)s
 UNION ALL SELECT '', 0, {true} FROM {type_pause} p
+UNION ALL SELECT '', 0, {true} FROM {job} b
+  WHERE b.state = 'scheduled' AND b.batch_key IS NOT NULL AND b.due_at > %(now)s
 LIMIT %(limit)s
 """,
     _DueJobRow,
