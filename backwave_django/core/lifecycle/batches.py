@@ -17,7 +17,7 @@ from math import isqrt
 from typing import Final, NamedTuple, Self
 
 from backwave_django.core.lifecycle.crashes import LOSSES_BEFORE_RUNNING_ALONE
-from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob
 
 MAX_BATCH_ITEMS: Final = 1_000
 MAX_BATCH_WAIT: Final = timedelta(hours=1)
@@ -71,6 +71,27 @@ def with_max_items(key: str, max_items: int | None) -> str:
 def add_batch_wait(at: datetime, key: str | None) -> datetime:
     """Return when a job with this stored key is due, if it would otherwise be due ``at``."""
     return at if key is None else at + BatchKey.decode(key).wait
+
+
+def has_time_to_wait(wait: timedelta, *, at: datetime, deadline: datetime) -> bool:
+    """Return whether a job that is due ``at`` can wait, and still start before its deadline."""
+    return deadline - at >= 2 * wait
+
+
+def add_wait_after_parents(
+    at: datetime, key: str | None, *, run: int, if_duplicate: str | None, deadline: datetime | None
+) -> datetime:
+    """Return the earliest due time of a job with this stored key, whose parents have ended ``at``.
+
+    Parents end one by one, so their dependents would never meet without a new wait. A job in a line
+    has none, because the line could then serve only one job per wait.
+    """
+    if key is None or run or if_duplicate == IfDuplicate.WAIT:
+        return at
+    wait = BatchKey.decode(key).wait
+    if deadline and not has_time_to_wait(wait, at=at, deadline=deadline):
+        return at
+    return at + wait
 
 
 def call_size(job: LeasedJob, size: int) -> int:

@@ -13,7 +13,12 @@ from msgspec.structs import replace
 
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption, WrongArguments
-from backwave_django.core.lifecycle.batches import MAX_BATCH_ITEMS, MAX_BATCH_WAIT, BatchKey
+from backwave_django.core.lifecycle.batches import (
+    MAX_BATCH_ITEMS,
+    MAX_BATCH_WAIT,
+    BatchKey,
+    has_time_to_wait,
+)
 from backwave_django.core.lifecycle.job import NewJob, to_job_type_version
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.runtime.carried import import_tenants_module
@@ -123,8 +128,7 @@ def prepare_for_batch(
     if batch.ignore_carried and CARRY_TAG_PREFIX in job.tags:
         job = replace(job, tags=_drop_carried_values(job.tags, batch.ignore_carried))
     wait = batch.wait
-    # A job needs time to start before its deadline.
-    if job.deadline and job.deadline - (job.due_at or now()) < 2 * wait:
+    if job.deadline and not has_time_to_wait(wait, at=job.due_at or now(), deadline=job.deadline):
         wait = timedelta(0)
     return _with_key(job, wait=wait, count=count, others=others)
 

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
+from backwave_django.core.lifecycle.batches import add_wait_after_parents
 from backwave_django.core.lifecycle.dependencies import (
     due_at_after_parents_end,
     has_parent_ended,
@@ -66,6 +67,8 @@ class _ChildJobRow(NamedTuple):
     priority: int
     run: int
     if_duplicate: str | None
+    deadline: datetime | None
+    batch_key: str | None
 
 
 # These texts force a lookup of edges by parent, and of jobs by key, whatever the statistics say.
@@ -105,7 +108,8 @@ _TRY_LOCK_PARENTS: Final = Statement(
 )
 _TRY_LOCK_CHILDREN: Final = Statement(
     """
-SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority, j.run, j.if_duplicate
+SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority, j.run, j.if_duplicate,
+  j.deadline, j.batch_key
 FROM {job} j{index:PRIMARY} WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
 """,
     _ChildJobRow,
@@ -275,7 +279,7 @@ def _schedule_or_cancel_children(
     ]
     duplicates = finish_late_duplicates(session, once_per_key, now=now)
     ready = [child for child in ready if child.id not in duplicates]
-    due = {child.id: due_at_after_parents_end(child.due_at, now=now) for child in ready}
+    due = {child.id: _compute_due_time(child, now=now) for child in ready}
     not_ready = {child: count for child, count in settled.items() if child not in due}
     session.executor.execute_many(
         _DECREMENT_PENDING_PARENTS, _group_job_ids_by_value("settled", not_ready)
@@ -295,6 +299,17 @@ def _schedule_or_cancel_children(
     else:
         finish_jobs(session, endings, now=now)
     return cancelled + duplicates
+
+
+def _compute_due_time(child: _ChildJobRow, *, now: datetime) -> datetime:
+    earliest = add_wait_after_parents(
+        now,
+        child.batch_key,
+        run=child.run,
+        if_duplicate=child.if_duplicate,
+        deadline=child.deadline,
+    )
+    return due_at_after_parents_end(child.due_at, now=earliest)
 
 
 def _group_job_ids_by_value(name: str, values: Mapping[UUID, object]) -> list[dict[str, object]]:

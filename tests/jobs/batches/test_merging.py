@@ -267,3 +267,36 @@ def test_dependents_of_every_job_run(harness, calls):
         after.options(after=index.enqueue([number])).enqueue(name)
     harness.run_until_idle()
     assert calls == [[0, 1], "a", "b"]
+
+
+@pytest.mark.database(each=True)
+def test_steps_wait_for_their_batch_after_their_parents(harness, calls):
+    index = declare(calls, backwave.Batch(5, wait=10))
+
+    @backwave.job("batch.download")
+    def download() -> None: ...
+
+    for number in range(3):
+        backwave.chain(download.options(delay=60 + number).s(), index.s([number])).enqueue()
+    harness.advance(seconds=69)
+    assert calls == []
+    harness.advance(seconds=2)
+    assert calls == [[0, 1, 2]]
+
+
+@pytest.mark.database(each=True)
+def test_line_waits_for_its_batch_only_once(harness, calls):
+    index = declare(calls, backwave.Batch(5, wait=10))
+    for number in range(3):
+        index.options(unique="account", if_duplicate="wait").enqueue([number])
+    harness.advance(seconds=11)
+    assert calls == [[0], [1], [2]]
+
+
+@pytest.mark.database(each=True)
+def test_dependent_does_not_wait_past_its_deadline(harness, calls):
+    index = declare(calls, backwave.Batch(5, wait=10))
+    parent = index.options(delay=50).enqueue([0])
+    index.options(after=parent, deadline=65).enqueue([1])
+    harness.advance(seconds=80)
+    assert calls == [[0], [1]]

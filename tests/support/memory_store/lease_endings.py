@@ -7,6 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
+from backwave_django.core.lifecycle.batches import add_wait_after_parents
 from backwave_django.core.lifecycle.crashes import LostAttempt, describe_loss, next_state_after_loss
 from backwave_django.core.lifecycle.dependencies import (
     due_at_after_parents_end,
@@ -226,7 +227,14 @@ def _settle_edge(tables: Tables, edge: EdgeRow, *, now: datetime) -> bool:
             )
             return True
         tables.move(child, JobState.SCHEDULED, at=now)
-        child.due_at = due_at_after_parents_end(child.due_at, now=now)
+        earliest = add_wait_after_parents(
+            now,
+            child.new.batch_key,
+            run=child.run,
+            if_duplicate=child.new.if_duplicate,
+            deadline=child.deadline,
+        )
+        child.due_at = due_at_after_parents_end(child.due_at, now=earliest)
     return False
 
 

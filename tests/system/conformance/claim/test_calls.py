@@ -2,7 +2,7 @@
 
 import pytest
 
-from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
+from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.limits.keys import LimitSpec
 from tests.support.builders import (
@@ -166,3 +166,28 @@ def test_locked_job_is_skipped_and_the_call_is_still_full(store, subject):
     with subject.hold_job(uid(2)):
         assert calls_of(claim(store, limit=1)) == [(1, 3, 4)]
     assert calls_of(claim(store)) == [(2, 5)]
+
+
+AFTER_FIRST = {"parents": ((uid(1), EdgeMode.ON_SUCCESS),)}
+IN_LINE = {"unique_key": "k", "if_duplicate": IfDuplicate.WAIT}
+
+
+@pytest.mark.parametrize(
+    ("options", "wait"),
+    [
+        (AFTER_FIRST, SECOND),
+        (AFTER_FIRST | {"deadline": T0 + HOUR}, SECOND),
+        (AFTER_FIRST | {"deadline": T0 + MINUTE + SECOND}, 0 * SECOND),
+        (IN_LINE, 0 * SECOND),
+    ],
+    ids=["plain", "late deadline", "near deadline", "line"],
+)
+def test_dependent_waits_for_its_batch_once_its_parent_has_ended(store, options, wait):
+    store.enqueue([new_job(1, **IN_LINE)])
+    store.enqueue([item(2, "1000:a", **options)])
+    ended_at = T0 + MINUTE
+    (parent,) = claim(store, now=ended_at).jobs
+    store.report([succeeded(parent)], now=ended_at)
+    if wait:
+        assert calls_of(claim(store, now=ended_at + wait / 2)) == []
+    assert calls_of(claim(store, now=ended_at + wait)) == [(2,)]
