@@ -84,8 +84,9 @@ class CallJudge:
         else:
             outcomes = [self._record_failure_alone(call, outcome)]
         # After a requeue, a dead letter is worth a full call again.
-        if outcomes[0].state is JobState.DEAD_LETTERED:
-            outcomes[0] = outcomes[0]._replace(batch_key=_key_for(call, max_items=None))
+        for index, each in enumerate(outcomes):
+            if each.state is JobState.DEAD_LETTERED:
+                outcomes[index] = each._replace(batch_key=_key_for(call, max_items=None))
         outcomes[0] = _add_evidence_of_call(outcomes[0], call, outcome)
         return outcomes
 

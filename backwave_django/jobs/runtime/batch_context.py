@@ -1,9 +1,10 @@
 """The context of a call of a function with ``batch``, which may serve many jobs."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from datetime import datetime
 from functools import cached_property
+from itertools import chain
 from reprlib import repr as abbreviate
 from typing import Any, Never
 from uuid import UUID
@@ -21,9 +22,16 @@ class BatchContext(JobContext):
     It does so even if the call has only one job, so that any test finds the mistake.
     """
 
-    def begin_call(self, lists: Sequence[list[Any]], *, is_atomic: bool) -> None:
-        """Note the items of each job, in the order of ``leased.jobs``."""
+    def begin_call(
+        self,
+        lists: Sequence[list[Any]],
+        *,
+        decode_lists: Callable[[], Sequence[list[Any]]],
+        is_atomic: bool,
+    ) -> None:
+        """Note the items of each job, in the order of ``leased.jobs``, and how to get copies."""
         self._lists = lists
+        self._decode_lists = decode_lists
         self._is_atomic = is_atomic
         #: The errors from ``fail``, by the positions of their jobs.
         self.errors: dict[int, BaseException] = {}
@@ -40,7 +48,7 @@ class BatchContext(JobContext):
                 f"ctx.fail() needs an exception, not {type(error).__name__}: pass one such as "
                 "backwave.GiveUp(reason)"
             )
-        positions = [position for position, items in enumerate(self._lists) if item in items]
+        positions = self._find_jobs_with(item)
         if not positions:
             raise UsageError(
                 f"ctx.fail() got {abbreviate(item)}, which is not in this call: pass an item as "
@@ -48,6 +56,22 @@ class BatchContext(JobContext):
             )
         for position in positions:
             self.errors.setdefault(position, error)
+
+    def _find_jobs_with(self, item: Any) -> list[int]:
+        """Return the positions of the jobs that have enqueued an item equal to ``item``."""
+        lists = self._lists
+        if not isinstance(item, Hashable):
+            # The function may have changed its items, and so made different ones equal.
+            lists, originals = self._originals
+            item = originals.get(id(item), item)
+        return [position for position, items in enumerate(lists) if item in items]
+
+    @cached_property
+    def _originals(self) -> tuple[Sequence[list[Any]], dict[int, object]]:
+        """The lists as they were enqueued, and their items by the ``id`` of the function's."""
+        lists = self._decode_lists()
+        pairs = zip(chain(*self._lists), chain(*lists), strict=True)
+        return lists, {id(given): original for given, original in pairs}
 
     @property
     def job_id(self) -> Never:

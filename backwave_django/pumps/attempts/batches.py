@@ -79,6 +79,13 @@ def join_jobs(leader: LeasedJob, *, started_at: datetime) -> JoinedCall | e.OwnE
     return JoinedCall(job_type, Call(args, {name: joined, **kwargs}), lists)
 
 
+def decode_lists(leader: LeasedJob) -> list[list[Any]]:
+    """Return new copies of the lists of a call whose jobs have been joined."""
+    name = registry.get(leader.wire_name).parameters.ordered[0]
+    members = (_decode_member(job, name) for job in leader.jobs)
+    return [member.items for member in members if isinstance(member, _Member)]
+
+
 def _decode_member(job: LeasedJob, name: str) -> _Member | UnrunnableJob:
     resolved = resolve_stored_job(job.wire_name, job.payload, job.payload_version)
     if isinstance(resolved, UnrunnableJob):

@@ -58,7 +58,12 @@ from backwave_django.jobs.tags import (
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
-from backwave_django.pumps.attempts.batches import BatchExecution, JoinedCall, join_jobs
+from backwave_django.pumps.attempts.batches import (
+    BatchExecution,
+    JoinedCall,
+    decode_lists,
+    join_jobs,
+)
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
 from backwave_django.pumps.attempts.execution import (
     Handler,
@@ -525,7 +530,9 @@ class AttemptRunner:
         job_type, call = resolved
         context = self._build_job_context(assignment, services, job_type, log)
         if lists and isinstance(context, BatchContext):
-            context.begin_call(lists, is_atomic=job_type.atomic)
+            context.begin_call(
+                lists, decode_lists=lambda: decode_lists(job), is_atomic=job_type.atomic
+            )
         return (BatchExecution if lists else JobExecution)(
             assignment=assignment,
             job_type=job_type,

@@ -220,3 +220,32 @@ def test_direct_call_raises_the_error_of_an_item():
     index = declare(lambda ids, ctx: ctx.fail(ids[0], ValueError("bad item")))
     with pytest.raises(ValueError, match="bad item"):
         index([1])
+
+
+def test_items_are_compared_as_they_were_enqueued(harness):
+    @backwave.job("batch.push", batch=backwave.Batch(10))
+    def push(messages: list[dict], ctx=backwave.context()) -> None:
+        for message in messages[:3]:
+            if message.pop("to") == "cy":
+                ctx.fail(message, backwave.GiveUp("unknown device"))
+
+    push.enqueue_many([([{"to": name, "text": "hi"}],) for name in ("ada", "bo", "cy", "cy")])
+    harness.run_until_idle()
+    assert [state for state, _ in read_ends()] == ["succeeded"] * 2 + ["dead_lettered"] * 2
+
+
+def test_items_rejected_in_narrowed_calls_are_requeued_into_a_full_one(harness, calls):
+    def body(ids, ctx):
+        calls.append(ids)
+        if len(calls) == 1:
+            raise ValueError
+        for item in ids if is_rejecting else ():
+            ctx.fail(item, backwave.GiveUp("rejected"))
+
+    is_rejecting = True
+    handles = enqueue(declare(body), 9)
+    harness.run_until_idle()
+    is_rejecting = False
+    backwave.operations.requeue([handle.id for handle in handles], actor="ada")
+    assert harness.run_until_idle() == 1
+    assert sorted(calls[-1]) == list(range(9))
