@@ -1,16 +1,20 @@
 """Jobs in tests that freeze the time with freezegun, whose dates have classes of their own."""
 
+import runpy
 import subprocess
 import sys
 from contextlib import nullcontext
 from datetime import UTC, date, datetime, timedelta
+from io import StringIO
 
 import pytest
+from django.core.management import call_command
 from django.utils import timezone
 from freezegun import freeze_time
 
 import backwave_django as backwave
 from backwave_django.core.lifecycle.checkpoints import StoredCheckpoint
+from backwave_django.jobs.payload.typed import scalars
 from backwave_django.store.sql.values import StringValueConverter, build_row_factory
 from backwave_django.testing import Harness
 from tests.support.paths import ROOT
@@ -83,3 +87,27 @@ def test_freezing_loads_none_of_our_modules():
     command = [sys.executable, "-c", FREEZE_AFTER_STARTUP]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
     assert result.stdout.split() == []
+
+
+def test_command_converts_a_date_that_is_annotated_while_the_time_is_frozen():
+    with freeze_time("2027-01-05"), Harness(schedules=False) as harness:
+
+        @backwave.job("frozen.report")
+        def report(day: date) -> str:
+            return day.isoformat()
+
+        job_id = call_command_for_id("frozen.report", '["2027-01-02"]')
+        harness.run_until_idle()
+    assert backwave.JobHandle(job_id).refresh().output == "2027-01-02"
+
+
+def call_command_for_id(wire_name, arguments):
+    stdout = StringIO()
+    call_command("backwave_enqueue", wire_name, "--args", arguments, stdout=stdout)
+    return stdout.getvalue().strip()
+
+
+def test_fields_for_dates_are_known_if_they_were_first_needed_in_a_frozen_test():
+    with freeze_time("2027-01-05"):
+        loaded = runpy.run_path(scalars.__file__)
+    assert {date, datetime} <= loaded["FIELD_CLASS_BY_TYPE"].keys()

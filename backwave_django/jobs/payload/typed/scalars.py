@@ -14,6 +14,7 @@ from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.validators import validate_bool
 from backwave_django.jobs.payload.documents import WrittenFloat
+from backwave_django.jobs.payload.typed.type_forms import unfreeze
 
 
 class DurationField(forms.DurationField):
@@ -43,8 +44,8 @@ FIELD_CLASS_BY_TYPE: Final[Mapping[object, Callable[..., forms.Field]]] = {
     float: forms.FloatField,
     Decimal: DecimalField,
     UUID: forms.UUIDField,
-    date: forms.DateField,
-    datetime: forms.DateTimeField,
+    unfreeze(date): forms.DateField,
+    unfreeze(datetime): forms.DateTimeField,
     time: forms.TimeField,
     timedelta: DurationField,
 }

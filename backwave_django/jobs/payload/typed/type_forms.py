@@ -66,7 +66,13 @@ def simplify(annotation: Any) -> Any:
         return simplify(annotation.type)
     if annotation is LiteralString:
         return str
-    return NoneType if annotation is None else annotation
+    return NoneType if annotation is None else unfreeze(annotation)
+
+
+def unfreeze(cls: Any) -> Any:
+    """Return the real class for one that freezegun has put in place of ``date`` or ``datetime``."""
+    is_fake = isinstance(cls, type) and cls.__module__ == "freezegun.api"
+    return cls.__bases__[0] if is_fake else cls
 
 
 def iter_members(annotation: Any) -> Iterator[Any]:
