@@ -12,6 +12,9 @@ from backwave_django.core.lifecycle.checkpoints import (
     Wait,
     WaitKind,
     event_key,
+    handle_key,
+    input_key,
+    is_piece_of_arguments,
 )
 from tests.support.core.drivers import (
     IDLE,
@@ -112,3 +115,9 @@ def test_wait_is_read_as_it_was_written():
 
 def test_waits_of_one_name_have_different_checkpoints():
     assert len({event_key("x"), *(kind.key("x") for kind in WaitKind)}) == 4
+
+
+def test_only_an_input_without_a_label_holds_arguments():
+    assert is_piece_of_arguments(input_key(3))
+    others = [input_key(3, label="replies "), handle_key(3), event_key("3")]
+    assert not any(map(is_piece_of_arguments, others))
