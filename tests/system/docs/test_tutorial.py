@@ -95,9 +95,10 @@ FAKE_CARRIER = "from unittest.mock import Mock\ncarrier = Mock()\n"
 
 def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    use, owners, vendors, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
+    use, batches, owners, vendors, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
     jobs = use.partition("with transaction")[0]
-    more_jobs = owners.partition("backwave.operations")[0] + vendors + FAKE_CARRIER
+    more_jobs = batches.partition("index.enqueue")[0] + owners.partition("backwave.operations")[0]
+    more_jobs += vendors + FAKE_CARRIER
     assert use in (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
     apps = '*INSTALLED_APPS, "orders"'
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
