@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 import pytest
 from django.db import connection
-from django.db.models import F
 
 from backwave_django import models
 from backwave_django.core.limits.kept import add_slot_mark
@@ -27,6 +26,7 @@ from tests.support.builders import (
     succeeded,
     uid,
 )
+from tests.support.factories import JobFactory
 
 pytestmark = [pytest.mark.database(each=True), pytest.mark.cost("slow")]
 
@@ -151,13 +151,13 @@ class Pump:
             self.store.pause_job_type("shop.blocked", until=None, actor=ACTOR, now=self.now)
         elif kind == "sleeping holder":
             new_keys = keys - set(models.Job.objects.values_list("kept_key", flat=True))
-            due_at = T0 + 2 * DAY
-            holders = [
-                new_job(next(self.numbers), limit_key=key, due_at=due_at) for key in new_keys
-            ]
-            if holders:
-                default_store().enqueue(holders)
-            models.Job.objects.filter(due_at=due_at).update(kept_key=F("limit_key"))
+            # An update would leave dead rows, which a vacuum cannot always remove.
+            models.Job.objects.bulk_create(
+                JobFactory.build(
+                    id=uid(next(self.numbers)), limit_key=key, kept_key=key, due_at=T0 + 2 * DAY
+                )
+                for key in new_keys
+            )
         elif kind == "hold":
             holds = [Hold(key=key, until=T0 + DAY, job_id=uid(1)) for key in keys]
             Hold.objects.bulk_create(holds, ignore_conflicts=True)
