@@ -51,7 +51,7 @@ NOT_FOLLOWED = {
     *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
     *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),
     *(f"reason {code}" for code in ("running", "cancel_requested", "gather", "closed_by")),
-    *(f"reason {code}" for code in ("line", "first_in_line", "hold", "reserved")),
+    *(f"reason {code}" for code in ("line", "first_in_line", "hold", "reserved", "batch")),
 }
 SEEN: list[int] = []
 EMPTY = '{"args": [], "kwargs": {}}'

@@ -158,11 +158,7 @@ MUTATIONS = (
     Mutation(
         "an outcome needs some lease, not its own",
         partial(checks.late_outcome_changes_nothing, failed),
-        (
-            Replacement(r"WHERE l\.id = o\.lease_id", "WHERE true"),
-            Replacement(r"JOIN input i ON i\.lease_id = r\.id", "JOIN input i ON true"),
-            Replacement(r"ON v\.lease_id = i\.lease_id", "ON true"),
-        ),
+        (Replacement(r"l WHERE l\.id = i\.lease_id(\s+AND \(%\(lapsed_by)", r"l WHERE true\1"),),
     ),
     # A single success has a statement of its own.
     Mutation(
@@ -223,7 +219,7 @@ MUTATIONS = (
     Mutation(
         "a requested cancellation is overlooked",
         checks.requested_cancellation_wins,
-        (Replacement("WHEN r.cancel_requested AND", "WHEN false AND"),),
+        (Replacement("WHEN h.cancel_requested AND", "WHEN false AND"),),
     ),
     Mutation(
         "a timeout spends nothing",

@@ -153,7 +153,7 @@ BUGS = {
     change_is_seen_when_a_claim_races_it: Replacement(r"(AS read_at .*) FOR UPDATE OF j", r"\1"),
     neighbours_that_are_cancelled_together_release_nobody: NO_LOCK,
     event_that_is_uncommitted_during_the_report_wakes_the_job: Replacement(
-        r"(j\.cause, j\.if_duplicate FROM .*) FOR UPDATE OF j", r"\1"
+        r"(j\.run, j\.terminal_at FROM .*) FOR UPDATE OF j", r"\1"
     ),
     child_that_ends_while_it_is_gathered_is_counted: Replacement(
         r"(settlequeue\S* \(parent_id\) SELECT o\.id .* WHERE) NOT EXISTS", r"\1 false AND EXISTS"
