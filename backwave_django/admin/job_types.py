@@ -236,7 +236,8 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
 
 
 def _list_short_notes(view: monitor.JobTypeView) -> Iterator[str]:
-    if view.declared and (size := read_usual_call_size(view.declared)):
+    has_run = view.history.total.succeeded > 0
+    if has_run and view.declared and (size := read_usual_call_size(view.declared)):
         yield describe_call_size(size)
     if RUN_NOW_ACTION.applies_to(view):
         yield _("can be run from the admin")

@@ -4,12 +4,13 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from django.db.models import QuerySet
+from django.db.models import OuterRef, QuerySet, Subquery
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.declare.registry import AnyJobType
 from backwave_django.jobs.enqueue.batches import split_payload
 from backwave_django.jobs.tags import CARRY_TAG_PREFIX
@@ -27,11 +28,10 @@ def read_usual_call_size(job_type: AnyJobType) -> int | None:
     """Return the mean size of the calls in which the newest jobs have succeeded, if any has."""
     if job_type.batch is None:
         return None
-    newest = list(_select_newest(job_type).values_list("pk", flat=True)[:_JOBS_FOR_SIZE])
-    outcomes = Outcome.objects.using(get_config().database).filter(
-        job_id__in=newest, kind=OutcomeKind.SUCCEEDED.value
-    )
-    calls = Counter(leader or job for leader, job in outcomes.values_list("leader", "job_id"))
+    successes = Outcome.objects.filter(job_id=OuterRef("pk"), kind=OutcomeKind.SUCCEEDED.value)
+    jobs = _select_newest(job_type).annotate(leader=Subquery(successes.values("leader")[:1]))
+    rows = jobs.values_list("pk", "state", "leader")[:_JOBS_FOR_SIZE]
+    calls = Counter(leader or pk for pk, state, leader in rows if state == JobState.SUCCEEDED)
     return round(calls.total() / len(calls)) if calls else None
 
 

@@ -13,13 +13,23 @@ from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.owners import Exemption, Obstacle
 from backwave_django.jobs.enqueue.owners import UnknownOwnerModel, format_owner
 from backwave_django.jobs.records import OwnerStatus, Reason
-from backwave_django.models import Job, Schedule
+from backwave_django.models import Job
 from backwave_django.models.owner import ClosedOwner
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_instant
 from backwave_django.monitor.migrations import RECENT_JOB_COLUMNS
 from backwave_django.monitor.stats.counts import CappedCount
+from backwave_django.store import default_store
+from backwave_django.store.sql.statements import Statement
 
+_SELECT_ANY_ROW_OF_OWNER: Final = Statement(
+    """
+SELECT COALESCE(
+  (SELECT 1 FROM {closed_owner} c WHERE c.name = %(owner)s),
+  (SELECT 1 FROM {job} j WHERE j.owner = %(owner)s ORDER BY j.terminal_at, j.id LIMIT 1),
+  (SELECT 1 FROM {schedule} s WHERE s.job_owner = %(owner)s LIMIT 1))
+"""
+)
 #: A page may count the jobs of a hundred owners.
 _MAX_COUNTED: Final = 1_000
 _OBSTACLE_TEXTS: Final[dict[str, Promise]] = {
@@ -57,12 +67,8 @@ def resolve_owner(owner: object) -> str:
 
 def is_known_owner(name: str) -> bool:
     """Return whether the owner is closed, or has a job or a schedule."""
-    using = get_config().database
-    return (
-        ClosedOwner.objects.using(using).filter(pk=name).exists()
-        or Job.objects.using(using).filter(owner=name).exists()
-        or Schedule.objects.using(using).filter(job_owner=name).exists()
-    )
+    ((found,),) = default_store().executor.fetch(_SELECT_ANY_ROW_OF_OWNER, {"owner": name})
+    return found is not None
 
 
 def find_named_owner(text: str) -> str | None:

@@ -34,7 +34,8 @@ def warn_jobs_cannot_start(target: JobSelection) -> Iterator[str]:
 
     There is one for each paused job type, each paused queue, and each queue that no pump serves.
     """
-    clock = monitor.database_clock() if target.selection is None else target.selection.now
+    known_time = target.clock if target.selection is None else target.selection.now
+    clock = known_time or monitor.database_clock()
     finder = monitor.BlockerFinder(
         queues=target.queues(), clock=clock, pause_details=target.sees_queues
     )

@@ -238,6 +238,7 @@ class JobAdmin(RowActionsAdmin):
             return None
         return JobSelection.from_jobs(
             jobs,
+            clock=clock,
             sees_queues=has_perm(request, "view_queue"),
             sees_arguments=can_view_sensitive_data(request),
         )

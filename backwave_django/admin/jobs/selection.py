@@ -95,6 +95,8 @@ class JobSelection(Struct, frozen=True, dict=True):
     sees_queues: bool = False
     sees_arguments: bool = False
     sees_schedules: bool = False
+    #: The database's time, if the page has read it already.
+    clock: datetime | None = None
 
     @classmethod
     def from_jobs(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:

@@ -42,7 +42,7 @@ from backwave_django.monitor.health.failure_streaks import (
     no_success_alerts,
     read_failure_streaks,
 )
-from backwave_django.monitor.health.holds import hold_alerts
+from backwave_django.monitor.health.holds import has_recent_holds, hold_alerts
 from backwave_django.monitor.health.lost_dependents import lost_dependent_alerts
 from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.health.stalls import (
@@ -89,6 +89,7 @@ class AlertInputs(NamedTuple):
     failing: Sequence[FailureGroupSummary]
     failure_streaks: Mapping[str, FailureStreak]
     paused_types: Mapping[str, JobTypePause]
+    has_holds: bool
     #: Whether the reader may see job types. If not, alerts that are about queues leave them out.
     show_job_types: bool = True
     #: A reader that has counted the jobs can save a query if none of them has expired.
@@ -110,6 +111,7 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
         failing=failing,
         failure_streaks=read_failure_streaks(failing, clock=clock),
         paused_types=paused,
+        has_holds=has_recent_holds(clock),
     )
 
 
@@ -154,7 +156,7 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         *_pump_health_alerts(inputs.pumps, clock),
         *_expired_lease_alerts(clock),
         *_schedule_alerts(inputs.schedules, inputs.pumps, clock),
-        *hold_alerts(inputs.queues, clock),
+        *(hold_alerts(inputs.queues, clock) if inputs.has_holds else ()),
         *erasure_alerts(clock),
         *lost_dependent_alerts(clock),
         *_failed_delivery_alerts(clock),

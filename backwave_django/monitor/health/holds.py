@@ -20,11 +20,15 @@ from backwave_django.monitor.outages import LimitOutage, describe_outage, group_
 from backwave_django.monitor.queues import QueueView
 
 
+def has_recent_holds(clock: datetime) -> bool:
+    """Return whether any key is on hold or reopening. Otherwise, there is no outage either."""
+    holds = Hold.objects.using(get_config().database)
+    return holds.filter(is_recent_hold_condition(clock)).exists()
+
+
 def hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]:
     """Yield an alert for each limit with a long outage, and one for other holds if jobs are due."""
     holds = Hold.objects.using(get_config().database).filter(is_recent_hold_condition(clock))
-    if not holds.exists():  # As is usual, so each health check saves a query.
-        return
     # The alert stays while the key reopens, or it would vanish whenever a job tries the vendor.
     is_long_outage = is_in_outage_condition(clock) & Q(
         outage_began_at__lte=clock - OUTAGE_ALERT_AFTER,

@@ -98,7 +98,7 @@ def read_overview(
     actions = list(audit_log.order_by("-id")[:MAX_ACTIONS])
     activity = read_attempt_history(span, clock=clock)
     problems = compute_alerts(clock=clock, inputs=inputs)
-    outages = read_outages(clock=clock)
+    outages = read_outages(clock=clock) if inputs.has_holds else ()
     return SystemOverview(
         clock=clock,
         alerts=tuple(add_recent_outages(problems, outages, clock=clock)),

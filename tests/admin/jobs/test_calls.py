@@ -16,6 +16,7 @@ from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html
 from tests.support.builders import PUMP, SECOND, claim_request
+from tests.support.factories import AttemptCountFactory
 
 pytestmark = pytest.mark.django_db
 
@@ -60,6 +61,7 @@ def test_page_links_to_the_other_jobs_and_the_log_of_the_call(admin_client, inde
     log_page = checked_html(follow(admin_client, page, "Log of the call"))
     assert "sent to the search service" in log_page
     assert "Log of the call" not in log_page
+    AttemptCountFactory.create(wire_name="calls.index", number=23)  # as a pump would
     assert "about 12 jobs per call" in read(admin_client, "jobtype_changelist")
     assert "calls are small" not in read(admin_client, "jobtype_change", "calls.index")
 
