@@ -42,11 +42,14 @@ from backwave_django.store import celery_results as tables
 
 def install_celery_integration() -> None:
     """Hook Celery into Backwave: let the registry find its tasks, and observe how they end."""
-    # A message does not say whether its ``argsrepr`` is a custom one, so mark Celery's default.
+    # A message does not say whether its ``argsrepr`` is a custom one. Celery builds the default
+    # with ``saferepr``, so make that return a subclass of ``str`` that we can recognize.
     amqp.saferepr = default_args_repr
-    # This is on the base class, because a subclass may change the replacement first.
+    # A task calls ``self.replace(signature)`` to have other tasks take its place. Patch the base
+    # class, so that a subclass's own ``replace`` can change the signature before ours sees it.
     Task.replace = replace_and_link_last_task
     signals.beat_init.connect(beat.exit_if_pumps_run_beat)
+    # This observer tells Celery of the ends that it has not seen, such as a cancellation.
     observer_job_type = _make_internal_job_type(
         external_outcomes.report_outcome_to_celery, "backwave.celery_end"
     )
@@ -72,10 +75,10 @@ class _PrimaryResultsRouter:
     """
 
     def db_for_read(self, model: Any, **hints: Any) -> str | None:
-        step = current_task_attempt.get()
-        if step is None or not step.is_ending:
+        attempt = current_task_attempt.get()
+        if attempt is None or not attempt.is_ending:
             return None
-        is_result = model is getattr(step.request.task.backend, "TaskModel", None)
+        is_result = model is getattr(attempt.request.task.backend, "TaskModel", None)
         return router.db_for_write(model, **hints) if is_result else None
 
 
@@ -93,6 +96,17 @@ def _is_unreported_to_celery(event: OutcomeEvent) -> bool:
 def _purge_expired_results() -> None:
     """Delete the results of Celery's tasks that have expired."""
     tables.purge_expired(now=ports.get_ports().now())
+
+
+def _declare_hourly_purge() -> None:
+    """Declare the job type and the schedule that delete expired results."""
+    purge = _make_internal_job_type(_purge_expired_results, "backwave.celery_purge")
+    registry.add(purge)
+    call = purge.options(priority=0).s()
+    timing: dict[str, Any] = {"every": "1 hour", "timezone": None, "catch_up": "skip"}
+    # Tasks are loaded on first use, which may be after Django has started, or inside a tenant. So
+    # bypass ``add_schedule``, which would warn in the first case and could raise in the second.
+    schedules.add(build_declared_schedule(purge.wire_name, None, job=call, **timing))
 
 
 class CeleryTaskSource:
@@ -126,12 +140,7 @@ class CeleryTaskSource:
             for app in backwave_celery_apps():
                 self._declare_tasks_and_schedules(app)
             if backwave_celery_apps():
-                purge = _make_internal_job_type(_purge_expired_results, "backwave.celery_purge")
-                registry.add(purge)
-                # Any process may get here late, or in a tenant, which ``add_schedule`` objects to.
-                call = purge.options(priority=0).s()
-                timing: dict[str, Any] = {"every": "1 hour", "timezone": None, "catch_up": "skip"}
-                schedules.add(build_declared_schedule(purge.wire_name, None, job=call, **timing))
+                _declare_hourly_purge()
             self._is_loaded = True
 
     def _declare_tasks_and_schedules(self, app: Any) -> None:

@@ -1,6 +1,14 @@
 """How jobs take and give up the slots of kept limits; see ``core.limits.kept``.
 
-A holder frees its slot merely by ending, so no way of ending a job has anything to do here.
+Under a *kept limit*, a job keeps its slot from its first start until it has finished, even between
+attempts. Such a job is a *holder*, and its column ``kept_key`` names the limit's key. A job that
+still needs a slot has a *mark* in its ``limit_key``, and loses the mark when it becomes a holder.
+
+Only unfinished jobs count as holders. So the code that ends a job does not have to free its slot.
+
+Two more words occur below. A job's *next call* is what the retry of a Celery task stores for the
+next attempt, which may include another limit key. A job has *gathered* the jobs that it has
+enqueued with ``ctx.gather``, and waits for them.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -48,10 +56,15 @@ _UPDATE_JOB: Final = Statement(
     "UPDATE {job}{index:PRIMARY} SET limit_key = %(limit_key)s, kept_key = %(key)s"
     " WHERE id = %(job)s"
 )
-# ``run`` does not tell, because a release raises it and a requeue keeps it. Nor does a released or
-# lost attempt, which may not have begun. So it takes another kind of outcome, or a saved step,
-# since the job last ended. An outcome that has a cause has ended its job. The steps that a rerun
-# has copied are older than their job, and belong to none of its attempts.
+# A job with a ``kept_key`` is under way. For other jobs, ``run > 0`` is not enough: it also counts
+# claims that were released unstarted, and a requeue does not reset it. So one of two things must
+# have happened since the job last ended. An outcome with a ``cause`` records such an end.
+#
+# 1. An attempt has an outcome that proves that it began. The kinds in ``NOT IN`` do not prove that.
+#    The first subquery reads the newest outcome that is either such a proof or an end.
+# 2. An attempt has saved a step. The second subquery looks for a checkpoint that belongs to one of
+#    the job's attempts, and has no end after it. It skips the values of events, and the steps that
+#    a rerun has copied, which are older than their job.
 _SELECT_JOBS_UNDER_WAY: Final = chunked_statement(
     """
 SELECT j.id, j.kept_key FROM {job} j{index:PRIMARY}
@@ -108,20 +121,21 @@ def keep_or_free_slots(
     A holder keeps its slot if that call needs the same one. If it needs another, the job gives up
     its slot, because two jobs that swap their keys would otherwise wait for each other.
     """
-    stored = dict(new_keys)
+    keys_to_store = dict(new_keys)
     marked = {job_id: key for job_id, key in new_keys.items() if key and list_marked_keys(key)}
     if not marked:
-        return stored
-    moving = []
+        return keys_to_store
+    leaving_holders = []
     for holder in find_holders_among(session, marked):
         if holder.kept_key in list_marked_keys(marked[holder.id]):
-            stored[holder.id] = remove_slot_marks(marked[holder.id])
+            # It already has the slot that the mark asks for.
+            keys_to_store[holder.id] = remove_slot_marks(marked[holder.id])
         else:
-            moving.append(holder)
-    if moving:
-        clear_kept_keys(session, [job.id for job in moving])
-        record_limit_changes(session, (slot_key(job.kept_key) for job in moving))
-    return stored
+            leaving_holders.append(holder)
+    if leaving_holders:
+        clear_kept_keys(session, [job.id for job in leaving_holders])
+        record_limit_changes(session, (slot_key(job.kept_key) for job in leaving_holders))
+    return keys_to_store
 
 
 def find_jobs_under_way(session: Session, job_ids: Collection[UUID]) -> dict[UUID, JobUnderWay]:

@@ -1,9 +1,10 @@
 """The jobs that the current tenant of django-tenants may reach.
 
-The public schema reaches all.
+A tenant reaches only its own jobs, and the public schema reaches all.
 
-A job's tags name its tenant. A *carried* tag is one that the ``CARRY`` setting copies from the code
-that enqueues the job.
+Two kinds of tag name a job's tenant. A *carried* tag is one that the ``CARRY`` setting copies from
+the code that enqueues the job, and usually has the name of the schema. The *ID tag* has the
+tenant's primary key, because a new tenant may get the schema name of a deleted one.
 """
 
 from collections.abc import Iterable, Mapping
@@ -27,16 +28,18 @@ def other_tenants_job_ids(**lookups: object) -> set[UUID]:
 
 def select_other_tenants_ids(rows: Iterable[tuple[UUID, dict[str, object]]]) -> set[UUID]:
     """Return ``other_tenants_job_ids`` of jobs whose IDs and tags have already been read."""
-    current_tenant = tenant_tags()
-    # Jobs of earlier releases have only the carried tag, so any other tag that a job lacks is
-    # assumed to match. A job is foreign unless it then has all tags of the current tenant.
-    assumed = {
-        name: value for name, value in current_tenant.items() if CARRY_TAG_PREFIX not in name
-    }
-    foreign = {
-        job_id for job_id, tags in rows if not current_tenant.items() <= (assumed | tags).items()
-    }
-    return foreign - {getattr(current(), "job_id", None)}
+    own_tags = tenant_tags()
+    # Jobs of earlier releases have no ID tag. They get the current tenant's, so that their carried
+    # tags alone decide.
+    own_id_tag = {name: value for name, value in own_tags.items() if CARRY_TAG_PREFIX not in name}
+    foreign_ids = set()
+    for job_id, stored_tags in rows:
+        job_tags = own_id_tag | stored_tags
+        has_all_own_tags = own_tags.items() <= job_tags.items()
+        if not has_all_own_tags:
+            foreign_ids.add(job_id)
+    running_job_id = getattr(current(), "job_id", None)
+    return foreign_ids - {running_job_id}
 
 
 def extract_tenant_tags(tags: Mapping[str, object]) -> dict[str, object]:
@@ -44,9 +47,15 @@ def extract_tenant_tags(tags: Mapping[str, object]) -> dict[str, object]:
 
     A job of the public schema has none.
     """
-    tenants = import_tenants_module()
-    names, public = (
-        ({tenants.TENANT_ID_TAG}, {tenants.public_schema()}) if tenants else (set(), set())
-    )
-    names |= find_tenant_entries(tenants).tag_names
-    return {name: value for name, value in tags.items() if name in names and value not in public}
+    tenants_module = import_tenants_module()
+    # Even without django-tenants, a project may carry a tenant.
+    tag_names = find_tenant_entries(tenants_module).tag_names
+    public_schemas: set[str] = set()
+    if tenants_module:
+        tag_names = tag_names | {tenants_module.TENANT_ID_TAG}
+        public_schemas.add(tenants_module.public_schema())
+    return {
+        name: value
+        for name, value in tags.items()
+        if name in tag_names and value not in public_schemas
+    }

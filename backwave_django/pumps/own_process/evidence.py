@@ -1,7 +1,15 @@
 """The stacks and the log that a pump gets from an attempt's own process.
 
-Stacks arrive as messages. The rest is in a file that both processes have open, so that it survives
-a crash: ``faulthandler`` writes its dump at the start, and the log's journal follows.
+These are the attempt's *evidence*. This module runs in the pump's process, and copies them into the
+attempt's ``Assignment``, where the pump also finds those of attempts that run on its own threads.
+
+Evidence arrives in two ways:
+
+- Messages have samples of the stack. They may also have the whole log when the attempt ends, or is
+  asked to stop.
+- A file that both processes have open has what must survive a crash. At its start is the *dump*,
+  the stacks that ``faulthandler`` writes. At ``JOURNAL_OFFSET`` is the *journal*, to which the
+  process writes each line that it logs.
 """
 
 import os
@@ -33,8 +41,10 @@ class RelayedEvidence:
         self._assignment = assignment
         self._clock = clock
         self._progress = progress
-        self._trace = trace
+        self._shared_fd = trace
         self._journal = JournalReader(trace, offset=JOURNAL_OFFSET)
+        # If the attempt times out, its observers are told only once this future is done, so that
+        # they get the stack. Its presence also marks the attempt as running in another process.
         self._timeout_stack_sent = assignment.timeout_stack_sent = Future[None]()
 
     def receive(self, message: Mapping[str, Any]) -> None:
@@ -44,10 +54,10 @@ class RelayedEvidence:
             assignment.sample = StackSample(frames, self._clock.now())
         elif frames := message.get("timeout_stack"):
             assignment.timeout_sample = StackSample(frames, self._clock.now(), is_at_timeout=True)
-            self._stop_waiting()
-        elif log := message.get("event", {}).get("log"):
+            self._stop_waiting_for_timeout_stack()
+        elif log := message.get("event", {}).get("log"):  # The attempt has ended.
             assignment.relayed_log = log
-        elif log := message.get("whole_log"):
+        elif log := message.get("whole_log"):  # The attempt was asked to stop.
             # Unlike the journal, this has unflushed output too. Reading the journal first ensures
             # that only its later lines replace this log.
             self.read_log()
@@ -64,8 +74,8 @@ class RelayedEvidence:
     def read_dump(self) -> str:
         """Return what ``faulthandler`` wrote when the process crashed or was aborted."""
         # The processes share the file's position, and only the dump moves it.
-        length = os.lseek(self._trace, 0, os.SEEK_CUR)
-        return os.pread(self._trace, length, 0).decode("utf-8", "replace")
+        length = os.lseek(self._shared_fd, 0, os.SEEK_CUR)
+        return os.pread(self._shared_fd, length, 0).decode("utf-8", "replace")
 
     def receive_dump(self, dump: str, *, is_at_timeout: bool) -> None:
         """Keep the stack of an aborted process. One that is stuck in C code has sent no other."""
@@ -74,10 +84,10 @@ class RelayedEvidence:
 
     def close(self) -> None:
         """Expect no more messages. The attempt may now run in this process instead."""
-        self._stop_waiting()
+        self._stop_waiting_for_timeout_stack()
         self._assignment.timeout_stack_sent = None
 
-    def _stop_waiting(self) -> None:
+    def _stop_waiting_for_timeout_stack(self) -> None:
         """Let the observers of a timeout be notified, with or without the process's stack."""
         if not self._timeout_stack_sent.done():
             self._timeout_stack_sent.set_result(None)

@@ -1,4 +1,11 @@
-"""The followers of all calls of a claim, leased in one statement on PostgreSQL."""
+"""Fills up the batches of a claim, in one statement on PostgreSQL.
+
+With ``batch``, one *call* of a job function serves several jobs. The claim has already leased the
+first of them, the *leader*. This module leases the *followers*: the next waiting jobs of the call's
+*group*, which are those that equal the leader in the columns of ``CallGroup``.
+
+``store.claim.calls`` does the same for the other databases.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -11,6 +18,10 @@ from backwave_django.store.claim.postgresql import ClaimedRow, lease_parameters,
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
+# The first half of the statement. ``call`` has a row for each call, and ``ord`` numbers them from
+# 1. For each call, ``x`` locks the next jobs of its group, and ``f`` adds running totals of their
+# items and bytes. ``pick`` keeps the jobs whose totals still fit into the call.
+#
 # Each job has at least one item, so ``items_left`` jobs are enough. Those among them that do not
 # fit stay locked only until this statement ends. IS TRUE leaves the planner only the batch index.
 _PICK_FOLLOWERS_SQL: Final = """
@@ -34,7 +45,9 @@ pick AS MATERIALIZED (
     WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)) f
   WHERE f.items <= c.items_left AND f.bytes <= c.bytes_left),
 """
-# There are far fewer calls than jobs, and each has a group of its own.
+# The number of the call that the leased job ``j`` follows. No two of these calls have the same
+# group, so the group identifies it. Searching the calls is cheaper than searching the picked jobs,
+# because there are far fewer of them.
 _CALL_OF_JOB_SQL: Final = """(SELECT c.ord FROM call c WHERE c.batch_key = j.batch_key
       AND (c.queue, c.priority, c.spent, c.lost) = (j.queue, j.priority, j.spent, j.lost)
       AND c.limit_key IS NOT DISTINCT FROM j.limit_key LIMIT 1)"""
@@ -42,7 +55,10 @@ LEASE_FOLLOWERS: Final = Statement(
     fill_sql(_PICK_FOLLOWERS_SQL, may_follow=MAY_FOLLOW_SQL)
     + lease_picked_sql(
         ord_of_job=_CALL_OF_JOB_SQL,
+        # A follower that was still waiting for its batch becomes due now.
         more_changes=", due_at = LEAST(j.due_at, %(now)s)",
+        # A follower counts against no limit, so its lease names the leader instead of a limit key.
+        # In this half of the statement, ``c`` is the leased job.
         lease_column="leader",
         lease_value="(%(leaders)s::uuid[])[c.ord]",
     ),
@@ -54,15 +70,17 @@ def lease_followers(
     session: Session, request: ClaimRequest, calls: Sequence[OpenCall], *, now: datetime
 ) -> None:
     """Fill up the calls; see ``CallTables.lease_followers``."""
-    columns = map(list, zip(*(call.group for call in calls), strict=True))
+    # ``unnest`` takes one array for each column, with an element for each call.
+    group_columns = map(list, zip(*(call.group for call in calls), strict=True))
     parameters = {
-        **dict(zip(CallGroup._fields, columns, strict=True)),
+        **dict(zip(CallGroup._fields, group_columns, strict=True)),
         "leaders": [call.leader.job_id for call in calls],
         "after_due": [call.leader.due_at for call in calls],
         "latest": [call.latest_due_time(now=now) for call in calls],
         "items_left": [call.items_left for call in calls],
         "bytes_left": [call.bytes_left for call in calls],
+        # This statement does not use ``limit``, because each call has its own ``items_left``.
         **lease_parameters(session, request, limit=0, now=now),
     }
-    for job, number, _clock in session.executor.fetch(LEASE_FOLLOWERS, parameters):
-        calls[number - 1].followers.append(job)
+    for job, call_number, _clock in session.executor.fetch(LEASE_FOLLOWERS, parameters):
+        calls[call_number - 1].followers.append(job)

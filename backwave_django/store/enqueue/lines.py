@@ -72,7 +72,8 @@ _SELECT_LAST_JOBS: Final = chunked_statement(
     " WHERE t.unique_live {any:keys}",
     LastJobWithKeyRow,
 )
-# The clock is read after the wait: here by the outer query, while MySQL already has the locks.
+# ``read_at`` must be the time after any wait for the locks, so the outer query reads the clock.
+# MySQL needs no outer query, because ``_lock_last_jobs`` has taken its locks beforehand.
 _LOCK_LAST_JOBS: Final = chunked_statement(
     f"SELECT t.id, {_COLUMNS_SQL} FROM"  # noqa: S608 - names of columns
     " (SELECT * FROM {job} j WHERE j.id {any:jobs} ORDER BY j.id {lock:j}) t",
@@ -92,19 +93,19 @@ _OVERWRITE_DEBOUNCED_JOB: Final = Statement(
 
 
 class _SameKeyEnqueuePlan(Struct):
-    """The changes that a batch of new jobs makes to the lines of its unique keys.
+    """The changes that a batch of new jobs makes to the lines of its unique keys."""
 
-    ``jobs`` are to be inserted, and ``overwritten`` are stored jobs that get new arguments.
-    ``before`` maps a new job to the job that it waits for. ``closed`` are stored jobs that must not
-    be overwritten.
-    """
-
-    lasts: dict[str, LastJobWithKeyRow]
-    closed: Collection[UUID]
+    #: The last job of each line, including the jobs that have been planned so far.
+    last_by_key: dict[str, LastJobWithKeyRow]
+    #: The stored jobs that must not be overwritten, because they are overdue.
+    protected: Collection[UUID]
     clock: datetime
-    jobs: dict[UUID, NewJob] = field(default_factory=dict)
+    #: The jobs to insert.
+    new_jobs: dict[UUID, NewJob] = field(default_factory=dict)
+    #: The stored jobs that get new arguments.
     overwritten: dict[UUID, NewJob] = field(default_factory=dict)
-    before: dict[UUID, UUID] = field(default_factory=dict)
+    #: Maps a new job to the job that it waits for.
+    predecessors: dict[UUID, UUID] = field(default_factory=dict)
 
     def add(self, job: NewJob) -> EnqueueResult:
         """Plan to put ``job`` in its line, or to overwrite a debounced job.
@@ -114,37 +115,47 @@ class _SameKeyEnqueuePlan(Struct):
         assert not job.parents, "a job in line has no parents"
         key = job.unique_key
         assert key is None or job.if_duplicate in LINE_POLICIES, "a batch has one policy"
-        last = None if key is None else self.lasts.get(key)
-        # A job that only waits for its turn loses nothing if the one ahead is cancelled.
-        if last is not None and replaces_holder(job):
+        last = None if key is None else self.last_by_key.get(key)
+        if last is None:
+            return self._append(job, behind=None)
+        # Closing an owner cancels its jobs, so a job must not replace that of another owner. A job
+        # that only waits for its turn needs no check: it still runs if the one ahead is cancelled.
+        if replaces_holder(job):
             check_holders_owner(job, owner=last.owner, state=last.state)
             if job.if_duplicate is IfDuplicate.SUPERSEDE:
+                # The new job inherits the holder's ``even_if_closed``.
                 job = take_over_mark(job, exemption=last.exemption)
-        if last is not None and last.can_be_overwritten_by(job) and last.id not in self.closed:
-            # The job to overwrite is either new in this batch, or already stored.
-            jobs = self.jobs if last.id in self.jobs else self.overwritten
-            newer = self._with_debounced_due_time(job, first_enqueued_at=last.created_at)
-            jobs[last.id] = replace(newer, id=last.id, owner=last.owner, exemption=last.exemption)
-            return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
-        self.jobs[job.id] = self._with_debounced_due_time(job, first_enqueued_at=self.clock)
-        state = JobState.SCHEDULED if last is None else JobState.AWAITING
-        if last is not None:
-            self.before[job.id] = last.id
-        if key is not None:
-            # The new job is now the last in its line. It has not run, belongs to no workflow, and
-            # has one pending parent if a job is ahead of it.
-            self.lasts[key] = LastJobWithKeyRow(
-                job.id,
-                key,
-                job.wire_name,
-                state,
-                0,
-                None,
-                self.clock,
-                int(last is not None),
-                job.owner,
-                job.exemption,
-                self.clock,
+        if last.can_be_overwritten_by(job) and last.id not in self.protected:
+            return self._overwrite(last, job)
+        return self._append(job, behind=last)
+
+    def _overwrite(self, last: LastJobWithKeyRow, job: NewJob) -> EnqueueResult:
+        """Plan to give ``last`` the arguments of the debounced ``job``, and to postpone it."""
+        # The job to overwrite is either new in this batch, or already stored.
+        jobs = self.new_jobs if last.id in self.new_jobs else self.overwritten
+        newer = self._with_debounced_due_time(job, first_enqueued_at=last.created_at)
+        jobs[last.id] = replace(newer, id=last.id, owner=last.owner, exemption=last.exemption)
+        return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
+
+    def _append(self, job: NewJob, *, behind: LastJobWithKeyRow | None) -> EnqueueResult:
+        """Plan to insert ``job`` as the last of its line. ``behind`` is the job ahead, if any."""
+        self.new_jobs[job.id] = self._with_debounced_due_time(job, first_enqueued_at=self.clock)
+        state = JobState.SCHEDULED if behind is None else JobState.AWAITING
+        if behind is not None:
+            self.predecessors[job.id] = behind.id
+        if job.unique_key is not None:
+            self.last_by_key[job.unique_key] = LastJobWithKeyRow(
+                id=job.id,
+                unique_live=job.unique_key,
+                wire_name=job.wire_name,
+                state=state,
+                run=0,
+                workflow=None,
+                created_at=self.clock,
+                pending_parents=0 if behind is None else 1,
+                owner=job.owner,
+                exemption=job.exemption,
+                read_at=self.clock,
             )
         return EnqueueResult(job.id, created=True, state=state, created_at=self.clock)
 
@@ -183,7 +194,7 @@ def join_lines(
     results = tuple(map(plan.add, jobs))
     rows = [build_job_row(job, now=plan.clock) for job in plan.overwritten.values()]
     session.executor.execute_many(_OVERWRITE_DEBOUNCED_JOB, rows)
-    if plan.jobs:
+    if plan.new_jobs:
         _insert_and_link_jobs(session, plan, last_by_key.values())
     return JoinedLines(results, last_by_key.values(), plan.clock)
 
@@ -194,7 +205,8 @@ def _lock_last_jobs(
     """Lock the last job of each line, and return these jobs as they are now."""
     executor = session.executor
     keys = sorted_unique_keys(jobs)
-    # Only MySQL locks anything here. The other databases lock the rows below.
+    # On MySQL, this call takes all the locks, and it only remains to read the jobs again. On the
+    # other databases, it does nothing and returns no keys.
     if session.database.lock_unique_key_holders(executor, keys, started=True):
         return read_last_jobs(session, jobs)
     if not last_by_key:
@@ -235,12 +247,12 @@ def _insert_and_link_jobs(
 ) -> None:
     """Insert the planned jobs, pass each key to the last in its line, and add the dependencies."""
     executor = session.executor
-    predecessors = plan.before
+    predecessors = plan.predecessors
     followed = set(predecessors.values())
-    if stored := [last.id for last in holders if last.id in followed]:
-        executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": stored})
+    if followed_holders := [last.id for last in holders if last.id in followed]:
+        executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": followed_holders})
     jobs = []
-    for job in plan.jobs.values():
+    for job in plan.new_jobs.values():
         if predecessor := predecessors.get(job.id):
             jobs.append(replace(job, parents=((predecessor, EdgeMode.ON_ANY),)))
         else:
@@ -252,7 +264,8 @@ def _insert_and_link_jobs(
         raise UniqueKeyHoldersChanged(str(job.unique_key) for job in jobs if job.id not in inserted)
     edges = [{"parent": parent, "child": child} for child, parent in predecessors.items()]
     executor.execute_many(_INSERT_LINE_DEPENDENCY, edges)
-    # A report that began before our commit does not see the new edge.
+    # If the report of a running holder began before our commit, it does not see the new dependency,
+    # and leaves the new job waiting. The settle queue makes a sweep schedule that job instead.
     running = (last.id for last in holders if last.state is JobState.LEASED)
     add_to_settle_queue(session, sorted(followed.intersection(running)))
 
