@@ -19,11 +19,7 @@ from django.utils.module_loading import import_string
 lazy from django.db.migrations import Migration
 lazy from django.db.migrations.loader import MigrationLoader
 
-from backwave_django import (
-    checks,
-    monitor,
-    operations,
-)
+from backwave_django import checks, monitor, operations
 from backwave_django.checks.databases import add_default_sqlite_options
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.conf.celery import is_celery_turned_on

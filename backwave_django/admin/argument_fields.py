@@ -15,10 +15,7 @@ from django import forms
 from django.utils.text import capfirst, normalize_newlines
 from django.utils.translation import gettext as _
 
-from backwave_django.core.errors import (
-    InvalidOption,
-    ValueDoesNotFit,
-)
+from backwave_django.core.errors import InvalidOption, ValueDoesNotFit
 from backwave_django.jobs.declare.job_type import JobType, get_typed_arguments
 from backwave_django.jobs.payload.annotations import resolve_annotations
 from backwave_django.jobs.payload.documents import read_json, read_json_arguments

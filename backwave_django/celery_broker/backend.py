@@ -12,10 +12,7 @@ from kombu.utils.encoding import ensure_bytes
 
 from backwave_django.celery_broker.apps import MissingRedisClient, require_setting
 from backwave_django.celery_broker.chords import ChordBackend
-from backwave_django.celery_broker.connections import (
-    call_outside_event_loop,
-    call_with_reconnect,
-)
+from backwave_django.celery_broker.connections import call_outside_event_loop, call_with_reconnect
 from backwave_django.celery_broker.results import patch_result_backend, try_defer_result_to_pump
 from backwave_django.celery_broker.unreached import fail_unreached_tasks
 from backwave_django.core.strings import shorten_with_hash

@@ -32,12 +32,7 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import (
-    ActionAnswer,
-    Actor,
-    ScheduleActionResult,
-    WorkflowAnswer,
-)
+from backwave_django.core.actions import ActionAnswer, Actor, ScheduleActionResult, WorkflowAnswer
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.errors import StoreError
 from backwave_django.core.housekeeping import Housekeeping

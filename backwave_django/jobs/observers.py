@@ -7,12 +7,7 @@ import json
 import threading
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
-from typing import (
-    Any,
-    Final,
-    Protocol,
-    overload,
-)
+from typing import Any, Final, Protocol, overload
 
 from msgspec import Struct
 from msgspec.structs import replace

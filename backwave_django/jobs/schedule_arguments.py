@@ -9,10 +9,7 @@ from backwave_django.core.cron import normalize_cron_expression, normalize_timez
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import ScheduleDate, ScheduleRule, add_dates
-from backwave_django.core.schedules.schedule import (
-    CatchUp,
-    ScheduleSpec,
-)
+from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.validators import check_key

@@ -10,11 +10,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from backwave_django.core.schedules.schedule import (
-    INHERITED_OPTIONS_TAG,
-    ScheduleRow,
-    ScheduleSpec,
-)
+from backwave_django.core.schedules.schedule import INHERITED_OPTIONS_TAG, ScheduleRow, ScheduleSpec
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.limits import (

@@ -23,12 +23,7 @@ from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.schedules.rules import ScheduleDate, ScheduleRule, add_dates
-from backwave_django.core.schedules.schedule import (
-    NO_RUN_LEFT,
-    CatchUp,
-    CatchUpName,
-    ScheduleSpec,
-)
+from backwave_django.core.schedules.schedule import NO_RUN_LEFT, CatchUp, CatchUpName, ScheduleSpec
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature, is_called_during_import

@@ -11,13 +11,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial
-from typing import (
-    Any,
-    Final,
-    Protocol,
-    Self,
-    overload,
-)
+from typing import Any, Final, Protocol, Self, overload
 from uuid import UUID
 
 from asgiref.sync import sync_to_async

@@ -15,9 +15,7 @@ from backwave_django.monitor.migrations import find_unapplied
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.node.connection_limits import warn_of_connection_limit
 from backwave_django.pumps.node.sqlite_guard import raise_if_pumps_share_sqlite
-from backwave_django.pumps.plans import (
-    NodePlan,
-)
+from backwave_django.pumps.plans import NodePlan
 from backwave_django.store.opening import default_store
 
 INSIDE_TRANSACTION_ERROR: Final = (

@@ -15,18 +15,9 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.core.settings.validators import integer_validator
 from backwave_django.core.strings import match_ignoring_case, strip_invisible
-from backwave_django.pumps.node.terminal import (
-    has_terminal,
-)
-from backwave_django.pumps.own_process.launcher import (
-    ATTEMPT_OPTION,
-    FORKSERVER_OPTION,
-)
-from backwave_django.pumps.plans import (
-    NodePlan,
-    adapt_plan_to_debugger,
-    plan_node,
-)
+from backwave_django.pumps.node.terminal import has_terminal
+from backwave_django.pumps.own_process.launcher import ATTEMPT_OPTION, FORKSERVER_OPTION
+from backwave_django.pumps.plans import NodePlan, adapt_plan_to_debugger, plan_node
 from backwave_django.pumps.supervisor.children import CHILD_OPTION
 
 

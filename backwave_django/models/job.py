@@ -10,12 +10,7 @@ from backwave_django.models.base import (
     PartiallyIndexedModel,
     PartialUniqueConstraint,
 )
-from backwave_django.models.choices import (
-    FAILING_STATES,
-    STATE_CHOICES,
-    STATES,
-    TERMINAL_STATES,
-)
+from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, STATES, TERMINAL_STATES
 
 
 class Job(PartiallyIndexedModel):

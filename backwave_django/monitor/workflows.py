@@ -23,10 +23,7 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
-from backwave_django.core.lifecycle.workflows import (
-    FAILED_STATES,
-    WorkflowStatus,
-)
+from backwave_django.core.lifecycle.workflows import FAILED_STATES, WorkflowStatus
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow

@@ -13,15 +13,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from backwave_django import monitor
-from backwave_django.core.actions import (
-    ActionAnswer,
-    ActionResult,
-    Actor,
-)
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import (
-    JobState,
-)
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger

@@ -5,28 +5,16 @@ from datetime import datetime
 from typing import Final
 from uuid import UUID
 
-from backwave_django.core.actions import (
-    ActionAnswer,
-    ActionResult,
-    Actor,
-)
-from backwave_django.core.lifecycle.states import (
-    TERMINAL_JOB_STATES,
-)
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.validators import check_wait_name
 from backwave_django.logs import SafeLogger
-from backwave_django.operations.arguments import (
-    to_actor,
-    to_time,
-)
+from backwave_django.operations.arguments import to_actor, to_time
 from backwave_django.operations.bulk import reject_other_tenant_job
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-lazy from backwave_django.core.lifecycle.checkpoints import (
-    EVENT_TIMED_OUT,
-    event_key,
-)
+lazy from backwave_django.core.lifecycle.checkpoints import EVENT_TIMED_OUT, event_key
 lazy from backwave_django.jobs.payload import equality
 
 logger = SafeLogger("backwave.job")

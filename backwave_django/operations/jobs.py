@@ -9,10 +9,7 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from backwave_django.core.actions import (
-    ActionAnswer,
-    Actor,
-)
+from backwave_django.core.actions import ActionAnswer, Actor
 from backwave_django.core.settings.validators import validate_bool
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import parse_id

@@ -4,10 +4,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from backwave_django.core.actions import (
-    OWNER_CLOSED,
-    Actor,
-)
+from backwave_django.core.actions import OWNER_CLOSED, Actor
 from backwave_django.core.errors import UsageError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature

@@ -27,10 +27,7 @@ from backwave_django.core.actions import (
     list_warnings,
 )
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.states import (
-    TERMINAL_JOB_STATES,
-    JobState,
-)
+from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.jobs.validators import check_key
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, Schedule

@@ -8,15 +8,8 @@ from django.utils.translation import ngettext
 from msgspec.structs import replace
 
 from backwave_django import operations
-from backwave_django.admin.base.actions import (
-    ActionMessage,
-    PluralText,
-    nothing_changed_message,
-)
-from backwave_django.admin.jobs.selection import (
-    MAX_LISTED,
-    JobSelection,
-)
+from backwave_django.admin.base.actions import ActionMessage, PluralText, nothing_changed_message
+from backwave_django.admin.jobs.selection import MAX_LISTED, JobSelection
 from backwave_django.core.actions import (
     OLD_PARTS,
     ActionAnswer,

@@ -14,10 +14,7 @@ from django.utils.translation import ngettext
 
 from backwave_django import monitor, operations
 from backwave_django.admin.jobs.action_results import describe_reasons, format_count
-from backwave_django.admin.jobs.selection import (
-    MAX_LISTED,
-    JobSelection,
-)
+from backwave_django.admin.jobs.selection import MAX_LISTED, JobSelection
 from backwave_django.core.actions import OWNER_CLOSED, STILL_NEEDED
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState

@@ -16,12 +16,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from msgspec.structs import replace
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import (
-    Action,
-    ActionForm,
-    ActionMessage,
-    PluralText,
-)
+from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, PluralText
 from backwave_django.admin.jobs.unaffected import move_skips, run_now_skips
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
 from backwave_django.core.lifecycle.states import JobState

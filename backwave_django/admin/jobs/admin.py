@@ -31,10 +31,7 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.base.conflicts import newest_audit_log_id
 from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
-from backwave_django.admin.base.search import (
-    guess_filter_for_term,
-    save_search_term,
-)
+from backwave_django.admin.base.search import guess_filter_for_term, save_search_term
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
 from backwave_django.conf import get_config
@@ -49,9 +46,7 @@ lazy from backwave_django.admin.jobs import detail
 lazy from backwave_django.admin.jobs.changelist import JobChangeList
 lazy from backwave_django.admin.jobs.detail import JobPageBuilder
 lazy from backwave_django.admin.jobs.list_selection import read_selection
-lazy from backwave_django.admin.jobs.selection import (
-    JobSelection,
-)
+lazy from backwave_django.admin.jobs.selection import JobSelection
 lazy from backwave_django.monitor.redaction import collect_secrets
 
 #: The columns that the list reads. Payloads and outputs stay in the database.

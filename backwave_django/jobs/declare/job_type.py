@@ -10,13 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import (
-    Any,
-    Final,
-    Protocol,
-    Unpack,
-    cast,
-)
+from typing import Any, Final, Protocol, Unpack, cast
 
 from msgspec import Struct
 

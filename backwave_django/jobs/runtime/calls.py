@@ -51,9 +51,7 @@ from backwave_django.jobs.payload.exceptions import (
     encode_exception,
 )
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
-from backwave_django.jobs.runtime.saved_codec import (
-    encode_checkpoint_value,
-)
+from backwave_django.jobs.runtime.saved_codec import encode_checkpoint_value
 from backwave_django.jobs.validators import check_key
 from backwave_django.logs import warn_in_job as warn
 

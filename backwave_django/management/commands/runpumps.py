@@ -58,19 +58,10 @@ from backwave_django.pumps.node.shutdown import (
     log_planned_exit,
     stopping_after,
 )
-from backwave_django.pumps.node.terminal import (
-    restore_terminal_modes,
-    save_terminal_modes,
-)
-from backwave_django.pumps.own_process.client import (
-    create_own_process_runner,
-)
+from backwave_django.pumps.node.terminal import restore_terminal_modes, save_terminal_modes
+from backwave_django.pumps.own_process.client import create_own_process_runner
 from backwave_django.pumps.own_process.reseeding import RandomGenerators
-from backwave_django.pumps.plans import (
-    NodePlan,
-    adapt_plan_to_prefork,
-    has_prefork_pool,
-)
+from backwave_django.pumps.plans import NodePlan, adapt_plan_to_prefork, has_prefork_pool
 from backwave_django.pumps.platforms import IS_LINUX
 from backwave_django.pumps.pump.dead_pumps import (
     find_dead_pump_pids,

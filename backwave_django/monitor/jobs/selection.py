@@ -14,15 +14,7 @@ from time import monotonic  # noqa: TID251 - A search has a time limit.
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import (
-    Case,
-    F,
-    OuterRef,
-    Q,
-    QuerySet,
-    Value,
-    When,
-)
+from django.db.models import Case, F, OuterRef, Q, QuerySet, Value, When
 from django.db.models.functions import Coalesce
 from django.utils.translation import gettext as _
 from msgspec.structs import replace

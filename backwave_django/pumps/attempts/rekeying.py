@@ -35,11 +35,7 @@ from backwave_django.core.limits.kept import (
     remove_slot_marks,
 )
 from backwave_django.core.limits.keys import job_limit_keys, join_keys
-from backwave_django.jobs.declare.registry import (
-    UnrunnableJob,
-    registry,
-    resolve_stored_job,
-)
+from backwave_django.jobs.declare.registry import UnrunnableJob, registry, resolve_stored_job
 from backwave_django.jobs.enqueue.limits import (
     Limit,
     is_kept,

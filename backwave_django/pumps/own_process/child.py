@@ -35,10 +35,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.environment import InheritedEnvironment
-from backwave_django.pumps.attempts.setup import (
-    import_urlconf,
-    load_middleware,
-)
+from backwave_django.pumps.attempts.setup import import_urlconf, load_middleware
 from backwave_django.pumps.forks import default_sigterm_in_forks
 from backwave_django.pumps.identity import VERSION
 from backwave_django.pumps.integrations.sentry import SentryTracker

@@ -22,10 +22,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.environment import InheritedEnvironment
 from backwave_django.pumps.attempts.execution import Middleware
 from backwave_django.pumps.attempts.runner import AttemptRunner
-from backwave_django.pumps.attempts.setup import (
-    build_attempt_runner,
-    load_middleware,
-)
+from backwave_django.pumps.attempts.setup import build_attempt_runner, load_middleware
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import get_process_identity, memory_bytes
 from backwave_django.pumps.integrations.sentry import SentryTracker
@@ -38,10 +35,7 @@ from backwave_django.pumps.own_process.reloading import ImportTracker, reload_ch
 from backwave_django.pumps.plans import pump_info
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.progress import ProgressBuffer
-from backwave_django.pumps.sessions.connections import (
-    AttemptConnections,
-    close_connections,
-)
+from backwave_django.pumps.sessions.connections import AttemptConnections, close_connections
 from backwave_django.pumps.sessions.other_threads import guard_connections_of_other_threads
 from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.store.backends.postgresql.endpoints import verified_session_poolers

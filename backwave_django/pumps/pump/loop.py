@@ -18,10 +18,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.lifecycle.interruptions import AT_MOST_ONCE_CAUTION
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.leases import (
-    HeartbeatResult,
-    RenewalStatus,
-)
+from backwave_django.core.lifecycle.leases import HeartbeatResult, RenewalStatus
 from backwave_django.core.lifecycle.outcomes import Outcome, ReportStatus
 from backwave_django.core.lifecycle.shutdowns import SILENCE_OF_KILLED_PUMP
 from backwave_django.core.lifecycle.states import JobState

@@ -20,9 +20,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.leases import (
-    PumpInfo,
-)
+from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.clock import Clock
@@ -30,9 +28,7 @@ from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.pump.dispatcher import Dispatcher
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.state import PumpExit, PumpState
-from backwave_django.pumps.pump.store_client import (
-    PumpStore,
-)
+from backwave_django.pumps.pump.store_client import PumpStore
 from backwave_django.pumps.pump.thread import PumpThread
 from backwave_django.pumps.pump.unfinished_jobs import log_unfinished_jobs
 from backwave_django.pumps.reporting.counts import AttemptCounter

@@ -11,19 +11,13 @@ from msgspec.structs import replace
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import StoreError, StoreUnavailable
-from backwave_django.core.lifecycle.leases import (
-    PUMP_FINISHING_MESSAGE,
-    PumpStatus,
-)
+from backwave_django.core.lifecycle.leases import PUMP_FINISHING_MESSAGE, PumpStatus
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.identity import LOCAL_PUMP_IDS
 from backwave_django.pumps.pump.dispatcher import Dispatcher
 from backwave_django.pumps.pump.loop import PumpLoop
 from backwave_django.pumps.pump.state import PumpExit, PumpState
-from backwave_django.pumps.pump.store_client import (
-    PumpStore,
-    StoreClient,
-)
+from backwave_django.pumps.pump.store_client import PumpStore, StoreClient
 from backwave_django.pumps.pump.unfinished_jobs import log_unfinished_jobs
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.deferred_writes import DeferredWrites

@@ -32,9 +32,7 @@ from backwave_django.pumps.sessions.session import (
     used_outside_attempts,
 )
 from backwave_django.store.backends.postgresql.endpoints import Endpoint, describe_endpoint
-from backwave_django.store.sql.connecting import (
-    warn_once_of_library_api_change,
-)
+from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 #: Builds the statement that restores a session's present settings, and sets Django's time zone.
 _BUILD_RESTORE: Final = b"""

@@ -29,10 +29,7 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import Rate, UnreadableRate, parse_stored_rate
 from backwave_django.logs import SafeLogger
-from backwave_django.store.claim.buckets import (
-    BUCKETS_SQL,
-    BUCKETS_WITHOUT_LATERAL_SQL,
-)
+from backwave_django.store.claim.buckets import BUCKETS_SQL, BUCKETS_WITHOUT_LATERAL_SQL
 from backwave_django.store.claim.lease_census import LeaseQuery
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.claim.survey import log_invalid_value_once

@@ -24,13 +24,7 @@ from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.capacity import Capacity, Reservation
 from backwave_django.core.limits.subqueues import JobPosition, QueueAndKey, Subqueue
 from backwave_django.store import limit_changes
-from backwave_django.store.claim import (
-    capacity,
-    freed_slots,
-    pages,
-    reservations,
-    shelves,
-)
+from backwave_django.store.claim import capacity, freed_slots, pages, reservations, shelves
 from backwave_django.store.claim.buckets import save_buckets
 from backwave_django.store.claim.fast_path import FastPathCache
 from backwave_django.store.claim.floors import Floors

@@ -33,9 +33,7 @@ from backwave_django.store.hints import announce_due_jobs, request_early_sweep
 from backwave_django.store.line_gaps import try_lock_predecessors
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import (
-    chain_statements,
-)
+from backwave_django.store.sql.steps import chain_statements
 
 
 class _OpenEdgeRow(NamedTuple):

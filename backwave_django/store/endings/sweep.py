@@ -14,10 +14,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.bounds import SWEEP_BATCH
-from backwave_django.store.endings.settle_queue import (
-    SettleQueueRow,
-    delete_settle_queue_rows,
-)
+from backwave_django.store.endings.settle_queue import SettleQueueRow, delete_settle_queue_rows
 from backwave_django.store.endings.settling import settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement

@@ -6,14 +6,8 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_DEFAULT_BATCH_SIZE
-from backwave_django.core.lifecycle.crashes import (
-    NextState,
-)
-from backwave_django.core.lifecycle.outcomes import (
-    Outcome,
-    OutcomeKind,
-    ReportStatus,
-)
+from backwave_django.core.lifecycle.crashes import NextState
+from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind, ReportStatus
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.hints import announce_jobs_in_any_queue
 from backwave_django.store.report.report import record_outcomes

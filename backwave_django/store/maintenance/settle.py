@@ -3,9 +3,7 @@
 from datetime import datetime
 
 from backwave_django.core.contract import SweepResult
-from backwave_django.store.endings.settle_queue import (
-    add_to_settle_queue,
-)
+from backwave_django.store.endings.settle_queue import add_to_settle_queue
 from backwave_django.store.endings.sweep import (
     find_deleted_parents,
     find_settle_rows_of_ended_parents,

@@ -12,13 +12,7 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import (
-    KEY_SUCCEEDED,
-    OUTDATED,
-    ActionAnswer,
-    ActionResult,
-    Actor,
-)
+from backwave_django.core.actions import KEY_SUCCEEDED, OUTDATED, ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.checkpoints import requeue_start_audit_fields
 from backwave_django.core.lifecycle.dependencies import (
     due_at_after_parents_end,

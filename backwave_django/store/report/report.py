@@ -33,10 +33,7 @@ from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.strings import make_storable, to_ascii
 from backwave_django.logs import SafeLogger
 from backwave_django.store.endings.failure_groups import record_failure_groups
-from backwave_django.store.endings.follow_ups import (
-    follow_up_outcomes,
-    may_need_follow_ups,
-)
+from backwave_django.store.endings.follow_ups import follow_up_outcomes, may_need_follow_ups
 from backwave_django.store.endings.sentry import REFUSED_OUTPUT_ERROR_CLASS
 from backwave_django.store.endings.settle_queue import delete_settle_queue_rows
 from backwave_django.store.endings.settling import settle_dependents

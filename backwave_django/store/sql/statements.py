@@ -7,13 +7,7 @@ after ``--`` are removed. Values are always parameters: ``%(name)s``.
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import (
-    Any,
-    ClassVar,
-    Final,
-    NamedTuple,
-    overload,
-)
+from typing import Any, ClassVar, Final, NamedTuple, overload
 from uuid import UUID
 
 from django.db import models

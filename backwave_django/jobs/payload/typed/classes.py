@@ -34,10 +34,7 @@ from backwave_django.jobs.payload.annotations import resolve_annotations
 from backwave_django.jobs.payload.errors import ValueRefused
 from backwave_django.jobs.payload.extended_types import job_functions
 from backwave_django.jobs.payload.typed.layouts import find_layout
-from backwave_django.jobs.payload.typed.type_forms import (
-    iter_classes,
-    split_generic,
-)
+from backwave_django.jobs.payload.typed.type_forms import iter_classes, split_generic
 
 #: The values that the codec writes by itself, apart from containers.
 SCALARS: Final = frozenset(

@@ -11,10 +11,7 @@ from backwave_django.jobs.payload.errors import ValueRefused
 from backwave_django.jobs.payload.extended_types import CLASS_KEY, MASK
 from backwave_django.jobs.payload.typed.classes import add_field_classes
 from backwave_django.jobs.payload.typed.layouts import find_layout, is_pydantic_class
-from backwave_django.jobs.payload.typed.type_forms import (
-    iter_classes,
-    split_generic,
-)
+from backwave_django.jobs.payload.typed.type_forms import iter_classes, split_generic
 
 
 @lru_cache(maxsize=4096)

@@ -16,10 +16,7 @@ from backwave_django.core.lifecycle.leases import max_database_wait
 from backwave_django.logs import SafeLogger
 from backwave_django.store.backends.postgresql.endpoints import examine_for_pump, is_behind_pooler
 from backwave_django.store.sql.arrays import format_array_literal
-from backwave_django.store.sql.connecting import (
-    connect_as_django,
-    warn_once_of_library_api_change,
-)
+from backwave_django.store.sql.connecting import connect_as_django, warn_once_of_library_api_change
 from backwave_django.store.sql.executor import PumpConnection, Query
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import ValueConverter
