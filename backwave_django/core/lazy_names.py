@@ -14,7 +14,8 @@ class _ModuleWithLazyNames(ModuleType):
         return [name for name, value in names.items() if type(value) is not LazyImportType]
 
     def __setattr__(self, name: str, value: object) -> None:
-        # Python stores each module that it has imported in its package.
+        # After importing a submodule, Python sets it as an attribute of its package. That is how a
+        # module that is loaded later gets this class too.
         if type(value) is ModuleType and value.__name__ == f"{self.__name__}.{name}":
             hide_lazy_names(value)
         super().__setattr__(name, value)

@@ -17,8 +17,9 @@ from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor.formats import format_duration
 
+#: How many of a type's newest jobs are read to find its usual size.
 _JOBS_FOR_SIZE: Final = 2_000
-#: These are read with their payloads.
+#: How many are compared with each other. These are fewer, because their payloads are read too.
 _JOBS_FOR_COMPARISON: Final = 20
 #: Calls count as small if they could serve this many times as many jobs.
 _SMALL_CALL_FACTOR: Final = 10
@@ -67,7 +68,8 @@ def explain_small_calls(job_type: AnyJobType, size: int) -> Iterator[str]:
 
 def _select_newest(job_type: AnyJobType) -> QuerySet[Job]:
     name = job_type.wire_name
-    # Given an equality, the planner may walk the primary key past the jobs of all other types.
+    # This range has just one name. With ``=`` instead, the planner may walk the primary key past
+    # the jobs of all other types.
     jobs = Job.objects.using(get_config().database).filter(wire_name__range=(name, name))
     return jobs.order_by("-wire_name", "-id")
 

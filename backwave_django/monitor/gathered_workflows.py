@@ -30,7 +30,10 @@ def read_gatherers(workflow_ids: Collection[UUID]) -> dict[UUID, Job]:
 
 
 def load_gatherers(rows: Iterable[tuple[UUID, str, UUID | None]]) -> dict[UUID, Job]:
-    """Do the same, given the ID, the name and the ``gathering_job_id_subquery`` of workflows."""
+    """Like ``read_gatherers``, for workflows that have been read already.
+
+    Each row has a workflow's ID, its name and the value of ``gathering_job_id_subquery``.
+    """
     gathered = [(workflow_id, name, job_id) for workflow_id, name, job_id in rows if job_id]
     jobs = Job.objects.using(get_config().database).only("wire_name", "workflow", "about", "tags")
     gatherers = jobs.in_bulk({job_id for _workflow_id, _name, job_id in gathered})
@@ -42,7 +45,11 @@ def load_gatherers(rows: Iterable[tuple[UUID, str, UUID | None]]) -> dict[UUID, 
 
 
 def find_mark_above(gatherer: Job | None) -> WorkflowMark | None:
-    """Return the mark of the outermost stopped workflow that a gatherer works for, at any depth."""
+    """Return the mark of the outermost stopped workflow that a gatherer works for, at any depth.
+
+    A gatherer may itself be in a workflow, which may have a gatherer too. A workflow has a mark if
+    it was cancelled or restarted; see ``core.lifecycle.workflow_marks``.
+    """
     outermost = None
     seen = set()
     while gatherer is not None and gatherer.workflow is not None and gatherer.pk not in seen:

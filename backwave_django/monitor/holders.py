@@ -1,4 +1,7 @@
-"""The jobs that keep the slots of kept limits, and what each of them waits for."""
+"""The jobs that keep the slots of kept limits, and what each of them waits for.
+
+Such a job is a *holder*; see ``core.limits.kept``.
+"""
 
 from collections.abc import Collection, Sequence
 from datetime import datetime

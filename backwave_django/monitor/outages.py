@@ -73,7 +73,7 @@ def read_outages(*, clock: datetime) -> Sequence[LimitOutage]:
 
 
 def _count_waiting_jobs(keys: Sequence[str]) -> dict[str, dict[str, CappedCount]]:
-    """Count the scheduled jobs of each limit key, by queue. Each key reads a bounded number."""
+    """Count the scheduled jobs of each limit key, by queue, up to ``COUNT_LIMIT`` per query."""
     if not keys or not (queues := list_queues_with_keyed_jobs()):
         return {}
 

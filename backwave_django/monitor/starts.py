@@ -28,6 +28,6 @@ def count_starts(job: Job) -> int:
 
 
 def count_given_back_subquery() -> Subquery:
-    """Return how often the outer query's job was given back. That is NULL instead of 0."""
+    """Return how often the outer query's job was given back, or NULL if it never was."""
     outcomes = Outcome.objects.filter(_IS_GIVEN_BACK, job_id=OuterRef("pk"))
     return Subquery(outcomes.values("job_id").annotate(count=Count("pk")).values("count"))

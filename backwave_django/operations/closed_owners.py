@@ -29,11 +29,11 @@ def find_jobs_of_closed_owners(
 ) -> dict[UUID, JobState]:
     """Return the state of each job that may not run, because its owner is closed.
 
-    With an ``action``, this includes only the jobs in the states to which that applies.
+    With an ``action``, this leaves out the jobs in states to which that action does not apply.
     """
     is_closed = has_rows_condition(ClosedOwner.objects.filter(pk=OuterRef("owner")))
     jobs = Job.objects.using(get_config().database).filter(is_closed, exemption=None)
-    # The state is compared here, so that no planner reads the index of a whole state.
+    # The state is compared in Python, so that no planner reads the index of a whole state.
     return {
         job_id: JobState(state)
         for batch in iter_batches(job_ids)

@@ -1,6 +1,7 @@
 """Extends the requeue of parts to the jobs that have died of them, or reports those jobs.
 
-Nobody revives such a *gatherer* unasked, because its cleanup may have run.
+Such a *gatherer* was dead-lettered with ``PartFailed``; see ``monitor.jobs.gatherers``. It is
+requeued only if the operator asks for that, because its cleanup may have run already.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -17,7 +18,10 @@ from backwave_django.operations.parts import group_parts
 
 
 class RequeueWithGatherers(Struct):
-    """A requeue of batches of jobs, which includes their gatherers if ``with_gatherers`` is set."""
+    """A requeue of batches of jobs, which includes their gatherers if ``with_gatherers`` is set.
+
+    ``apply_action`` requeues the selected jobs, and ``requeue`` their gatherers.
+    """
 
     apply_action: BatchAction
     requeue: Callable[[Sequence[UUID]], Iterable[ActionAnswer]]
@@ -48,9 +52,11 @@ class RequeueWithGatherers(Struct):
         return tuple(map(add_gatherers, answers))
 
     def _requeue_gatherers_of(self, parts: Sequence[UUID]) -> dict[UUID, ActionAnswer]:
+        """Requeue the gatherers of ``parts``, then theirs, and so on. Return the results."""
         results: dict[UUID, ActionAnswer] = {}
         while gatherers := find_direct_gatherers(parts).keys() - results.keys():
-            # These would die again at once. A later batch may have their other failed parts.
+            # A gatherer that still has a failed part would die again at once, so it is skipped. It
+            # gets another chance if a later batch requeues that part.
             with_failed_parts = group_parts("requeue", gatherers)
             answers = list(self.requeue(sorted(gatherers - with_failed_parts.keys())))
             results |= {answer.job_id: answer for answer in answers}

@@ -8,7 +8,7 @@ import sys
 from typing import Final
 
 SUPPORTS_OWN_PROCESS: Final = os.name == "posix"
-#: Only Linux is forked, and only there is memory limited.
+#: Some features need Linux, such as forking the processes of jobs, and limiting their memory.
 IS_LINUX: Final = sys.platform.startswith("linux")
 
 

@@ -18,7 +18,7 @@ from backwave_django.jobs.enqueue.owners import NOBODY, owned_by
 from backwave_django.jobs.records import OwnerStatus
 from backwave_django.monitor.formats import format_number
 
-#: How many owners a result names. Messages are kept in a cookie.
+#: How many owners the message after an action names. It must fit into a cookie.
 _MAX_NAMED: Final = 5
 
 
@@ -81,7 +81,10 @@ def _describe_unchanged(owner: OwnerRow) -> str:
 
 
 def _join_results(texts: Sequence[str], *, unchanged_count: int) -> SafeString:
-    """Return the first results, and count the others. The unchanged owners come last."""
+    """Return one message with the first ``texts``, and the numbers of the others.
+
+    Each text is about one owner. The last ``unchanged_count`` are about the unchanged ones.
+    """
     sentences = list(texts[:_MAX_NAMED])
     more_unchanged = min(len(texts) - len(sentences), unchanged_count)
     more_changed = len(texts) - len(sentences) - more_unchanged
@@ -109,7 +112,9 @@ def _make_owner_action(
             if owner.status.state not in states:
                 unchanged.append(_describe_unchanged(owner))
                 continue
-            with owned_by(NOBODY):  # A middleware may have made this owner that of the request.
+            # A middleware may have put the request into this owner's ``owned_by`` block, inside
+            # which the owner cannot be closed.
+            with owned_by(NOBODY):
                 status = operation(owner.status.owner, **options, **actor_and_now)
             changed.append(describe(owner, status))
         text = _join_results([*changed, *unchanged], unchanged_count=len(unchanged))

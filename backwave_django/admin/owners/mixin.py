@@ -98,6 +98,7 @@ class BackwaveOwnerAdminMixin(_Base):
         if row is None or not isinstance(response, TemplateResponse):
             return response
         if section := OwnerPages(self, request).build_section(row):
+            # Our template extends whichever one the project's admin has chosen.
             page = response.resolve_template(response.template_name)
             response.context_data = {
                 **(response.context_data or {}),

@@ -26,14 +26,14 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Job
 from backwave_django.monitor.owners import count_owned_jobs
 
-#: The confirmation page names each owner, and counts its jobs.
+#: An action is limited because its confirmation page names each owner, and counts its jobs.
 MAX_OWNERS_PER_ACTION: Final = 100
 
 
 class OwnerPages(RowActionsAdmin):
     """The pages that one request needs for a ``model_admin`` with ``BackwaveOwnerAdminMixin``.
 
-    No site registers this admin. It only lends Backwave's confirmation page to that of the project.
+    No site registers this admin. It only lets the project's admin use our confirmation page.
     """
 
     def __init__(self, model_admin: Any, request: HttpRequest) -> None:
@@ -46,7 +46,7 @@ class OwnerPages(RowActionsAdmin):
         self._hidden: Sequence[tuple[str, object]] = ()
 
     def url(self, page: str, *keys: Any, model: str = "") -> str:
-        """Return the URL of a page of the project's model, or else of Backwave's ``model``."""
+        """Return the URL of a page of Backwave's ``model``, or by default of the project's."""
         if model:
             return super().url(page, *keys, model=model)
         name = f"admin:{self.opts.app_label}_{self.opts.model_name}_{page}"
@@ -67,6 +67,7 @@ class OwnerPages(RowActionsAdmin):
             return None
         return {
             "status": self._describe_status(owner),
+            # An ``OwnerStatus`` compares equal to its state.
             "erase_at": owner.status == "erasing"
             and owner.status.erase_at
             and cells.format_exact_time(owner.status.erase_at),
@@ -102,7 +103,7 @@ class OwnerPages(RowActionsAdmin):
             raise Http404 from None
 
     def act_on_rows(self, name: str, selected: QuerySet[Any]) -> HttpResponse | None:
-        """Do the same for the rows selected in the list. ``None`` shows the list again."""
+        """Like ``act_on_row``, for the rows selected in the list. ``None`` shows the list again."""
         request = self._request
         rows = list(selected[: MAX_OWNERS_PER_ACTION + 1])
         if len(rows) > MAX_OWNERS_PER_ACTION:

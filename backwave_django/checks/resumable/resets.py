@@ -1,4 +1,8 @@
-"""Finds a table or a file that each attempt empties, before a loop of chunks fills it."""
+"""Finds a table or a file that each attempt empties, before a loop of chunks fills it.
+
+A job that resumes runs its function from the top, but ``ctx.chunks()`` skips the chunks that have
+finished. So whatever those chunks have written is discarded, and never written again.
+"""
 
 import ast
 from collections.abc import Iterator
@@ -59,6 +63,7 @@ def _is_refilled(source: FunctionSource, query: Query, loop: ast.For) -> bool:
     calls = [node for node in walk_scope(loop) if isinstance(node, ast.Call)]
     if not any(get_method_name(call) in {*_FILLING_METHODS, "save"} for call in calls):
         return False
+    # The new row matches if it is given each of the filter's arguments, spelled the same way.
     return any(
         _builds_row(source, call, query)
         and set(map(ast.unparse, lookups)) <= set(map(ast.unparse, call.keywords))
@@ -67,6 +72,7 @@ def _is_refilled(source: FunctionSource, query: Query, loop: ast.For) -> bool:
 
 
 def _builds_row(source: FunctionSource, call: ast.Call, query: Query) -> bool:
+    """Return whether a call creates a row or an instance of the query's model."""
     if get_method_name(call) in _FILLING_METHODS:
         target = read_query(source, get_receiver(call))
         return target is not None and target.model is query.model
@@ -91,7 +97,10 @@ def _find_truncations(
 def _iter_opened_files(
     source: FunctionSource, earlier: list[ast.stmt], loop: ast.For
 ) -> Iterator[tuple[str, ast.Call]]:
-    """Yield the variables that are assigned before a loop, or by a ``with`` block around it."""
+    """Yield each variable that may be an open file, with the call that gives it its value.
+
+    It is assigned only once: before the loop, or by a ``with`` block around the loop.
+    """
     values = [pair for statement in earlier for pair in iter_assignments(statement)]
     for block in ast.walk(source.definition):
         if isinstance(block, ast.With) and loop in ast.walk(block):
@@ -106,6 +115,7 @@ def _iter_opened_files(
 
 
 def _truncates_same_file(source: FunctionSource, call: ast.Call) -> bool:
+    """Return whether a call opens the same path in each attempt, in a mode that empties it."""
     if ast.unparse(call.func) == "open":
         path, mode = get_argument(call, 0, "file"), get_argument(call, 1, "mode")
     elif get_method_name(call) == "open":
@@ -120,7 +130,7 @@ def _truncates_same_file(source: FunctionSource, call: ast.Call) -> bool:
 
 
 def _is_written(file: str, earlier: list[ast.stmt], loop: ast.For) -> bool:
-    """Return whether a loop writes to a file, or to a writer that is made of it."""
+    """Return whether a loop writes to a file, or to a wrapper such as ``csv.writer(file)``."""
     names = {file}
     for statement in earlier:
         names.update(

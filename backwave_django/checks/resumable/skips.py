@@ -1,4 +1,8 @@
-"""Finds an enqueue or an email behind a checkpoint, which a stop at that checkpoint would skip."""
+"""Finds an enqueue or an email after a checkpoint, which a stop at that checkpoint would skip.
+
+The checkpoint saves a position that lies past the current item. If the job stops there, it resumes
+with the next item, and the rest of the loop's body never runs for the current one.
+"""
 
 import ast
 from collections.abc import Iterator
@@ -13,7 +17,7 @@ from backwave_django.checks.resumable.source import FunctionSource, Mistake, lis
 
 def find_skipped_effects(source: FunctionSource) -> Iterator[Mistake]:
     """Yield each side effect that follows ``with ctx.checkpoint()`` in the body of a loop."""
-    # Without its position, a job that resumes may come to the same item again.
+    # A job that never reads ``ctx.position`` may come to the same item again when it resumes.
     if not any(_reads_position(source, node) for node in ast.walk(source.definition)):
         return
     for loop in source.statements:
@@ -37,7 +41,8 @@ def _find_in_loop(source: FunctionSource, loop: ast.For | ast.While) -> Iterator
     ]
     if not checkpoints:
         return
-    # An effect between two checkpoints may be a stage of its own, to which the position leads back.
+    # Only the last checkpoint counts. An effect between two checkpoints may be a separate stage, at
+    # which the job resumes.
     index, position = checkpoints[-1]
     if not _leads_past_item(source, loop, loop.body[:index], position):
         return
@@ -67,8 +72,11 @@ def _list_saved_positions(source: FunctionSource, statement: ast.stmt) -> list[a
 def _leads_past_item(
     source: FunctionSource, loop: ast.For | ast.While, earlier: list[ast.stmt], position: ast.expr
 ) -> bool:
-    """Return whether a job resumes behind the current item. It may also resume at that item."""
-    if isinstance(position, ast.BinOp):
+    """Return whether a job that has saved ``position`` seems to resume after the current item.
+
+    ``earlier`` has the statements of the loop's body that come before the checkpoint.
+    """
+    if isinstance(position, ast.BinOp):  # such as ``index + 1``
         return isinstance(position.op, ast.Add)
     if isinstance(loop, ast.While):
         # The cursor has moved on if the loop has assigned it before the checkpoint.
@@ -81,6 +89,8 @@ def _leads_past_item(
         )
     if list_names(position).isdisjoint(list_names(loop.target)):
         return False
+    # The position comes from the item. Either it names the next one, as in ``page.next_cursor``, or
+    # the loop starts after it.
     return "next" in ast.unparse(position) or _starts_behind_position(source, loop.iter)
 
 

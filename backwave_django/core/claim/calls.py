@@ -20,7 +20,8 @@ from backwave_django.core.lifecycle.job import LeasedJob
 class CallGroup(NamedTuple):
     """The columns in which the jobs of a call are equal, in the order of their index.
 
-    Equal counters give all jobs the same attempt number, and one trial after a loss.
+    With equal ``spent``, all jobs have the same attempt number. With equal ``lost``, either all or
+    none of them are suspects, so the call can be one trial for them all.
     """
 
     batch_key: str | None
@@ -62,7 +63,7 @@ class CallTables(Protocol):
     """The writes that turn leases into calls."""
 
     def join_leases(self, leaders: Mapping[UUID, UUID]) -> None:
-        """Make leases those of followers, which count against no limit.
+        """Turn existing leases into followers' leases, which count against no limit.
 
         ``leaders`` maps each lease's ID to the ID of the job that leads its call.
         """
@@ -70,9 +71,11 @@ class CallTables(Protocol):
     def lease_followers(self, calls: Sequence[OpenCall]) -> None:
         """Lease the next jobs of each call's group, as long as they fit, and add them to it.
 
-        They come after the leader, by due time and ID. Each is before its deadline, and has too
-        few interruptions to run alone. It is due, or else it has never run, and is due by the
-        call's ``latest_due_time``. Such a job becomes due now. Locked jobs are skipped.
+        They come after the leader, by due time and ID. This skips a job that is locked, is past its
+        deadline, or has been interrupted so often that it must run alone.
+
+        A job that is not due yet may follow too, if it has never run, and is due by the call's
+        ``latest_due_time``. It is only waiting for its batch, so it becomes due now.
         """
 
 
@@ -100,7 +103,11 @@ def _group_of(job: LeasedJob) -> CallGroup:
 def _merge(
     jobs: Iterable[LeasedJob], sizes: Mapping[str, int]
 ) -> tuple[list[OpenCall], list[OpenCall]]:
-    """Return all calls in the order of the claim, and the newest call of each group."""
+    """Return all calls in the order of the claim, and the newest call of each group.
+
+    ``sizes`` has the batch size of each job type. A job that runs alone becomes a call with no
+    room. Only the newest call of a group takes further jobs.
+    """
     calls: list[OpenCall] = []
     newest: dict[CallGroup, OpenCall] = {}
     for job in jobs:
@@ -123,7 +130,10 @@ def _merge(
 
 
 def _share_out(followers: int, calls: Iterable[OpenCall]) -> list[OpenCall]:
-    """Return the calls to fill up, which together have room for at most so many ``followers``."""
+    """Divide an allowance of ``followers`` among calls, and return those that get any.
+
+    Earlier calls are served first. Each call's ``items_left`` is lowered to what it gets.
+    """
     unfilled = []
     for call in calls:
         call.items_left = min(call.items_left, followers)
@@ -134,6 +144,7 @@ def _share_out(followers: int, calls: Iterable[OpenCall]) -> list[OpenCall]:
 
 
 def _close(call: OpenCall) -> LeasedJob:
+    """Return the leader with its followers. It is exclusive if any job of the call is."""
     if not call.followers:
         return call.leader
     is_exclusive = call.leader.is_exclusive or any(job.is_exclusive for job in call.followers)

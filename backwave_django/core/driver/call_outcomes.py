@@ -7,10 +7,13 @@ simply apply to every job. A failure does not, because it may be the fault of a 
 2. The others are due at once, in calls of half the size, and use no attempt.
 3. But if three different jobs of this key have failed alone since its last success, that is an
    *outage*. The others then use an attempt, and retry together at full size.
-4. A job that an outcome of a shared call would end runs alone instead.
+4. If the failure of a shared call would leave a job no retry, that job runs alone instead.
 
 So no job is dead-lettered for a call that it has shared. Probes tell a bad item from an outage, in
 which halving would only multiply the calls.
+
+``core.lifecycle.batches`` defines calls, leaders and their keys. A call is passed around as its
+leader's ``LeasedJob``. Its *evidence* is its log and traceback, which only the leader stores.
 """
 
 from collections import OrderedDict
@@ -32,7 +35,7 @@ from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.holds import find_awaited_outage
 
 _FAILURES_ALONE_IN_OUTAGE: Final = 3
-#: A key that has been forgotten only costs some more calls.
+#: How many failing keys a pump remembers. Forgetting one only costs a few more calls.
 _MAX_REMEMBERED_KEYS: Final = 10_000
 #: A probe goes before the other jobs of its call, whose fate may depend on its result.
 _HEAD_START: Final = timedelta(microseconds=1)
@@ -43,7 +46,7 @@ class _Streak(Struct):
     """What has happened to a key since its last success."""
 
     failed_alone: set[UUID] = field(default_factory=set)
-    #: When the jobs that have failed last in its outage will retry.
+    #: The due time of the latest retry in this key's outage.
     retry_at: datetime | None = None
 
     @property
@@ -96,17 +99,20 @@ class CallJudge:
             self._streaks.pop(_digest_of(call), None)
 
     def _record_failure_alone(self, job: LeasedJob, outcome: Outcome) -> Outcome:
+        """Count the failure of a job that ran alone towards an outage, and return its outcome."""
         streak = self._streaks.setdefault(_digest_of(job), _Streak())
         if len(self._streaks) > _MAX_REMEMBERED_KEYS:
             self._streaks.popitem(last=False)
         if not streak.is_outage:
             streak.failed_alone.add(job.job_id)
             return outcome
-        # This failure says nothing about the job, so it rejoins the others.
+        # In an outage, the job is probably not at fault, so it returns to calls of full size.
         return streak.align_retry(outcome)._replace(batch_key=_key_for(job, max_items=None))
 
     def _narrow_down(self, call: LeasedJob, outcome: Outcome) -> list[Outcome]:
+        """Return the outcomes of a shared call that has failed, by the rules at the top."""
         others = list(call.jobs)
+        # The lease's ID stands in for a random number, because the driver must be deterministic.
         index = crc32(call.lease_id.bytes) % len(others)
         probe = others.pop(index)._replace(due_at=call.due_at - _HEAD_START)
         streak = self._streaks.get(_digest_of(call))
@@ -123,7 +129,8 @@ def repeat_for_each_job(call: LeasedJob, outcome: Outcome) -> list[Outcome]:
     """Return the leader's ``outcome`` for each job of its call. Only the leader has the log."""
     if not call.followers:
         return [outcome]
-    # Most jobs of a batch pass through here, and ``_replace`` would take five times as long.
+    # The slice drops the two IDs. Most jobs of a batch pass through here, and ``_replace`` would
+    # take five times as long.
     shared = _without_evidence(outcome)[2:]
     copies = [Outcome._make((job.lease_id, job.job_id, *shared)) for job in call.followers]
     if outcome.due_at == call.due_at:  # Each job keeps its own place in the queue.
@@ -135,13 +142,17 @@ def repeat_for_each_job(call: LeasedJob, outcome: Outcome) -> list[Outcome]:
 
 
 def _is_failure(outcome: Outcome) -> bool:
+    """Return whether an outcome uses an attempt, or the function has cancelled its own job."""
     return outcome.uses_attempt or outcome.cause is Cause.JOB
 
 
 def _apply_own_ends(
     call: LeasedJob, outcomes: list[Outcome], event: e.AttemptEnded | None
 ) -> list[Outcome]:
-    """Replace the outcomes of the jobs to which the attempt has given an end of their own."""
+    """Replace the outcomes of the jobs that have ended differently from their call.
+
+    Such a job was named by ``ctx.fail``, could not be decoded, or did not belong to the call.
+    """
     if not isinstance(event, e.AttemptSucceeded | e.AttemptReleased) or not event.own_ends:
         return outcomes
     own_ends: Mapping[UUID, e.OwnEnd] = {end.lease_id: end for end in event.own_ends}
@@ -165,7 +176,10 @@ def _decide_own_outcome(
 def _retry_together(
     jobs: tuple[LeasedJob, ...], outcome: Outcome, *, is_outage: bool = False
 ) -> list[Outcome]:
-    """Return the failure for each job that it leaves a retry. The others run alone."""
+    """Return outcomes that make jobs retry at the due time of the failed ``outcome``.
+
+    A job that could not retry then, for lack of attempts or time, is given back to run alone.
+    """
     shared = _without_evidence(outcome)
     if is_outage:
         shared = shared._replace(batch_key=_key_for(jobs[0], max_items=None))
@@ -182,7 +196,10 @@ def _retry_together(
 
 
 def _give_back(job: LeasedJob, failed: Outcome, *, max_items: int) -> Outcome:
-    """Return an outcome that keeps the job's place and attempts, and says why its call failed."""
+    """Return a release, after which the job runs in a call of at most ``max_items``.
+
+    The job keeps its due time and its attempts. The outcome records why its call failed.
+    """
     failure = failed.failure or _CANCELLED_ITSELF
     released = outcome_for_release(
         job, started_at=failed.started_at, ran=False, now=failed.finished_at
@@ -198,6 +215,7 @@ def _give_back(job: LeasedJob, failed: Outcome, *, max_items: int) -> Outcome:
 
 
 def _without_evidence(outcome: Outcome) -> Outcome:
+    """Return the leader's outcome as its followers get it, without the log and the traceback."""
     failure = outcome.failure and outcome.failure._replace(traceback="")
     # Each job that waits out an outage must say so, or lifting the hold would not wake it.
     holds = outcome.holds if find_awaited_outage(outcome.holds) else ()

@@ -25,6 +25,7 @@ class _Call(Struct):
     event: e.AttemptEnded | None = None
     #: Decided only once, because a failed report is repeated.
     outcomes: list[Outcome] | None = None
+    #: The leases that a heartbeat has reported as lost.
     lost: set[UUID] = field(default_factory=set)
 
 
@@ -49,7 +50,7 @@ class HeldCalls:
             self._judge.record_success(call.leader)
 
     def count_followers(self, *, leaving: Iterable[UUID] = ()) -> dict[str, int]:
-        """Return the followers of each job type, without those whose leaders are ``leaving``."""
+        """Count the followers of each job type, except those whose leaders are ``leaving``."""
         counts: dict[str, int] = {}
         for lease_id in self._calls.keys() - leaving:
             call = self._calls[lease_id]
@@ -104,8 +105,8 @@ class HeldCalls:
     def merge_renewals(self, renewals: Iterable[LeaseRenewal]) -> Iterator[LeaseRenewal]:
         """Yield a heartbeat's results, with one for each call.
 
-        A call goes on while any of its jobs needs it. So it is lost only once all its leases are,
-        and cancelled only once all the others are cancelled.
+        A call goes on while any of its jobs needs it. So it is lost only once all its leases are
+        lost, and cancelled only once each job that still has its lease is cancelled.
         """
         by_lease = {renewal.lease_id: renewal for renewal in renewals}
         for leader, call in list(self._calls.items()):

@@ -1,11 +1,16 @@
 """How a pump keeps the followers of its calls near ``MAX_FOLLOWERS_PER_PUMP``.
 
-While claims bring calls, they take only as many jobs as could each lead a full one. Without room
-for even one, a claim *passes over* the job types with batches, so that other jobs get the free
-slots. That reads past the whole backlog of those types, so it happens once per poll interval.
+``core.lifecycle.batches`` defines calls and followers. A follower needs a lease but no slot, so the
+pump's slots do not limit their number.
 
-Even then, each type has a *reserve* of followers, and is not passed over while a call fits into it.
-Otherwise, a backlog of slow calls would stop all other batches, however many slots were free.
+As long as claims return calls, each takes only as many jobs as could all lead a full call within
+the budget. If not even one full call fits, a claim *passes over* the job types with batches, so
+that other jobs get the free slots. Such a claim reads past the whole backlog of those types. So if
+it finds nothing, the pump *rests*: it does not poll again for one poll interval.
+
+Even when the budget is used up, each type has a *reserve* of followers, and is not passed over
+while a call fits into it. Otherwise, a backlog of slow calls would stop all other batches, however
+many slots were free.
 """
 
 from collections.abc import Mapping
@@ -31,6 +36,7 @@ class FollowerBudget:
     """Decides how much the claims of one pump may take."""
 
     def __init__(self) -> None:
+        #: Whether the last claim that found any jobs found one with a batch.
         self._expects_calls = False
         #: The same for the claims that pass over some types, which find different jobs.
         self._expects_calls_from_reserve = False
@@ -40,7 +46,11 @@ class FollowerBudget:
         self._exhausted_at: datetime | None = None
 
     def allow(self, jobs: int, *, held: Mapping[str, int], sizes: Mapping[str, int]) -> Allowance:
-        """Return the allowance for ``jobs`` free slots. ``held`` has each type's followers."""
+        """Return the allowance for ``jobs`` free slots.
+
+        By job type, ``held`` has the number of followers that the pump holds, and ``sizes`` has the
+        size of the batch.
+        """
         if not sizes:
             return Allowance(jobs)
         calls = _count_calls_that_fit(held, sizes)
@@ -97,4 +107,5 @@ def _is_full(call: LeasedJob, sizes: Mapping[str, int]) -> bool:
 
 
 def _count_calls_that_fit(held: Mapping[str, int], sizes: Mapping[str, int]) -> int:
+    """Return how many more calls of the largest size fit. A call's leader is not a follower."""
     return max(MAX_FOLLOWERS_PER_PUMP - sum(held.values()), 0) // (max(sizes.values()) - 1)

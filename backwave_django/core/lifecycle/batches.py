@@ -3,9 +3,11 @@
 A call is one attempt of its *leader*, which was claimed like any other job, and which alone counts
 against slots, limits and rates. The other jobs are its *followers*. Each has a lease of its own.
 
-Jobs share a call only if their *merge keys* are equal: all that the function could tell apart,
-except their items. The stored ``BatchKey`` has a digest of that. It is only a hint where to look,
-and the worker compares the jobs themselves. A job without such a key runs alone.
+A job's *items* are the list in its first argument. Its *merge key* is everything else by which the
+function could tell it from another job, such as its other arguments and its owner. Jobs share a
+call only if their merge keys are equal. The stored ``BatchKey`` has a digest of the merge key. That
+only tells a claim where to look, and the worker compares the jobs themselves. A job without a
+stored key runs alone.
 
 ``core.claim.calls`` forms the calls, and ``core.driver.call_outcomes`` decides how their jobs end.
 """
@@ -26,7 +28,7 @@ MAX_CALL_BYTES: Final = 4 * 1024 * 1024
 #: The leases that a pump holds beyond its slots, apart from a reserve for each job type. With many
 #: more, its shutdown would take too long.
 MAX_FOLLOWERS_PER_PUMP: Final = 4_000
-#: After this many interruptions in a row, a job runs alone. It is far from those that end a job.
+#: After this many interruptions in a row, a job runs alone. It takes more to dead-letter it.
 INTERRUPTIONS_BEFORE_RUNNING_ALONE: Final = 5
 
 _MILLISECOND: Final = timedelta(milliseconds=1)
@@ -97,8 +99,9 @@ def add_wait_after_parents(
 def call_size(job: LeasedJob, size: int) -> int:
     """Return how many items a call with ``job`` may have, if its type allows ``size``.
 
-    A sweep ends the leases of a dead pump one by one, so calls shrink here before their losses or
-    interruptions could dead-letter a job. A first loss is no reason, because most are evictions.
+    When a pump dies, a sweep ends its leases one by one, without regard to their calls. So
+    calls shrink here, before their losses or interruptions could dead-letter a job. A first loss
+    does not shrink a call, because it usually just means that the worker was evicted.
     """
     assert job.batch_key is not None, "other jobs share no call"
     if job.lost >= LOSSES_BEFORE_RUNNING_ALONE:

@@ -43,6 +43,7 @@ def list_marked_keys(stored: str | None) -> tuple[str, ...]:
     """Return the keys of which a job needs a slot. Only during a deploy can there be several."""
     if stored is None or not has_slot_mark(stored):
         return ()
+    # Each mark follows the escaped key to which it belongs.
     parts = stored.split("|")
     return tuple(unquote(parts[at - 1]) for at, part in enumerate(parts) if part == SLOT_MARK)
 

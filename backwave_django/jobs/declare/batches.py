@@ -1,4 +1,4 @@
-"""What a job type with ``batch`` must be like."""
+"""Checks that the options and the function of a job type allow it to have ``batch``."""
 
 import inspect
 from typing import Any, Protocol, get_origin
@@ -35,7 +35,10 @@ class _Options(Protocol):
 
 
 def check_batch(options: _Options, function: JobFunction, *, kind: str) -> None:
-    """Raise if a job type cannot have its ``batch``. ``kind`` names a sort that never can."""
+    """Raise if a job type cannot have its ``batch``.
+
+    ``kind`` is empty, unless the type is of a kind that never can, such as "a task of Celery".
+    """
     if kind:
         raise InvalidDeclaration(
             f"{function.label}: batch does not work on {kind}: enqueue a @backwave.job with batch "
@@ -80,6 +83,7 @@ def _find_problem_of_list(options: _Options, function: JobFunction) -> str | Non
 
 
 def _may_be_list(parameter: inspect.Parameter) -> bool:
+    """Return whether a parameter may accept a list. An unclear annotation counts as yes."""
     if is_annotated_as(parameter, list):  # The type of the items may be imported lazily.
         return True
     annotation = read_annotation(parameter)
@@ -90,6 +94,7 @@ def _may_be_list(parameter: inspect.Parameter) -> bool:
 
 
 def _reads_only(source: object, name: str) -> bool:
+    """Return whether ``source`` is the parameter ``name``, or a function of only that one."""
     if not callable(source):
         return source == name
     return [parameter.name for parameter in get_function_parameters(source)] == [name]

@@ -85,7 +85,12 @@ _decode_list: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 def split_payload(payload: str, parameter: str) -> tuple[int | None, dict[str, bytes]]:
-    """Return how many items a payload has, or ``None`` without a list, and its other arguments."""
+    """Return how many items a payload has, and its other arguments, which stay encoded.
+
+    The items are the first positional argument, or else the keyword argument ``parameter``. If that
+    is not a list, the count is ``None``. Other positional arguments are named by their positions,
+    starting with ``"2"``.
+    """
     try:
         call = _decode_call(payload)
         items = call.args.pop(0) if call.args else call.kwargs.pop(parameter, b"")
@@ -140,6 +145,7 @@ def add_batch_key(job: NewJob, *, parameter: str) -> NewJob:
 
 
 def _with_key(job: NewJob, *, wait: timedelta, count: int, others: dict[str, bytes]) -> NewJob:
+    """Return the job with its ``BatchKey``; see ``core.lifecycle.batches`` for the merge key."""
     # The queue and the priority are left out, because operators can move jobs.
     merge_key = (
         (job.wire_name, to_job_type_version(job.payload_version), others),
@@ -159,7 +165,11 @@ def _drop_carried_values(tags: str, names: tuple[str, ...]) -> str:
 
 @lru_cache(maxsize=64)
 def _refuse_to_ignore_django_tenant(names: tuple[str, ...]) -> None:
-    """Refuse an entry that only a call of its reader, and so no import, shows to be the tenant."""
+    """Raise ``InvalidOption`` if one of ``names`` carries the tenant of django-tenants.
+
+    Finding that out may call the readers of the ``CARRY`` setting. So it happens at an enqueue, and
+    not when the job type is declared, which is during an import.
+    """
     refuse_to_ignore_tenant(names, find_tenant_entries(import_tenants_module()))
 
 

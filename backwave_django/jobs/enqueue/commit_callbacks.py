@@ -37,7 +37,8 @@ def _count_remaining(pending: list[Any], earlier: list[Any], count: int) -> int:
     """Return how many of the first ``count`` entries of an ``earlier`` list are still pending."""
     if pending is earlier:
         return count
-    # A commit or a rollback starts a new list, but each entry keeps its own set of savepoints.
+    # A commit or a rollback has replaced the list. An entry that has survived still has the same
+    # set of savepoints, so that object identifies it.
     known = {id(savepoints) for savepoints, *_rest in earlier[:count]}
     return sum(id(savepoints) in known for savepoints, *_rest in pending)
 
@@ -45,8 +46,9 @@ def _count_remaining(pending: list[Any], earlier: list[Any], count: int) -> int:
 @singledispatch
 def bind_callback(callback: Callback, open_context: OpenContext) -> Callback:
     """Return a callback that calls ``callback`` inside ``open_context()``."""
-    # Our own callbacks are bound to an inner block already, or they start no work, and Backwave
-    # finds them again by their classes.
+    # Our own callbacks stay as they are. Either an inner block has bound them already, or they
+    # start no work, and Backwave must be able to find them again by their classes.
+    # ``testing.commit_hooks`` registers the one exception.
     if type(callback).__module__.startswith("backwave_django."):
         return callback
     return _BoundCallback(callback, open_context)

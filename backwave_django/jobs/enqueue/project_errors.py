@@ -37,7 +37,10 @@ def reporting_project_errors(wire_name: str) -> Iterator[None]:
 
 
 def _find_project_function(error: Exception) -> str | None:
-    """Return the name of the first function in a traceback that Backwave's own code has called."""
+    """Return the name of the first function in a traceback that is the project's, if any.
+
+    That is one which Backwave has called directly, and which is in none of the ``_LIBRARIES``.
+    """
     frames = [frame for frame, _line in walk_tb(error.__traceback__)]
     for caller, frame in pairwise(frames):
         if _get_package(caller) == "backwave_django" and _get_package(frame) not in _LIBRARIES:

@@ -26,7 +26,10 @@ class _Unevaluated(NamedTuple):
 def get_function_parameters(
     function: Callable[..., Any], *, follow_wrapped: bool = True
 ) -> list[inspect.Parameter]:
-    """Return the parameters of a function. Only this module can read their annotations."""
+    """Return the parameters of a function, without evaluating their annotations if possible.
+
+    Their ``annotation`` may be a placeholder, so read it only with the functions of this module.
+    """
     stand_in = _build_stand_in(function, follow_wrapped=follow_wrapped)
     signature = inspect.signature(
         stand_in, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
@@ -37,6 +40,7 @@ def get_function_parameters(
 def _build_stand_in(function: Any, *, follow_wrapped: bool) -> Any:
     """Return a callable with the same parameters, whose annotations are ``_Unevaluated``."""
     build = partial(_build_stand_in, follow_wrapped=follow_wrapped)
+    # Like ``inspect.signature``, look through methods, decorators, partials and callable objects.
     if isinstance(function, MethodType):
         return MethodType(build(function.__func__), function.__self__)
     if isinstance(function, type) or hasattr(function, "__signature__"):
@@ -62,6 +66,7 @@ def _build_stand_in(function: Any, *, follow_wrapped: bool) -> Any:
 
 
 def _copy_without_globals(function: Any) -> FunctionType:
+    """Return a copy of a function with empty globals, so that it can load no lazy import."""
     defaults, closure = function.__defaults__, function.__closure__
     return FunctionType(function.__code__, {}, None, defaults, closure, function.__kwdefaults__)
 
@@ -86,6 +91,7 @@ def _look_up(annotation: _Unevaluated) -> object:
     annotate = function.__annotate__
     first, *attributes = annotation.text.split(".")
     found = _get_globals(function).get(first)
+    # A variable of an enclosing function hides the global of the same name.
     if annotate is not None and first in annotate.__code__.co_freevars:
         with suppress(ValueError):  # The enclosing function may not have set it yet.
             found = annotate.__closure__[annotate.__code__.co_freevars.index(first)].cell_contents

@@ -29,7 +29,10 @@ class BatchContext(JobContext):
         decode_lists: Callable[[], Sequence[list[Any]]],
         is_atomic: bool,
     ) -> None:
-        """Note the items of each job, in the order of ``leased.jobs``, and how to get copies."""
+        """Note the items of each job, in the order of ``leased.jobs``.
+
+        ``decode_lists`` returns new copies of these lists, as they were enqueued.
+        """
         self._lists = lists
         self._decode_lists = decode_lists
         self._is_atomic = is_atomic
@@ -68,7 +71,10 @@ class BatchContext(JobContext):
 
     @cached_property
     def _originals(self) -> tuple[Sequence[list[Any]], dict[int, object]]:
-        """The lists as they were enqueued, and their items by the ``id`` of the function's."""
+        """The lists as they were enqueued, and a mapping to their items.
+
+        The mapping's keys are the ``id`` of each item that the function was given.
+        """
         lists = self._decode_lists()
         pairs = zip(chain(*self._lists), chain(*lists), strict=True)
         return lists, {id(given): original for given, original in pairs}
@@ -115,6 +121,7 @@ class BatchContext(JobContext):
     def output(self, _value: object) -> None:
         raise _refuse("ctx.output", "write the results to your own tables")
 
+    # ``JobContext`` reaches parents and steps through these two, so they refuse all such methods.
     @property
     def _ancestors(self) -> Never:
         raise _refuse("reading a parent", "pass what the function needs in the items")

@@ -1,4 +1,8 @@
-"""The alert about jobs that a closing has cancelled, although it was not meant to stop them."""
+"""The alert about jobs that a closing has cancelled, although it was not meant to stop them.
+
+Such a *lost dependent* needed the success of a parent whose owner is closed.
+``store.endings.lost_dependents`` leaves a ``Notice`` for each one.
+"""
 
 from collections import Counter
 from collections.abc import Iterator

@@ -4,6 +4,8 @@ A holder may wait for a day's approval, or sleep for a month, and neither is an 
 *stuck* if it hangs, if it has waited for an event for longer than people are away, or if it gathers
 a job that is stuck. A job is stuck too if it needs a slot of a key whose holders are all stuck. So
 a cycle of gathers is found at once, while a cycle through events looks like an approval at first.
+
+``core.limits.kept`` defines kept limits and holders.
 """
 
 from collections.abc import Collection, Sequence
@@ -24,7 +26,8 @@ from backwave_django.store.checkpoints import read_waits
 MAX_EVENT_WAIT: Final = timedelta(days=3)
 _KEYS_PER_READ: Final = 100
 _MAX_HOLDERS_PER_READ: Final = 5_000
-#: The parts that are not stuck finish, so a few are enough to find one that is.
+#: How many unfinished parts of a gather are read. A few are enough: the parts that are not stuck
+#: finish, so a later check comes to one that is.
 _MAX_PARTS: Final = 10
 #: How many gathers one check follows. Any others count as making progress.
 _MAX_GATHERS: Final = 100
@@ -67,7 +70,11 @@ class StuckKeyFinder:
             self._waits |= read_waits(default_store(), asleep)
 
     def _are_holders_stuck(self, key: str, *, path: frozenset[str]) -> bool:
-        """``path`` has the keys whose holders are waiting for this one."""
+        """Return whether a key has holders, and all of them are stuck.
+
+        ``path`` has the keys whose holders are waiting for this one. If the key is among them, they
+        wait for each other in a cycle.
+        """
         if key in path:
             return True
         holders = self._holders[key]
@@ -93,6 +100,7 @@ class StuckKeyFinder:
         return any(self._is_stuck(part, path=path) for part in parts)
 
     def _is_key_stuck(self, key: str, path: frozenset[str]) -> bool:
+        """Like ``_are_holders_stuck``, for a key that may not be loaded yet, or not be full."""
         if key not in self._holders:
             is_full = read_limit_views([key], clock=self._clock)[key].are_all_slots_kept
             self._holders[key] = []

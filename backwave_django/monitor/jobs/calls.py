@@ -26,7 +26,7 @@ class SharedCall(NamedTuple):
 
     leader: UUID
     run: int
-    #: How many jobs it served, besides any one of them.
+    #: How many jobs it served, minus one.
     others: int
 
     @property
@@ -36,10 +36,15 @@ class SharedCall(NamedTuple):
 
 
 def read_ended_calls(outcomes: Sequence[Outcome]) -> dict[int, SharedCall]:
-    """Return the calls of a job's ``outcomes``, by their IDs, unless the leader is deleted."""
+    """Return the shared call of each of a job's ``outcomes``, by the outcome's ID.
+
+    This leaves out the attempts in which the job ran alone, and calls whose leader is deleted.
+    """
     shared = [outcome for outcome in outcomes if outcome.leader]
     if not shared:
         return {}
+    # A follower's outcome does not have the leader's run, but all outcomes of a call have the same
+    # ``started_at``.
     of_leaders = Outcome.objects.using(get_config().database).filter(
         job_id__in={outcome.leader for outcome in shared if outcome.leader},
         started_at__in={outcome.started_at for outcome in shared},

@@ -31,7 +31,7 @@ def find_closings(jobs: Iterable[Job]) -> dict[UUID, Closing]:
     owned = [
         job
         for job in jobs
-        # See ``RECENT_JOB_COLUMNS``.
+        # In a data migration, the column may not exist yet; see ``RECENT_JOB_COLUMNS``.
         if job.cause == Cause.OPERATOR and "owner" not in job.get_deferred_fields()
         if job.owner is not None and job.exemption is None
     ]
@@ -56,8 +56,10 @@ def find_closings(jobs: Iterable[Job]) -> dict[UUID, Closing]:
         assert job.terminal_at is not None
         closing = _find_closing_in_force(entries["owner", job.owner], at=job.terminal_at)
         row = closed.get(job.owner)
+        # The audit log may no longer have the closing of an owner that is still closed.
         if closing is None and row is not None and row.closed_at <= job.terminal_at:
             closing = Closing(row.closed_at)
+        # If an operator has cancelled the job or its workflow since the closing, that is the cause.
         cancellations = [*entries["job", str(job.pk)], *entries["workflow", str(job.workflow)]]
         if closing and not any(closing.at <= each.at <= job.terminal_at for each in cancellations):
             closings[job.pk] = closing
@@ -71,6 +73,7 @@ def _find_closing_in_force(entries: Sequence[OperatorAction], *, at: datetime) -
         if entry.action == "reopen":
             if entry.at < at:
                 closing = None
+        # Closing or erasing an owner that was closed already does not count as a new closing.
         elif entry.at <= at and not entry.before.get("closed"):
             closing = Closing(entry.at, entry.actor_name)
     return closing

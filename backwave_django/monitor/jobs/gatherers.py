@@ -1,4 +1,8 @@
-"""Finds the *gatherers* that have died of their parts: the jobs that ended with ``PartFailed``."""
+"""Finds the jobs that were dead-lettered because one of their parts had failed.
+
+A *gatherer* is a job that waits for its parts with ``ctx.gather``. It has *died of* a part if it
+has ended with ``PartFailed``.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
@@ -44,13 +48,18 @@ def find_direct_gatherers(part_ids: Iterable[UUID]) -> dict[UUID, UUID]:
             for part, gatherer, gatherer_state, error_class in rows
             if gatherer_state == JobState.DEAD_LETTERED and is_part_failure(error_class)
         ]
+        # A dependency may be left over from a gather that has since been discarded.
         current = read_current_part_ids({gatherer for _part, gatherer in dead})
         gatherers |= {gatherer: part for part, gatherer in dead if part.hex in current}
     return gatherers
 
 
 def find_gatherers(part_ids: Collection[UUID]) -> dict[UUID, UUID]:
-    """``find_direct_gatherers`` at any depth, except for jobs that are among ``part_ids``."""
+    """Like ``find_direct_gatherers``, but also find the gatherers of gatherers, at any depth.
+
+    Each is mapped to one of ``part_ids`` that it goes back to. Jobs that are themselves among
+    ``part_ids`` are left out.
+    """
     gatherers: dict[UUID, UUID] = {}
     origins = {part: part for part in part_ids}
     generation = list(origins)

@@ -83,6 +83,7 @@ def has_open_wait_condition() -> Q:
     waits = Checkpoint.objects.filter(
         job_id=OuterRef("pk"), name=WAITING_CHECKPOINT, run=OuterRef("run")
     )
+    # A job with a fingerprint has failed, so it is waiting for a retry instead.
     return Q(run__gt=0, fingerprint__isnull=True) & has_rows_condition(waits)
 
 

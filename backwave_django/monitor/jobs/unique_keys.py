@@ -1,6 +1,8 @@
 """Finds the jobs of a unique key, including those that have it as part of a fallback key.
 
-An index serves a range under any collation, but ``LIKE`` only under some.
+A fallback key is the unique key with a suffix; see ``store.enqueue.fallback_keys``. So these
+queries search for a prefix. They do that with a range, because an index serves a range under any
+collation, but ``LIKE`` only under some.
 """
 
 from typing import Final
@@ -19,6 +21,7 @@ _KEPT_CHARS: Final = MAX_UNIQUE_KEY_CHARS - 32
 def unique_key_condition(key: str) -> Q:
     """Match the jobs that were enqueued with a unique key."""
     prefix = key + FALLBACK_MARKER
+    # The range ends at the prefix with its last character raised by one.
     end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
     is_fallback = Q(unique_key__gt=prefix, unique_key__lt=end, unique_key__startswith=prefix)
     return Q(unique_key__in=[key, *_find_shortened_fallback_keys(key)]) | is_fallback
@@ -31,6 +34,7 @@ def _find_shortened_fallback_keys(key: str) -> set[str]:
         return set()
     start = prefix[:_KEPT_CHARS]
     jobs = Job.objects.using(get_config().database)
+    # Only the hash follows ``start``, and "g" comes after every hexadecimal digit.
     candidates = jobs.filter(unique_key__gt=start, unique_key__lt=f"{start}g")
     return {
         str(stored)

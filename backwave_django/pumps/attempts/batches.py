@@ -1,4 +1,8 @@
-"""The call of a function with ``batch``: it joins its jobs' items, and tells how each ends."""
+"""Runs a call of a function with ``batch``: joins its jobs' items, and reports how each job ends.
+
+``core.lifecycle.batches`` defines calls. A job's *own end* is an event for that job alone, which
+takes the place of the call's; see ``core.driver.call_outcomes``.
+"""
 
 from datetime import datetime
 from typing import Any, Final, NamedTuple, cast
@@ -102,7 +106,7 @@ def _decode_member(job: LeasedJob, name: str) -> _Member | UnrunnableJob:
 
 
 def _may_share_call(member: _Member, first: _Member) -> bool:
-    """Return whether two jobs agree in all that their stored keys promise."""
+    """Return whether two jobs may really share a call. Equal stored keys are only a hint."""
     job, other = member.job, first.job
     return (
         member.others == first.others
@@ -150,4 +154,5 @@ class BatchExecution(JobExecution, kw_only=True, eq=False):
             is_task=call.is_task,
             has_lost_lease=call.has_lost_lease,
         )
+        # A copy of this execution handles the error. The log is stored once, for the whole call.
         return replace(replace(self, assignment=alone).on_error(error), log=None)

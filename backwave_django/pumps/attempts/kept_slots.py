@@ -3,7 +3,8 @@
 A job whose stored key lacks a limit is released to be claimed again; see ``rekeying``. A job that
 was claimed with the mark of a kept limit becomes a holder; see ``core.limits.kept``. So does a job
 without the mark that is already under way, even if its key is full. Holding it back would not undo
-its start, and other holders may be waiting for it.
+its start, and other holders may be waiting for it. A job is *under way* if it has made an attempt,
+or saved a step, since it was enqueued or last requeued.
 """
 
 from typing import Final
@@ -55,6 +56,7 @@ def prepare_limits(assignment: Assignment, clock: Clock) -> AttemptReleased | No
     except errors as error:
         logger.warning("job %s: could not take its slot, retrying: %s", job.job_id, error)
         assignment.signals.wait(_RETRY_SECONDS)
+    # Either the lease is gone, or the database has failed.
     return AttemptReleased(lease_id=job.lease_id, started_at=clock.now())
 
 

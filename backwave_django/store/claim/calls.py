@@ -1,7 +1,7 @@
 """The reads and writes that form calls, in plain SQL; see ``core.claim.calls``.
 
-They follow the claim's own transaction. If they fail, so does the claim, and the pump releases the
-leases that it does not know of.
+They run after the claim's own transaction. If they fail, so does the claim. The pump then never
+hears of the leases that the claim has committed, and later releases them as unknown.
 """
 
 from collections.abc import Mapping, Sequence
@@ -52,7 +52,8 @@ _IS_FOLLOWER_SQL: Final = fill_sql(
     may_follow=MAY_FOLLOW_SQL,
 )
 # On MySQL, the index has jobs in all states, which spares plain jobs two writes to it. So this read
-# takes no locks, and starts at the leader, behind which few jobs have finished.
+# may pass finished jobs. It therefore takes no locks, and starts at the leader, after which few
+# jobs have finished.
 SELECT_FOLLOWERS: Final = Statement(
     fill_sql(
         """
@@ -96,7 +97,11 @@ class SqlCallTables(CallTables):
         self._now = now
 
     def join_leases(self, leaders: Mapping[UUID, UUID]) -> None:
-        """Mark the leases of followers. A locked one goes on counting, which is the safe side."""
+        """Mark the leases of followers.
+
+        A lease that is locked is skipped. It goes on counting against its limits, which may delay
+        other jobs, but never exceeds a limit.
+        """
         session = self._session
         with session.executor.transaction():
             locked = session.executor.fetch(_TRY_LOCK_LEASES, {"leases": list(leaders)})
@@ -124,7 +129,11 @@ def lease_followers_step_by_step(
 
 
 def _lock_followers(session: Session, call: OpenCall, *, now: datetime) -> list[_CandidateRow]:
-    """Lock the jobs that fit into a call. Read on behind those that another claim has taken."""
+    """Lock the jobs that fit into a call, and take the room for them.
+
+    If some cannot be locked, as when another claim has taken them, the call gets their room back,
+    and the next page is read.
+    """
     parameters = {
         **call.group._asdict(),
         "latest": call.latest_due_time(now=now),

@@ -1,13 +1,17 @@
 """How pumps learn of the free slots of kept limits, without measuring every full key.
 
-Running jobs can fill only so many keys, but sleeping holders can fill any number. So a holder that
-has ended serves as a note: it still has its ``kept_key``. The pump that first sees it turns that
-into a change of the slot key, for ``limit_changes`` to pass on, and clears the column. This finds
-every end, however late it commits, and adds nothing to the transaction that ends the job.
+``core.limits.kept`` defines holders and slot keys.
 
-Whatever destroys that note before a pump has seen it must record the change itself: a requeue, a
-deletion, or a move to another key. An operator's transaction may be slow, so it records a change of
-the limit key instead. Pumps write the row of the slot key, and would have to wait for its lock.
+Running jobs can fill only so many keys, but sleeping holders can fill any number. So a holder that
+has ended keeps its ``kept_key``, as a note that its slot is free. The first pump to see that note
+records a change of the slot key, which ``limit_changes`` passes on to the other pumps, and clears
+the column. This finds every end, however late it commits, and adds nothing to the transaction that
+ends the job.
+
+A requeue, a deletion or a move to another key may destroy the note before a pump has seen it, so
+each of these records the change itself. An operator's transaction records a change of the limit
+key, not of the slot key. It may be slow, and pumps, which write the slot key's row, would have to
+wait for its lock.
 """
 
 from collections.abc import Sequence
@@ -64,6 +68,7 @@ def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], 
         return set(), False
     locked = []
     with executor.transaction():
+        # If another transaction is recording changes, the notes stay for a later claim.
         if number := try_take_change_number(session, now=now):
             locked = executor.fetch(_TRY_LOCK_ENDED_HOLDERS, {"found": [job.id for job in ended]})
             keys = {slot_key(job.kept_key) for job in locked}
@@ -74,7 +79,10 @@ def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], 
 
 
 def free_slots_of_requeued_jobs(session: Session, job_ids: Sequence[UUID]) -> None:
-    """Keep jobs that this transaction has requeued from being holders again."""
+    """Clear the ``kept_key`` of jobs that this transaction has requeued, and announce their slots.
+
+    Otherwise they would count as holders again, because they are no longer finished.
+    """
     if holders := find_holders_among(session, job_ids):
         clear_kept_keys(session, [job.id for job in holders])
         record_limit_changes(session, (job.kept_key for job in holders))

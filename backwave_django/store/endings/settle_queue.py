@@ -38,6 +38,7 @@ _INSERT_SETTLE_ROWS: Final = Statement(_INSERT_SETTLE_ROWS_SQL)
 
 
 def _add_to_settle_queue_stepwise(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+    """Do the work of ``_QUEUE_PARENTS_SQL`` in several statements, for MySQL."""
     already_queued = {row.parent_id for row in _LOCK_QUEUED_PARENTS(executor, parameters)}
     executor.execute(
         _INSERT_SETTLE_ROWS,
@@ -49,14 +50,15 @@ def _add_to_settle_queue_stepwise(executor: Executor, parameters: Mapping[str, A
 _QUEUE_PARENTS: Final = chunked_statement(
     _QUEUE_PARENTS_SQL, stepwise=_add_to_settle_queue_stepwise
 )
-# Each gets a new row even if it has an old one, because sweeps find new rows first.
+# An open edge is a dependency that has not been settled. Each parent with one gets a new row even
+# if it has an old one, because sweeps find new rows first.
 _QUEUE_PARENTS_WITH_OPEN_EDGES: Final = chunked_statement(
     _INSERT_SETTLE_ROWS_SQL  # noqa: S608 - constants
     + """
 WHERE (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT 1) IS NOT NULL
 """
 )
-# A row that is locked by an open transaction that links a child is left to the sweep.
+# A transaction that is linking a new child may have locked a row. That row stays for the sweep.
 _TRY_LOCK_ROWS_SQL: Final = "SELECT s.id FROM {settle} s WHERE s.id {any:rows} {skip_locked:s}"
 _DELETE_SETTLE_ROWS: Final = Statement(
     # With IN, PostgreSQL may run the subquery again for each row of the table.

@@ -98,8 +98,9 @@ def find_settle_rows_of_ended_parents(
         new += ended
         if len(new) >= limit:
             break
-    # The newest rows stay new, because lower IDs may not be committed yet. So do those found now,
-    # because settling them may fail.
+    # The next sweep reads two kinds of rows again. One is the newest page, because rows with lower
+    # IDs than the last may still be committed. The other is the rows found now, because settling
+    # them may fail.
     scan.new_after = max(min([last_row_id - SWEEP_BATCH, *(row - 1 for row in new)]), 0)
     return old + new
 

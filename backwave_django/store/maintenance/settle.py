@@ -37,6 +37,7 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
         )
     with session.executor.transaction():
         if deleted_parents:
+            # A deleted parent counts as ended, so once it is queued, it is settled like the others.
             add_to_settle_queue(session, deleted_parents)
             unsettled_rows = find_settle_rows_of_ended_parents(
                 session, last_row_id=last_row_id, limit=limit

@@ -58,9 +58,10 @@ def _get_field(cls: Any) -> forms.Field:
 
 
 def read_scalar(value: Any, cls: Any) -> Any:
-    """Return a value as one of ``SPELLED_TYPES``, or ``None`` if it would become another value.
+    """Convert a value to ``cls``, which is one of ``SPELLED_TYPES``.
 
-    A datetime without an offset is in the current time zone.
+    Returns ``None`` if the value is invalid, or if converting it would change its meaning. A
+    datetime without an offset is in the current time zone.
     """
     if type(value) is cls:
         return value
@@ -68,6 +69,7 @@ def read_scalar(value: Any, cls: Any) -> Any:
         return str(value) if type(value) is int else None
     if value is None or isinstance(value, list | tuple | dict):
         return None
+    # JSON such as ``1e3`` is read as a float, but may stand for an exact integer.
     if cls is int and type(value) is WrittenFloat and Decimal(value.text) == int(value):
         return int(value)
     try:
