@@ -223,7 +223,7 @@ def test_operators_zero_stops_holders_and_a_higher_number_admits_more(harness):
 
 
 def test_blocked_job_keeps_no_slot_of_another_limit_from_the_holder(harness):
-    job = deploy([backwave.Limit("vendor", 1), kept()])
+    job = deploy([backwave.Limit("export-service", 1), kept()])
     first = job.enqueue("a")
     job.options(queue="other").enqueue("b")
     harness.run_until_idle()

@@ -1,7 +1,6 @@
 """The statements of a call cost the same for each of its jobs, whatever the statistics say."""
 
 import pytest
-from django.db import connection
 
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.claim.calls import SELECT_FOLLOWERS
@@ -10,6 +9,7 @@ from backwave_django.store.opening import open_pump_store
 from backwave_django.store.report.postgresql import APPLY_OUTCOMES
 from tests.support.builders import MINUTE, T0, claim_request, new_job, succeeded
 from tests.support.store.plans import kept_plan, sqlite_steps, unbounded
+from tests.support.tables import analyze
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -27,14 +27,13 @@ def run_call(store):
 
 
 @pytest.fixture
-def store():
+def store(request):
     """A pump's store that has run a call. It has made its plans while no lease existed."""
     earlier, store = open_store(), open_store()
     earlier.enqueue([new_job(n, batch_key=f"0:k{n % 2}", batch_items=1) for n in range(1, 2_000)])
     run_call(earlier)
     earlier.close()
-    with connection.cursor() as cursor:
-        cursor.execute("ANALYZE")
+    analyze(request)
     run_call(store)
     yield store
     store.close()
