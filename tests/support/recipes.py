@@ -21,18 +21,18 @@ SETTINGS = """
 import environ
 SECRET_KEY = "recipes"
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
-INSTALLED_APPS += ["webhooks", "stats"]
+INSTALLED_APPS += ["webhooks", "catalog"]
 DATABASES = {"default": environ.Env().db()}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 BACKWAVE = {}
 """
 #: What the guides leave to the reader.
 OWN_CODE = {
-    "stats/models.py": "from django.db import models\nclass Event(models.Model): ...",
-    "stats/warehouse.py": """
-import os, requests
-def send(events):
-    requests.post(os.environ["SERVER"], json=[event.pk for event in events]).raise_for_status()
+    "catalog/search.py": """
+import os, requests, types
+def bulk_index(shop_id, product_ids):
+    requests.post(os.environ["SERVER"], json=product_ids).raise_for_status()
+    return types.SimpleNamespace(rejected={})
 """,
 }
 
@@ -153,6 +153,6 @@ class RecipeProject(Project):
             "webhooks/sending.py": webhooks.block("def send"),
             "webhooks/jobs.py": webhooks.block("def publish") + webhooks.block("def switch_"),
             "webhooks/log.py": webhooks.block("def resend"),
-            "stats/jobs.py": Guide("write/avoid-duplicates.md").block("def send_events"),
+            "catalog/jobs.py": Guide("write/batches.md").block("def save_product"),
         }
         super().__init__(folder, files, database_url=database_url, server=server)

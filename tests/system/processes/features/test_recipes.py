@@ -62,19 +62,17 @@ assert [kind for _, kind in interrupted["attempts"]] == ["lapsed", "succeeded"],
 
 def test_batch_that_a_kill_interrupts_is_sent_again(project, server):
     def answer(_request):
-        if len(server.requests) == 2:
+        if len(server.requests) == 1:
             server.closing.wait()
         return 204
 
     server.answer = answer
     project.shell("""
-from stats.jobs import Event, record
-Event.objects.bulk_create([Event() for _ in range(1199)])
-record(Event())
+from catalog.jobs import index
+index.enqueue_many([([product_id], 1) for product_id in range(150)])
 """)
     with project.worker():
-        until(lambda: len(server.requests) == 2)
+        until(lambda: len(server.requests) == 1)
     with project.worker():
-        until(lambda: len(server.requests) == 4, seconds=120)
-    batches = [(each.body[0], len(each.body)) for each in server.requests]
-    assert batches == [(1, 500), (501, 500), (501, 500), (1001, 200)]
+        until(lambda: len(server.requests) == 2, seconds=120)
+    assert [each.body for each in server.requests] == [list(range(150))] * 2
