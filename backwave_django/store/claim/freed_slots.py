@@ -21,6 +21,7 @@ from uuid import UUID
 
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.limits.keys import slot_key
+from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.kept_slots import clear_kept_keys, find_holders_among
 from backwave_django.store.limit_changes import (
     record_limit_changes,
@@ -28,7 +29,7 @@ from backwave_django.store.limit_changes import (
     try_take_change_number,
 )
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Statement, fill_sql
 from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql
 
 
@@ -37,13 +38,16 @@ class _EndedHolderRow(NamedTuple):
     kept_key: str
 
 
-# The order keeps PostgreSQL from reading an index of all ended jobs.
-SELECT_ENDED_HOLDERS: Final = Statement(
-    """
+_ENDED_HOLDERS_SQL: Final = """
 SELECT j.id, j.kept_key FROM {job} j{index:backwave_job_kept}
-WHERE j.state IN {terminal} AND j.kept_key IS NOT NULL ORDER BY j.state, j.kept_key LIMIT %(limit)s
-""",
+WHERE j.state {has_ended} AND j.kept_key IS NOT NULL ORDER BY j.state, j.kept_key LIMIT %(limit)s
+"""
+# The subquery hides the states from PostgreSQL's planner, which could otherwise choose an index of
+# all ended jobs.
+SELECT_ENDED_HOLDERS: Final = Statement(
+    fill_sql(_ENDED_HOLDERS_SQL, has_ended="= ANY (ARRAY(SELECT unnest(%(states)s::text[])))"),
     _EndedHolderRow,
+    without_lateral=fill_sql(_ENDED_HOLDERS_SQL, has_ended="IN {terminal}"),
 )
 _TRY_LOCK_ENDED_HOLDERS: Final = Statement(
     lock_by_ids_sql(
@@ -63,7 +67,7 @@ _SELECT_ENDED_HOLDERS_AMONG: Final = chunked_statement(
 def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], bool]:
     """Announce the slots of ended holders; see ``ClaimTables.announce_freed_slots``."""
     executor = session.executor
-    ended = executor.fetch(SELECT_ENDED_HOLDERS, {"limit": MAX_BATCH})
+    ended = executor.fetch(SELECT_ENDED_HOLDERS, {"states": [*TERMINAL_STATES], "limit": MAX_BATCH})
     if not ended:
         return set(), False
     locked = []

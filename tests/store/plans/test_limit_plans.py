@@ -190,7 +190,7 @@ def test_holders_are_read_in_their_own_index(store: PumpStore, history: str) -> 
     for statement in (SELECT_LIMIT_USAGE_WITH_HOLDERS.of_table, SELECT_ENDED_HOLDERS):
         plan = kept_plan(store, statement)
         of_jobs = [node for node in plan if node.get("Relation Name") == "backwave_job"]
-        assert indexes(of_jobs) == {"backwave_job_kept"}
+        assert (indexes(of_jobs), unbounded(of_jobs)) == ({"backwave_job_kept"}, [])
 
 
 @pytest.mark.database("sqlite")
