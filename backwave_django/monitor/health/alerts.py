@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from django.db.models import Value
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -42,8 +43,11 @@ from backwave_django.monitor.health.failure_streaks import (
     no_success_alerts,
     read_failure_streaks,
 )
-from backwave_django.monitor.health.holds import has_recent_holds, hold_alerts
-from backwave_django.monitor.health.lost_dependents import lost_dependent_alerts
+from backwave_django.monitor.health.holds import hold_alerts, select_recent_holds
+from backwave_django.monitor.health.lost_dependents import (
+    lost_dependent_alerts,
+    select_recent_notices,
+)
 from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.health.stalls import (
     append_exiting_pump_note,
@@ -90,6 +94,7 @@ class AlertInputs(NamedTuple):
     failure_streaks: Mapping[str, FailureStreak]
     paused_types: Mapping[str, JobTypePause]
     has_holds: bool
+    has_lost_dependents: bool
     #: Whether the reader may see job types. If not, alerts that are about queues leave them out.
     show_job_types: bool = True
     #: A reader that has counted the jobs can save a query if none of them has expired.
@@ -102,6 +107,10 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
     paused = paused_types(clock=clock)
     queues = read_queue_views(clock=clock, pumps=pumps, paused=paused)
     failing = read_failure_groups(now=clock, limit=None)
+    # Usually there are neither holds nor lost dependents, so one query asks for both.
+    holds = select_recent_holds(clock).values_list(Value("hold"), flat=True)
+    notices = select_recent_notices(clock).values_list(Value("lost dependent"), flat=True)
+    found = set(holds.union(notices))
     return AlertInputs(
         queues=queues,
         pumps=pumps,
@@ -111,7 +120,8 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
         failing=failing,
         failure_streaks=read_failure_streaks(failing, clock=clock),
         paused_types=paused,
-        has_holds=has_recent_holds(clock),
+        has_holds="hold" in found,
+        has_lost_dependents="lost dependent" in found,
     )
 
 
@@ -158,7 +168,7 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         *_schedule_alerts(inputs.schedules, inputs.pumps, clock),
         *(hold_alerts(inputs.queues, clock) if inputs.has_holds else ()),
         *erasure_alerts(clock),
-        *lost_dependent_alerts(clock),
+        *(lost_dependent_alerts(clock) if inputs.has_lost_dependents else ()),
         *_failed_delivery_alerts(clock),
         *_stopped_group_alerts(inputs, clock),
     ]

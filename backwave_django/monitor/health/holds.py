@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
-from django.db.models import F, Q
+from django.db.models import F, Q, QuerySet
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
@@ -20,15 +20,14 @@ from backwave_django.monitor.outages import LimitOutage, describe_outage, group_
 from backwave_django.monitor.queues import QueueView
 
 
-def has_recent_holds(clock: datetime) -> bool:
-    """Return whether any key is on hold or reopening. Otherwise, there is no outage either."""
-    holds = Hold.objects.using(get_config().database)
-    return holds.filter(is_recent_hold_condition(clock)).exists()
+def select_recent_holds(clock: datetime) -> QuerySet[Hold]:
+    """Return the keys that are on hold or reopening. These include all that have an outage."""
+    return Hold.objects.using(get_config().database).filter(is_recent_hold_condition(clock))
 
 
 def hold_alerts(queues: Iterable[QueueView], clock: datetime) -> Iterator[Alert]:
     """Yield an alert for each limit with a long outage, and one for other holds if jobs are due."""
-    holds = Hold.objects.using(get_config().database).filter(is_recent_hold_condition(clock))
+    holds = select_recent_holds(clock)
     # The alert stays while the key reopens, or it would vanish whenever a job tries the vendor.
     is_long_outage = is_in_outage_condition(clock) & Q(
         outage_began_at__lte=clock - OUTAGE_ALERT_AFTER,

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from urllib.parse import urlencode
 
+from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -22,12 +23,17 @@ from backwave_django.models import Job, Notice
 from backwave_django.monitor.health.alert_rules import MAX_SHOWN_PER_CODE, new_alert
 
 
+def select_recent_notices(clock: datetime) -> QuerySet[Notice]:
+    """Return the notices of the lost dependents that still raise an alert."""
+    return Notice.objects.using(get_config().database).filter(
+        cause__startswith=LOST_DEPENDENT_PREFIX, seen_at__gt=clock - ALERT_OF_LOST_DEPENDENT_FOR
+    )
+
+
 def lost_dependent_alerts(clock: datetime) -> Iterator[Alert]:
     """Yield an alert for each job type among the latest such jobs that are still cancelled."""
     using = get_config().database
-    notices = Notice.objects.using(using).filter(
-        cause__startswith=LOST_DEPENDENT_PREFIX, seen_at__gt=clock - ALERT_OF_LOST_DEPENDENT_FOR
-    )
+    notices = select_recent_notices(clock)
     causes = notices.order_by("-seen_at").values_list("cause", flat=True)[:MAX_BATCH]
     ids = [cause.removeprefix(LOST_DEPENDENT_PREFIX) for cause in causes]
     jobs = Job.objects.using(using).filter(pk__in=ids).values_list("wire_name", "state")
