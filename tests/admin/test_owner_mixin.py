@@ -96,7 +96,8 @@ def test_obstacle_links_to_its_job(admin_client, harness, ann):
 
 
 def test_result_counts_the_owners_that_it_does_not_name(admin_client, harness):
-    rows = Customer.objects.bulk_create(Customer(email=f"{n}@example.com") for n in range(101))
+    Customer.objects.bulk_create(Customer(email=f"{n}@example.com") for n in range(101))
+    rows = list(Customer.objects.order_by("pk"))  # MySQL returns no keys from a bulk insert.
     refused = choose(admin_client, "close", *rows)
     assert flash_messages(refused) == ["Nothing was changed: select at most 100 rows."]
     operations.close_owner(rows[0], actor="maria")
