@@ -42,6 +42,8 @@ HAS_MAX_AGE = HAS_TYPED_VALUES and os.environ["RELEASE"] != "1.3.0"
 HAS_FAILING_GATHERS = HAS_MAX_AGE and os.environ["RELEASE"] != "1.4.0"
 #: Whether the project is that of 2.1 or a later release.
 HAS_OWNERS = HAS_FAILING_GATHERS and not os.environ["RELEASE"].startswith(("1.", "2.0."))
+#: Whether the project is that of 2.2 or a later release.
+HAS_BATCHES = HAS_OWNERS and not os.environ["RELEASE"].startswith("2.1.")
 if os.environ.get("CELERY"):
     CELERY_BROKER_URL = CELERY_RESULT_BACKEND = "backwave://"
     CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}

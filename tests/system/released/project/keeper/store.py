@@ -67,6 +67,7 @@ def main():
         handles |= import_module("keeper.outage").begin() if settings.HAS_MAX_AGE else {}
         handles |= import_module("keeper.parts").begin() if settings.HAS_FAILING_GATHERS else {}
         handles |= import_module("keeper.stopped").begin() if settings.HAS_OWNERS else {}
+        handles |= import_module("keeper.batches").begin() if settings.HAS_BATCHES else {}
         run_pumps()
         handles |= import_module("keeper.stopped").stop() if settings.HAS_OWNERS else {}
     run_pumps()

@@ -16,3 +16,5 @@ if settings.HAS_FAILING_GATHERS:
     import_module("keeper.parts")
 if settings.HAS_OWNERS:
     import_module("keeper.stopped")
+if settings.HAS_BATCHES:
+    import_module("keeper.batches")

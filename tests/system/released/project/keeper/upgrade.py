@@ -119,11 +119,14 @@ def check_unfinished_jobs_end(handles, data):
     outage = settings.HAS_MAX_AGE and import_module("keeper.outage")
     parts = settings.HAS_FAILING_GATHERS and import_module("keeper.parts")
     stopped = settings.HAS_OWNERS and import_module("keeper.stopped")
+    batches = settings.HAS_BATCHES and import_module("keeper.batches")
     with Harness(now=datetime.fromisoformat(data["at"])) as harness:
         if features:
             features.send_events(handles)
         if stopped:
             stopped.check_at_first(harness, handles)
+        if batches:
+            batches.check_at_first(handles)
         harness.advance(days=2)
         if stopped:
             stopped.check_after_two_days(harness, handles)
@@ -131,7 +134,7 @@ def check_unfinished_jobs_end(handles, data):
         call_command("backwave_resume", "mail")
         harness.run_until_idle()
         outputs = {name: handle.refresh().output for name, handle in handles.items()}
-        for program in filter(None, (features, steps, typed, outage, parts, stopped)):
+        for program in filter(None, (features, steps, typed, outage, parts, stopped, batches)):
             program.check_results(outputs)
     assert [outputs[name] for name in ("delayed", "awaiting", "paused")] == [VALUE] * 3
     assert outputs["retrying"] == 2
