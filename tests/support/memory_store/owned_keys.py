@@ -45,5 +45,5 @@ def pass_on_marks(tables, jobs, results, marked_keys):
             gets_mark = job.exemption is Exemption.MARKED and row.state not in TERMINAL_JOB_STATES
         if gets_mark and row.new.owner is not None:
             row.new = replace(row.new, exemption=Exemption.MARKED)
-        if row.new.exemption is Exemption.MARKED:
+        if job.unique_key is not None and row.new.exemption is Exemption.MARKED:
             marked_keys.add(job.unique_key)
