@@ -13,7 +13,7 @@ import subprocess
 import time
 from pathlib import Path
 
-RELEASE = "2.1.0"
+RELEASE = "2.2.0"
 #: ``git archive`` fills this in, as ``.gitattributes`` tells it to.
 ARCHIVED = "$Format:%ct %H %f$"
 ROOT = Path(__file__).resolve().parent
