@@ -1,4 +1,4 @@
-"""The results, marks and chords of Celery's tasks, on Django's connection.
+"""The results, markers and chords of Celery's tasks, on Django's connection.
 
 A *marker* is an empty value whose name records a fact, such as that a task was revoked. A *chord*
 is a group of Celery tasks with a callback that runs when they have all ended. Its *parts* are the
@@ -58,10 +58,7 @@ def list_names_between(first: str, last: str) -> list[str]:
 def write_value(
     name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None, owner: str | None = None
 ) -> bool:
-    """Store a Celery result or marker.
-
-    Return false, unchanged, if ``name`` has a final value.
-    """
+    """Store a Celery result or marker. If ``name`` has a final value, keep it and return false."""
     expires_at = None if keep_for is None else timezone.now() + keep_for
     row = {
         "name": name,
@@ -75,7 +72,10 @@ def write_value(
 
 
 def _to_hex_on_mysql(value: bytes) -> str | None:
-    """Return ``value`` as hex on MySQL, where bytes may get two prefixes; elsewhere ``None``."""
+    """Return ``value`` as hex on MySQL, and ``None`` on other databases.
+
+    On MySQL, Django and the driver may both add a binary prefix to a parameter that is bytes.
+    """
     return value.hex() if load_database_backend(get_config().database).is_stepwise else None
 
 
@@ -144,7 +144,7 @@ def increment_chord_size(name: str) -> None:
 def add_chord_part(name: str, part: ChordPartResult) -> ChordEnd | None:
     """Record the end of a chord's task, once. Return all tasks' results if it was the last.
 
-    Call this in a transaction. A member that was requeued completes the chord again.
+    Call this in a transaction. A task that was requeued completes the chord again.
     """
     chord = _lock_chord(name)
     parts = _query_chord_parts(name)
@@ -244,7 +244,7 @@ def list_unfinished_jobs(prefix: str, about: str) -> list[tuple[UUID, str]]:
 
 def _query_scheduled_jobs(prefix: str, queue: str) -> list[QuerySet[Job]]:
     jobs = _query_jobs_by_name_prefix(prefix).filter(queue=queue, state="scheduled")
-    # Each half has an index of its own.
+    # Jobs with and without a limit key are in different indexes, so each kind gets its own query.
     return [jobs.filter(limit_key__isnull=is_null) for is_null in (True, False)]
 
 

@@ -1,4 +1,8 @@
-"""Checkpoints: values that commit with a job's own writes, as long as its lease exists."""
+"""Reads and saves checkpoints: the positions, step results and waits that a job stores.
+
+A checkpoint commits together with the job's own writes. It is *refused* if the job's lease is gone,
+or if the stored row has been saved more or less often than the caller knows (``saves``).
+"""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -51,9 +55,9 @@ RETURNING job_id
 # The lease is locked from here until the commit. If the process froze now, no pump could take the
 # job over, so the server ends a session that stays idle. FOR KEY SHARE does not block heartbeats,
 # because they change no key.
-# The conditions on ``s.waits`` and ``s.idles`` are always true. Together with OFFSET 0, they make
-# the server set both timeouts to ``patience`` before it waits for the lease. An existing checkpoint
-# is overwritten only if it has been saved exactly ``saves`` times.
+# The subquery ``s`` sets that idle timeout and the lock timeout to ``patience``. The conditions on
+# ``s.waits`` and ``s.idles`` are always true. Together with OFFSET 0, they make the server run
+# ``s`` before it waits for the lease.
 UPSERT_CHECKPOINT: Final = Statement(
     _INSERT_CHECKPOINT_SQL  # noqa: S608 - constants
     + """
@@ -139,9 +143,9 @@ def save_checkpoint(
     max_wait: timedelta | None,
     now: datetime,
 ) -> bool:
-    """Save a checkpoint in the open transaction.
+    """Save a checkpoint in the open transaction, and any new ``failure_counts`` in its job.
 
-    If this returns false, roll that back.
+    Return false if the checkpoint was refused. The caller must then roll the transaction back.
     """
     values = checkpoint._asdict() | {"lease": lease_id, "now": now}
     job_id = session.database.save_checkpoint_row(session, values, max_wait=max_wait)
@@ -151,7 +155,8 @@ def save_checkpoint(
         session.executor.execute(
             _UPDATE_FAILURE_COUNTS, {"job": job_id, **failure_counts._asdict()}
         )
-    # Each handle in the value gets a row of its own, which keeps the purge from deleting its job.
+    # The value may contain handles of other jobs. Each handle gets a checkpoint row of its own,
+    # which keeps the purge from deleting the job that it refers to.
     for referenced_id in sorted({*_JOB_HANDLE_PATTERN.findall(checkpoint.value)}):
         row = {"name": handle_key(referenced_id), "value": UUID(referenced_id).hex, "saves": 0}
         session.database.save_checkpoint_row(session, values | row, max_wait=max_wait)

@@ -1,4 +1,9 @@
-"""The rows of closed owners: read under a lock, and written whole."""
+"""Reads and writes the table of closed owners. An owner that is open has no row.
+
+Pumps *visit* each closed owner now and then, to stop its jobs and, if asked, erase them. The row
+says when the next visit is due, and how far the current one has got. To change a row, lock it,
+change the ``ClosedOwner`` in memory, and write all its columns back with ``update_owner``.
+"""
 
 from collections.abc import Collection
 from datetime import datetime
@@ -14,7 +19,7 @@ _SELECT_SQL: Final = (
 )
 _SELECT_OWNERS: Final = Statement(_SELECT_SQL + " WHERE c.name {any:names}", ClosedOwner)
 _LOCK_OWNER: Final = Statement(_SELECT_SQL + " WHERE c.name = %(name)s {lock:c}", ClosedOwner)
-# More than one, because other pumps may be visiting the first few.
+# A pump needs only one owner, but reads several, because other pumps may be visiting the first few.
 SELECT_DUE_OWNERS: Final = Statement(
     "SELECT c.name FROM {closed_owner} c{index:backwave_closed_owner_visit}"
     " WHERE c.visit_at <= %(now)s ORDER BY c.visit_at LIMIT 20"
@@ -22,7 +27,7 @@ SELECT_DUE_OWNERS: Final = Statement(
 _TRY_LOCK_DUE_OWNER: Final = Statement(
     _SELECT_SQL + " WHERE c.name = %(name)s AND c.visit_at <= %(now)s {skip_locked:c}", ClosedOwner
 )
-# On MySQL, this locks a row that exists for writing, as ``store.schedules.rows`` explains.
+# If the row already exists, MySQL takes a write lock on it, as ``store.schedules.rows`` explains.
 _ENSURE_OWNER: Final = Statement(
     f"INSERT INTO {{closed_owner}} ({', '.join(ClosedOwner._fields)})"  # noqa: S608 - names of columns
     f" VALUES ({', '.join(f'%({name})s' for name in ClosedOwner._fields)}) {{or_nothing:name}}"

@@ -1,8 +1,12 @@
 """The environment that the database belongs to, which keeps pumps from running a copy's jobs.
 
-A stored name stops all pumps that lack it. So during the first rollout of ``ENVIRONMENT``, pumps
-store it only once no pump without it is running. Until then, the rollout can be undone freely, and
-the name is only in the rows of the new pumps, which is enough to recognize a copy.
+An *environment* is the name in the ``ENVIRONMENT`` setting, such as "production". The database
+stores the name of its environment, which is called ``owner`` below. A pump with another name, or
+with none, refuses to run there. An operator *adopts* a database to give it to another environment.
+
+So when the setting is first rolled out, storing the name would stop all old pumps. The new pumps
+therefore store it only once no pump without it is running. Until then, the rollout can be undone
+freely. The name is then only in the rows of the new pumps, which is enough to recognize a copy.
 
 A database without a name has a weaker guard: a process with ``DEBUG`` refuses it if its last pump
 ran without ``DEBUG``, until it is adopted.
@@ -29,7 +33,8 @@ from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 
-# Returns a stored name, preferably one that differs from ours, and whether the table is loaded.
+# Returns a stored name, preferably one that differs from ours, and whether a restore has
+# finished loading the table; see ``sql.own_environment``.
 _SELECT_ENVIRONMENT: Final = Statement(
     """
 SELECT COALESCE((SELECT min(e.name) FROM {environment} e WHERE e.name <> %(name)s),
@@ -124,6 +129,7 @@ def _read_owner(session: Session, name: str | None) -> str | None:
 
 
 def _check_name(session: Session, name: str | None, *, remember: bool) -> bool:
+    """Do the work of ``check_environment``, except for its guard against ``DEBUG``."""
     owner = read_stored_environment(session, name)
     is_pending = owner is None and name is not None
     owner = owner or _read_environment_of_rollout(session, name)
@@ -158,8 +164,8 @@ def adopt_from_other_environment(
     The name is empty if only ``DEBUG`` tells that the database is another environment's.
 
     A copy is paused. Raises ``ConfigurationError`` while a pump counts as running, unless this only
-    removes the name of the real database, which stops no pump. In a copy, no heartbeat arrives, so
-    that ends one lease duration after the dump was taken.
+    removes the name of the real database, which stops no pump. A copy gets no heartbeats, so its
+    pumps count as running only until one lease duration after the dump was taken.
     """
     with audited_transaction(session, actor, now) as audit:
         owner = "" if _is_refused_under_debug(session, name) else _read_owner(session, name)

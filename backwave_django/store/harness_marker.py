@@ -1,6 +1,7 @@
 """Records in the database that a test has opened a harness.
 
-The marker is a row, so that it disappears with the test's other rows.
+The marker is a dummy row in the table of former pumps. It disappears with the test's other rows, so
+a harness that finds no marker knows that it is the first one of its test.
 """
 
 from typing import Final

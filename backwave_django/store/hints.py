@@ -5,10 +5,11 @@ a NOTIFY. Each NOTIFY takes a lock that is shared by the whole server. So after 
 process sends no other for ``HINT_THROTTLE_WINDOW``. A pump that was notified polls once more after
 that moment, which covers the suppressed ones.
 
-A hint can also ask for an early settle sweep. That alone is never sent by NOTIFY. It leaves the
-process only as a field in a new job's hint.
+A hint can also ask a pump not to wait for its next *settle sweep*, which schedules or cancels the
+children of finished jobs. That request alone is never sent by NOTIFY. It leaves the process only as
+a field in a new job's hint.
 
-The *settle sweep* schedules or cancels the children of finished jobs.
+The store calls the ``announce_*`` functions inside its transactions. Pumps subscribe to ``hub``.
 """
 
 import json
@@ -216,11 +217,13 @@ class _SendHintsCallback:
 
     def __call__(self) -> None:
         postponed = self._session.get_state(_PostponedHints).jobs
+        # Inside ``postpone_due_hints``, hints about due jobs are only counted, and sent later.
         if postponed is not None:
             for hint in list(self.hints):
                 if hint.queue is not None and hint.settle is None:
                     postponed[hint.queue, hint.priority] += self.hints.pop(hint)
-        # Other processes get only the first hint of a queue, so each counts all of its jobs.
+        # Throttling lets only a queue's first hint through to other processes. So each hint carries
+        # the number of jobs of its whole queue.
         jobs_per_queue: Counter[str | None] = Counter()
         for hint, count in self.hints.items():
             jobs_per_queue[hint.queue] += count

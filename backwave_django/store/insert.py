@@ -1,4 +1,12 @@
-"""New rows of jobs: one at a time, or many in one statement."""
+"""Builds the rows of new jobs, and inserts them.
+
+An enqueue calls ``insert_simple_jobs`` or ``insert_with_keys_and_parents``. These pass the rows to
+the backend's ``insert``, which is ``insert_jobs_in_bulk`` on PostgreSQL, and
+``insert_jobs_one_by_one`` on SQLite. MySQL has its own.
+
+A job *holds* its unique key while the key is also in ``unique_live``, which has a unique index.
+``keyed`` means that the rows may have unique keys, and that those whose key is held are skipped.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
@@ -68,8 +76,8 @@ def insert_with_keys_and_parents(
     """Insert jobs that may have unique keys or parents. Return the IDs of those inserted.
 
     A job whose key is taken is skipped. Jobs with parents begin as awaiting, and ``replaced``
-    jobs as cancelled. ``followed`` jobs leave their key to the next job in their line. Jobs are
-    inserted in the order of their keys, so that two transactions cannot deadlock.
+    jobs as cancelled. A ``followed`` job has a later one behind it in its line, which holds the key
+    instead. Jobs are inserted in the order of their keys, so that transactions cannot deadlock.
     """
     rows = []
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):

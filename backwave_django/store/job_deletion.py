@@ -1,4 +1,12 @@
-"""Deletes ended jobs with all their related rows, for the purge and for operators."""
+"""Deletes ended jobs with all their related rows, for the purge and for operators.
+
+Some facts must outlive a deleted job, so ``delete_jobs`` preserves them:
+
+- That it succeeded with its unique key. Failed jobs with that key are *marked* with
+  ``key_has_succeeded``, so that a requeue does not repeat the work.
+- That it did not succeed. Its workflow remembers that, and a child that needed the success keeps
+  its *edge*, which is its row in ``Dependency``.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
@@ -36,11 +44,9 @@ _SELECT_UNFINISHED_WORKFLOWS: Final = Statement(
     " WHERE w.workflow {any:flows} AND w.state NOT IN {terminal}",
     IdRow,
 )
-# When a success is deleted, the failed jobs with its unique key must remember that their work was
-# done, in ``key_has_succeeded``. This finds the keys ``k`` of the successes to be deleted. It
-# leaves out a key that has a later success with the same tags, so that a busy key need not be
-# searched. IS TRUE hides the indexes of ended jobs, which look empty to a planner with old
-# statistics.
+# The unique keys of the successes among ``jobs``. A key is left out if it has a later success with
+# the same tags, so that the many jobs of a much-used key need not be searched. IS TRUE hides the
+# indexes of ended jobs, which look empty to a planner with old statistics.
 _SUCCEEDED_KEYS_SQL: Final = """\
 (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
   WHERE s.id {any:jobs} AND (s.state = 'succeeded' AND s.unique_key IS NOT NULL) IS TRUE
@@ -178,9 +184,10 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
 
 
 def _delete_child_edges(session: Session, ids: list[UUID], *, unsuccessful: set[UUID]) -> None:
-    """Delete the edges to the children of ``ids``, except those that needed a success in vain.
+    """Delete the edges from the jobs ``ids`` to their children.
 
-    Without such an edge, a requeue would start the child. The edge goes when the child is deleted.
+    An ``on_success`` edge from an ``unsuccessful`` job stays until the child is deleted. Without
+    it, a requeue would start the child although its parent never succeeded.
     """
     if succeeded := [job_id for job_id in ids if job_id not in unsuccessful]:
         session.executor.execute(_DELETE_CHILD_EDGES, {"jobs": succeeded})

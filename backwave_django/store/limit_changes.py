@@ -1,7 +1,13 @@
 """How pumps learn which limits and holds have changed, without measuring all their keys.
 
-An operator's transaction may be slow, so it only notes the key. The pump that first sees the note
-numbers it, and the other pumps read the numbers that they do not have yet.
+A pump remembers which limit keys are full or on hold. So whoever may have let more jobs start under
+a key writes a *note* of that: a row with the key. Notes are numbered in the order of their commits,
+and each pump reads those above the last number that it has seen.
+
+Taking a number locks a counter until the commit, and an operator's transaction may be slow. So it
+writes its note without a number, and the pump that first sees the note numbers it.
+
+A *slot key* is the internal key under which a kept limit counts the jobs that keep its slots.
 """
 
 from collections.abc import Collection, Iterable
@@ -82,7 +88,7 @@ def record_limit_change(session: Session, key: str) -> None:
 
 
 def record_limit_changes(session: Session, keys: Iterable[str]) -> None:
-    """Note several keys, in sorted order, because any other could deadlock."""
+    """Note several keys. They are sorted, so that two transactions cannot deadlock."""
     for key in sorted(set(keys)):
         record_limit_change(session, key)
 

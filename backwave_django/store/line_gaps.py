@@ -1,6 +1,10 @@
 """Closes the gaps that cancelled jobs leave in their lines; see ``store.enqueue.lines``.
 
-The job behind a gap must go on waiting. If there is none, the job ahead gets its key back.
+In a line A, B, C, each job has a dependency of the kind "line" on the job ahead of it, and only the
+last job holds the unique key, in ``unique_live``. If B is cancelled, C must now wait for A. If both
+B and C are cancelled, A is the last job, and gets the key back.
+
+Call ``lock_predecessors`` first, and pass its result to ``close_gaps`` as ``positions``.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -16,7 +20,7 @@ from backwave_django.store.sql.steps import chunked_statement, delete_where
 class _SameKeyPredecessorRow(NamedTuple):
     """A job in a line, and the unfinished job ``before`` it.
 
-    Only the last has ``unique_live``.
+    ``kind`` is that of their dependency. Only the last job of a line has ``unique_live``.
     """
 
     id: UUID
@@ -97,6 +101,7 @@ def lock_predecessors(
     Return these links by job ID. Unless it ``may_wait``, this can raise ``PredecessorsBusy``.
     """
     locked = set(jobs)
+    # A line may change before we get its locks, so read it again until nothing is left to lock.
     while True:
         positions = {
             row.id: row

@@ -1,7 +1,8 @@
 """The stored state of alert checks: when the next is due, the open incidents and the outbox.
 
-The *election* decides which process runs the next check. The *outbox* has the notifications that
-are still to be sent. The one row of the state is the ``Notice`` whose ``cause`` is empty.
+Many processes may try to check for alerts, and ``try_acquire_alert_check`` lets one of them do it.
+The *outbox* has the notifications that are still to be sent. All of this state is in one row: the
+``Notice`` whose ``cause`` is empty.
 """
 
 from collections.abc import Callable, Iterator

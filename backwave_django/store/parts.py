@@ -1,4 +1,8 @@
-"""Finds the parts of jobs: the jobs that they have enqueued with ``ctx.gather()``."""
+"""Finds the parts of jobs: the jobs that they have enqueued with ``ctx.gather()``.
+
+The job that has called ``ctx.gather()`` is the *gatherer*. It waits for its parts, so in the table
+of dependencies it is the child (``c``), and each part is a parent (``p``).
+"""
 
 from collections.abc import Collection
 from typing import Final, NamedTuple
@@ -11,7 +15,7 @@ from backwave_django.store.sql.statements import Statement
 
 
 class Part(NamedTuple):
-    """A job that ``gatherer`` has gathered, which is ``root`` or one of its parts."""
+    """A part of ``gatherer``. ``root`` is the job at which the search for parts began."""
 
     id: UUID
     state: JobState

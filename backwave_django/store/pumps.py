@@ -24,7 +24,8 @@ from backwave_django.core.strings import dict_or_empty, make_storable, strings_i
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
-#: Processes of 2.1 refuse to close an owner while any pump has stored a lower number.
+#: The version number that each pump stores in its row. Processes of release 2.1 refuse to close an
+#: owner while any pump has stored a lower one.
 _PROTOCOL: Final = 4
 _UPSERT_PUMP: Final = Statement(
     """

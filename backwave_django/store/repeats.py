@@ -1,7 +1,14 @@
 """Jobs whose requeue or rerun would repeat finished work, or run outdated arguments.
 
-Under some policies, the newest arguments of a unique key win. IDs tell which those are, because an
-outdated job is never rerun: its copy would have old arguments and a new ID.
+A requeue or rerun asks two questions about an ended job with a unique key:
+
+- Is it *already done*? A failed job is, if another job with its key has succeeded since.
+- Is it *outdated*? Under ``debounce``, ``"replace"`` and ``"supersede"``, a key's newest arguments
+  win, so a job is outdated by a newer one with its key.
+
+Job IDs grow over time, so the higher ID has the newer arguments. That stays true because an
+outdated job is never rerun: its copy would have old arguments and a new ID. A job's *policy* is its
+``if_duplicate`` column. The jobs of different tenants do not count for each other.
 """
 
 import json
@@ -32,7 +39,9 @@ class _AlreadyDoneCandidateRow(NamedTuple):
 # because each of them is meant to run. ``key_has_succeeded`` stands in for a purged success.
 _COLUMNS_SQL: Final = """SELECT DISTINCT j.id, j.wire_name, j.if_duplicate, j.key_has_succeeded,
   {text:%s.tags} AS tags FROM """
-# An older job counts if it was requeued and succeeded later, unless it had older arguments.
+# The successes ``s`` that have done the work of ``j``. A newer job always counts. An older one
+# counts if it ended after ``j`` was created, and either ran again or outlasted ``j``. But it never
+# counts if the newest arguments win.
 # IS TRUE hides the indexes of ended jobs, which look empty to a planner with old statistics.
 _LATER_SUCCESSES_SQL: Final = f""" {{job}} s{{index:backwave_job_unique_last}}
 WHERE s.unique_key = j.unique_key AND (s.state = 'succeeded') IS TRUE
@@ -67,8 +76,8 @@ class NewerJobRow(NamedTuple):
     is_same_call: bool
 
 
-# A job that was cancelled on purpose replaces only another cancelled one.
 # ``v`` is the newest later job with the key of ``j`` that has the same type or replaces other jobs.
+# A cancelled job can be ``v`` only if ``j`` was cancelled too. Only ended jobs have a ``cause``.
 _NEWER_JOBS_SQL: Final = f"""
 SELECT j.id, j.wire_name, j.if_duplicate, {{text:j.tags}} AS tags, j.state, v.id AS newer_id,
   v.state AS newer_state, v.if_duplicate AS newer_if_duplicate, {{text:v.tags}} AS newer_tags,

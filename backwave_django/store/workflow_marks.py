@@ -1,8 +1,12 @@
 """What a workflow remembers of operators: that it was cancelled or restarted, or has lost a job.
 
-A requeue reads the mark of a cancellation only after it has locked its jobs, and a cancellation
-locks the unsuccessful ones before it sets the mark. So either the requeue sees the mark, or the
-cancellation sees the requeued job.
+Cancelling or restarting a workflow *marks* it, by setting ``cancelled_at`` in its row. A requeue
+refuses the jobs of a marked workflow, so that requeuing the failures of an outage does not start
+the workflow again. A retry of a cancelled workflow *lifts* the mark.
+
+A requeue reads the mark only after it has locked its jobs, and a cancellation locks the workflow's
+unsuccessful jobs before it sets the mark. So either the requeue sees the mark, or the cancellation
+sees the requeued job.
 """
 
 from collections.abc import Collection, Iterable
@@ -71,7 +75,7 @@ _LIFT_MARKS: Final = Statement(
     "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = NULL"
     " WHERE id {any:flows} AND restarted_as IS NULL"
 )
-# A failure is worse than a cancellation, so it takes that one's place.
+# The column keeps the worst state of the deleted jobs, so only "cancelled" is ever overwritten.
 _RECORD_DELETED_STATE: Final = Statement(
     """
 UPDATE {workflow}{index:PRIMARY} SET deleted_state = %(state)s

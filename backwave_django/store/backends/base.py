@@ -21,9 +21,9 @@ from backwave_django.store.sql.transactions import atomic_preserving_exception
 from backwave_django.store.sql.values import ValueConverter
 
 #: The conditions of the partial indexes ``backwave_job_claim_due`` and
-#: ``backwave_job_claim_shelf``. ``?`` stands for the table's alias. The last term of each is true
-#: for every job. It is there so that a statement can choose one of the two indexes, by repeating
-#: that term.
+#: ``backwave_job_claim_shelf``, which both contain the scheduled jobs that have a ``limit_key``.
+#: ``?`` stands for the table's alias. The last term of each is true for every job. It is there so
+#: that a statement can choose one of the two indexes, by repeating that term.
 BY_DUE_TIME_SQL: Final = "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.run >= 0"
 BY_SHELF_SQL: Final = "?.state = 'scheduled' AND ?.limit_key IS NOT NULL AND ?.spent >= 0"
 #: The SQL placeholders that PostgreSQL and SQLite share.

@@ -1,7 +1,12 @@
-"""The reads and writes that form calls, in plain SQL; see ``core.claim.calls``.
+"""The reads and writes that put claimed jobs into batches; see ``core.claim.calls``.
 
-They run after the claim's own transaction. If they fail, so does the claim. The pump then never
-hears of the leases that the claim has committed, and later releases them as unknown.
+With ``batch``, one *call* of a job function serves several jobs. The first is the *leader*, and the
+others are its *followers*. The claim has leased each job as if it ran alone. ``join_leases`` makes
+followers of those that share a call, and ``lease_followers`` fills a call's remaining room with
+waiting jobs of its *group*: those that equal the leader in the columns of ``CallGroup``.
+
+These statements run after the claim's own transaction. If they fail, so does the claim. The pump
+then never hears of the leases that the claim has committed, and later finds and releases them.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,7 +44,8 @@ class _WaitingRow(NamedTuple):
     batch_key: str
 
 
-#: What a job ``t`` must meet to follow a call, besides its group and its latest due time.
+#: What a follower ``t`` must meet, besides its group and its latest due time. A job that has never
+#: run need not be due, because it may only be waiting for its batch to fill.
 MAY_FOLLOW_SQL: Final = (
     f"(t.due_at <= %(now)s OR t.run = 0) AND {is_before_deadline_sql('t')}\n"
     f"  AND COALESCE(t.interrupted, 0) < {INTERRUPTIONS_BEFORE_RUNNING_ALONE}"
@@ -97,7 +103,7 @@ class SqlCallTables(CallTables):
         self._now = now
 
     def join_leases(self, leaders: Mapping[UUID, UUID]) -> None:
-        """Mark the leases of followers.
+        """Make leased jobs followers. ``leaders`` maps each one's lease ID to its leader.
 
         A lease that is locked is skipped. It goes on counting against its limits, which may delay
         other jobs, but never exceeds a limit.

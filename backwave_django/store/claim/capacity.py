@@ -3,6 +3,9 @@
 A key's *capacity* is its limit together with its current use. A *bucket* records how much of a rate
 is used up. A *reservation* keeps a key's next start for jobs that would otherwise starve. A job
 with several limit keys stores them in one string, which is a *joined* key.
+
+Under a *kept limit*, a job keeps its slot between attempts, and is a *holder*. Holders are counted
+under a separate *slot key*.
 """
 
 from collections.abc import Collection, Mapping
@@ -43,16 +46,15 @@ reported_rate_conflicts: set[tuple[Rate, Rate]] = set()
 
 
 class _LimitUsageRow(NamedTuple):
-    """A fact about a key.
+    """A fact about a key. What the shared columns mean depends on ``kind``:
 
-    ``kind`` says which, and so what ``number`` and ``at`` mean.
-
-    ``number`` is the concurrency limit of a ``limit``, or the count of running jobs for ``lease``
-    and ``joined``, or of the jobs that keep a slot for ``holder`` and ``sleeper``.
-
-    ``at`` is when a ``hold`` or a ``reservation`` ends, or when a ``bucket`` is
-    full. A ``hold`` has the end of its outage's last hold in ``taken_at``. ``other_at`` is
-    when that outage began, or when a ``bucket`` has the turn of starts.
+    - ``limit``: ``number`` is the concurrency limit that an operator has set.
+    - ``lease``, ``joined``: ``number`` counts the running jobs with one key, or with a joined key.
+    - ``holder``, ``sleeper``: ``number`` counts the running, or the waiting, jobs that keep a slot.
+    - ``reservation``: ``at`` is its end.
+    - ``hold``: ``at`` is its end. If it belongs to an outage, which is a series of holds, then
+      ``other_at`` is when the outage began, and ``taken_at`` is when its last hold ends.
+    - ``bucket``: ``at`` is its ``full_at``, and ``other_at`` is its ``start_turn_at``.
     """
 
     kind: str
@@ -101,8 +103,8 @@ SELECT_LIMIT_USAGE: Final = LeaseQuery(
     _LimitUsageRow,
     without_lateral=fill_sql(_LIMIT_USAGE_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
 )
-# Holders are read in the same statement as leases, because a job stops being counted by the mark of
-# its lease at the moment when it becomes a holder.
+# A claimed job counts under the slot key by its lease until it becomes a holder, and by its
+# ``kept_key`` afterwards. One statement reads both, so that such a job is counted exactly once.
 _WITH_HOLDERS_SQL: Final = (
     _LIMIT_USAGE_SQL
     + """UNION ALL

@@ -1,4 +1,9 @@
-"""A claim from start to end: the fast path, and then a search if that was not enough."""
+"""A claim from start to end, in up to three steps.
+
+1. The fast path leases jobs from the queues and priorities that had some a moment ago.
+2. If that is not enough, a search surveys which queues have due jobs, and applies the limits.
+3. For job types with ``batch``, the leased jobs are grouped into *calls* of their function.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -55,7 +60,7 @@ def finish_claim(
     has_freed_slots: bool,
     may_postpone_survey: bool = False,
 ) -> ClaimResult:
-    """Return the result of a claim that has leased ``jobs``, with more jobs, and their calls."""
+    """Return the result of a claim that has leased ``jobs``, after doing steps 2 and 3."""
     result = _search_if_needed(
         session,
         request,
@@ -90,9 +95,9 @@ def _search_if_needed(
     it wakes those pumps. A pump ``may_postpone_survey`` if it knows of no new jobs but the
     dependents that its report has made due, and ``jobs`` were leased after that report.
     """
-    # ``hinted`` has only the hints that the pump is acting on. ``announced`` also has those that it
-    # has left to other pumps, and the levels of its own retries. A partial survey could otherwise
-    # overlook those jobs.
+    # A partial survey reads only where the pump expects jobs, so it must hear of each queue and
+    # priority that has new ones. ``hinted`` has only the hints that the pump is acting on.
+    # ``announced`` also has those that it has left to other pumps, and those of its own retries.
     if request.announced:
         session.get_state(PartialSurveys).note_announcements(session, request, now=now)
     # The result is not ``exhausted``, so the pump knows that more jobs may be due.
@@ -120,7 +125,7 @@ def _search_if_needed(
         with short_switch_interval:
             result = search.run(jobs)
     except database_errors() as error:
-        memory.queues.clear()  # It may count on starts that were rolled back.
+        memory.queues.clear()  # The cache may count starts that were rolled back.
         if not (jobs or tables.committed):
             raise
         # These jobs are leased, so their pump must receive them. Otherwise they idle until it

@@ -1,8 +1,13 @@
 """The fast path: while a pump finds only plain jobs, it claims them without a survey.
 
+A *plain* job has neither a limit key nor a share, and all others are *keyed*. A *survey* is the
+query that finds the *levels* with jobs, each of which is one priority of one queue.
+
 The pump remembers the levels of its last survey, and the last job that it claimed in each. The next
 claim starts behind that job, and so skips the dead versions of claimed rows. That also skips any
 job that is committed late, so each survey makes the pump forget these positions.
+
+This module has only that cache. ``postgresql.py`` and ``mysql.py`` lease the jobs.
 """
 
 from collections.abc import Iterable, Sequence
@@ -110,10 +115,11 @@ class FastPathCache(Struct):
 def try_postpone_survey(
     cache: FastPathCache, request: ClaimRequest, *, now: datetime
 ) -> datetime | None:
-    """Return when to survey after a fast claim that has emptied its levels, or ``None`` for now.
+    """Put off the survey after a fast claim has emptied its levels, and return its new time.
 
-    The claimed jobs then need not wait for the survey. If they end before that time, as the links
-    of a chain may, the next claim asks again.
+    The claimed jobs then need not wait for the survey. If they end before that time, as in a chain
+    of short jobs, the next claim puts it off again. Return ``None`` if the last survey is too old
+    for that, so that the pump must survey now.
     """
     survey_at = now + HINT_THROTTLE_WINDOW
     if survey_at > cache.surveyed_at + request.may_overlook_for:
@@ -129,8 +135,8 @@ def begin_fast_claim(
 
     If a survey is needed, the list is empty and the cache stays as it is.
     """
-    # A request for no jobs has nothing to lease here. And the jobs that await rekeying must be
-    # passed over, which only a search can do.
+    # A request for no jobs has nothing to lease here. And jobs that still lack the limit key of
+    # their type (``awaiting_rekeying``) must be passed over, which only a search can do.
     if request.limit < 1 or request.awaiting_rekeying:
         return []
     # A level has the stored priority, which is negated.

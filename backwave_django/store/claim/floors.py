@@ -2,7 +2,10 @@
 
 PostgreSQL keeps the index entries of claimed jobs for as long as any older transaction is open, and
 a read from the beginning of an index has to pass them all. A *floor* is a position below which a
-pump has seen no job. While complete surveys are slow, ``SurveyPace`` spaces them out. Each one sets
+pump has seen no job.
+
+A *survey* asks which *levels* (one priority of one queue) have due jobs. It is *complete* if it
+ignores the floors. While complete surveys are slow, ``SurveyPace`` spaces them out. Each one sets
 the floors, and the reads in between start there. A pump with many queues does the same, and in
 between also leaves out the queues in which it expects nothing.
 
@@ -28,7 +31,11 @@ _SURVEYS_PER_MEASUREMENT: Final = 16
 
 
 class Lane(NamedTuple):
-    """The plain jobs of a level, or its unshelved keyed jobs. Each is a range of one index."""
+    """One range of an index: the plain jobs of a level, or its unshelved keyed jobs.
+
+    *Keyed* jobs have a limit key or a share, and *plain* jobs have neither. Blocked keyed jobs may
+    be *shelved*, which moves them out of their lane.
+    """
 
     queue: str
     priority: int
@@ -49,8 +56,8 @@ class Floors(Struct):
     """A pump's floors. ``queues`` is empty while it does without them."""
 
     queues: dict[str, QueueFloors] = field(default_factory=dict)
-    #: The floors of single subqueues, which cover shelved jobs too. They outlast surveys, because
-    #: the search for subqueues lowers them to any job that it comes across.
+    #: The floors of subqueues, which are a level's jobs with one limit key and share, shelved or
+    #: not. They outlast surveys, because each read that finds an earlier job lowers them.
     subqueues: dict[Subqueue, JobPosition] = field(default_factory=dict)
 
     def clear(self) -> None:

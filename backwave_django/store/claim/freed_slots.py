@@ -1,8 +1,9 @@
 """How pumps learn of the free slots of kept limits, without measuring every full key.
 
-``core.limits.kept`` defines holders and slot keys.
+Under a *kept limit*, a job keeps its slot until it has finished, even while it waits. Such a job is
+a *holder*. Its ``kept_key`` names the limit key, and claims count it under that key's *slot key*.
 
-Running jobs can fill only so many keys, but sleeping holders can fill any number. So a holder that
+Running jobs can fill only so many keys, but waiting holders can fill any number. So a holder that
 has ended keeps its ``kept_key``, as a note that its slot is free. The first pump to see that note
 records a change of the slot key, which ``limit_changes`` passes on to the other pumps, and clears
 the column. This finds every end, however late it commits, and adds nothing to the transaction that

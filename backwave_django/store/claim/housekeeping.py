@@ -1,4 +1,8 @@
-"""The time that one claim spends on housekeeping; see ``core.housekeeping``."""
+"""Measures the time that one claim spends on housekeeping; see ``core.housekeeping``.
+
+*Housekeeping* rewrites batches of jobs that cannot start, so that later claims need not read past
+them. A busy pump rests in proportion to the measured time, so that this work delays few jobs.
+"""
 
 import time
 from collections.abc import Iterator
@@ -11,7 +15,7 @@ from backwave_django.core.housekeeping import Housekeeping
 
 
 class HousekeepingMeter(Struct):
-    """What a claim may do, and how long that has taken, if it has done anything."""
+    """How much housekeeping a claim may do, and how long it ``took``, or ``None`` if none ran."""
 
     allowance: Housekeeping
     took: timedelta | None = None

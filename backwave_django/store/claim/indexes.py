@@ -1,6 +1,10 @@
 """The SQL that reads scheduled jobs from each of the claim's indexes, in the index's order.
 
-Each table is called ``j``, and each text ends inside its WHERE clause.
+*Keyed* jobs have a limit key or a share, and *plain* jobs have neither. A *shelf* is a number that
+sets a batch of blocked keyed jobs aside. The *parked* jobs, whose type is paused, have a shelf of
+their own. A *level* is one priority of one queue.
+
+The constants below follow FROM. Each calls the table ``j``, and ends inside its WHERE clause.
 """
 
 from collections.abc import Sequence
@@ -26,9 +30,10 @@ _DUE_IN_LEVEL: Final = "j.queue = %(queue)s AND j.priority = %(priority)s AND j.
 
 
 class IndexPage(NamedTuple):
-    """The next ``size`` of some ``jobs``, in ``order``.
+    """A query for one page of keyset pagination: the next ``size`` of some ``jobs``, in ``order``.
 
-    They come after the position in the columns ``after``, each of which is also a parameter.
+    ``after`` names the columns of the position behind which the page begins. The statement takes a
+    parameter for each of them, with the same name.
     """
 
     jobs: str

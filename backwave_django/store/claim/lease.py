@@ -1,4 +1,8 @@
-"""Leases in plain SQL: due jobs are locked one subqueue at a time, and then leased step by step."""
+"""Leases due jobs on SQLite and MySQL, in several statements. ``postgresql.py`` needs only one.
+
+The claim has decided how many jobs to take from each *subqueue*, which has the jobs of one queue,
+priority, share and limit key. This module locks them, marks them as leased and inserts the leases.
+"""
 
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
@@ -64,7 +68,7 @@ class _JobToLeaseRow(NamedTuple):
 _LEASED_JOB_SQL: Final = leased_job_sql(
     lease_id="j.id", run="j.run + 1", retry="''", expires_at="j.due_at"
 )
-# The survey has checked the environment too, but a dump may have been restored since.
+# The claim has already checked the environment, but a dump may have been restored since.
 _SELECT_JOBS_TO_LEASE: Final = Statement(
     fill_sql(
         """
@@ -102,7 +106,8 @@ def lease_locked_jobs(
 ) -> list[LeasedJob]:
     """Lease jobs that this transaction has locked, in the order of ``ids``.
 
-    ``leaders`` maps the jobs that follow a call to the job that leads it.
+    If the jobs are joining batches, ``leaders`` maps each to the first job of its batch. Only that
+    first job counts against limits, so these leases get no limit key.
     """
     if not ids:
         return []

@@ -1,10 +1,13 @@
 """How a pump on PostgreSQL finds the leases among the many dead rows of a long transaction.
 
-Limits count leases, so this cannot use floors, which may hide a row. Instead, a lease's ID begins
-with the number of the transaction that has created it. A *census* notes the transactions that have
-leases, and those that have not ended. Any lease that exists later comes from one of these, or from
-a newer transaction, so a few ranges of the primary key contain them all. That holds whatever the
-clocks say, and however old the census is. The random IDs of earlier releases are in the last range.
+While any old transaction is open, the rows of ended leases stay in the table, and slow down each
+count of running jobs. Limits need exact counts, so no shortcut may miss a lease.
+
+A lease's ID therefore begins with the number of the transaction that has created it. A *census*
+notes the transactions that have leases, and those that have not ended. Any lease that exists later
+comes from one of these, or from a newer transaction, so a few ranges of the primary key contain
+them all. That holds whatever the clocks say, and however old the census is. The random IDs of
+earlier releases are in the last range.
 
 A server may reuse numbers after a crash or a failover. Either ends all sessions, so a session that
 has not taken a census does without the ranges.
@@ -52,7 +55,11 @@ leases AS MATERIALIZED (
 
 
 class _CensusRow(NamedTuple):
-    """``transactions`` has hexadecimal numbers. None from ``snapshot_xmax`` on has ended."""
+    """The result of a census.
+
+    ``transactions`` has the noted numbers, in hex and separated by spaces. No transaction from
+    ``snapshot_xmax`` on had ended yet.
+    """
 
     began: datetime
     transactions: str | None

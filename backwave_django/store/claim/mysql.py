@@ -1,4 +1,8 @@
-"""The fast path on MySQL, where a survey costs several round trips."""
+"""The claim's fast path on MySQL: lease jobs from the queues and priorities that just had some.
+
+This saves the *survey* of which priorities have due jobs, which costs several round trips here. It
+works only while all jobs are *plain*. A *keyed* job, with a limit key or a share, needs a search.
+"""
 
 from datetime import datetime
 

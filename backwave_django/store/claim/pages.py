@@ -1,7 +1,11 @@
-"""The reads that find subqueues among consecutive keyed jobs. None of them locks a row.
+"""The reads with which a claim discovers subqueues, a page at a time. None of them locks a row.
 
-A *page* is a run of consecutive jobs in one index. An *early* job is one that is not due yet.
-``claimable`` has the parameters from ``claimable_parameters``.
+*Keyed* jobs have a limit key or a share. Within a *level*, which is one priority of one queue,
+those with the same key and share form a *subqueue*. Blocked ones may be set aside on a *shelf*.
+
+A *page* is a run of consecutive keyed jobs in one index, and each read returns the oldest job of
+each subqueue in it. An *early* job is one that is not due yet. ``claimable`` has the parameters
+from ``claimable_parameters``, which say what job types the pump must skip.
 """
 
 from collections.abc import Mapping
@@ -103,6 +107,7 @@ def read_shelves(
 
 
 def _floor(session: Session, level: Level) -> JobPosition:
+    """Return the position below which the pump has seen no unshelved keyed job of ``level``."""
     return session.get_state(Floors).of_lane(Lane(level.queue, level.priority, is_keyed=True))
 
 

@@ -2,9 +2,9 @@
 
 Claims never lease a job of a paused type, but skipping such jobs takes time. So pumps *park* them:
 they postpone the jobs to the end of the pause, and keep the real due times in a table of their own.
-A parked job is not due, so it also raises no alert. A keyed one is shelved too, so that polls do
-not visit its priority. When the pause has ended, pumps restore the due times, and the jobs regain
-their places in the queue.
+A parked job is not due, so it also raises no alert. If it has a ``limit_key``, its ``shelf``
+column is set too, which takes it out of the index range that polls read. When the pause has ended,
+pumps restore the due times, and the jobs regain their places in the queue.
 
 Both steps lock the pause's row. So no job is parked after the last one has been restored.
 """

@@ -1,10 +1,13 @@
 """The cheaper surveys that a pump makes between complete ones on PostgreSQL.
 
-A *survey* asks which queues and priorities have due jobs. A *lane* is either the plain jobs of one
-queue and priority, or its unshelved keyed jobs. Each lane has a *floor*: a position below which the
-pump has seen no job. A partial survey reads only what is above the floors.
+A *survey* asks which *levels* (one priority of one queue) have due jobs. During a long transaction,
+a complete survey has to pass many dead index entries. A partial survey skips them: it starts each
+lane at its *floor*, a position below which the pump has seen no job.
 
-``floors.py`` says why that is needed, and this package's ``__init__.py`` defines the other terms.
+Each level has two *lanes*. One has its *plain* jobs, with neither a limit key nor a share. The
+other has its remaining, *keyed* jobs, except the blocked ones that are set aside on *shelves*.
+
+``survey.py`` calls ``try_read`` first. After a complete survey, it calls ``restart``.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -137,7 +140,8 @@ class PartialSurveys(Struct):
     ) -> list[SurveyRow] | None:
         """Return a survey's rows, the newest last, or ``None`` if a complete survey is needed.
 
-        If a level lacks its ``expected`` job, that job may be below the floor.
+        ``expected`` has the levels for which a hint has announced a job. If one has no due job,
+        that job may be below the floor, so the next complete survey is brought forward.
         """
         pace = session.get_state(SurveyPace)
         may_be_partial = self.rows and request.may_overlook_for and not pace.is_due(now=now)

@@ -6,8 +6,12 @@ ended and all its parked jobs have been restored.
 
 A claim does the work in this module only if its survey of the queues has found an unfinished pause.
 The claim reads a few pages of due jobs, from where the last claim stopped, and parks the paused
-ones. Shelved jobs are read only once. Parked jobs are read again if they come due because their
-pause was extended. A *level* is one priority of one queue.
+ones. Parked jobs are read again if they come due because their pause was extended.
+
+A *level* is one priority of one queue. Its *keyed* jobs, which have a limit key or a share, are in
+another index than its *plain* ones, so each kind has its own scan. Blocked keyed jobs may have been
+set aside on numbered *shelves*, which are read only once. All of this counts as *housekeeping*, of
+which a busy pump may do only one batch per claim, or none.
 """
 
 from collections.abc import Iterator, Sequence
@@ -257,7 +261,7 @@ def _iter_scan_targets(session: Session, survey: Survey, now: datetime) -> Itera
 def _iter_unread_shelves(
     memory: PausedJobTypeCache, survey: Survey
 ) -> Iterator[tuple[str, ShelfPosition, int]]:
-    """Yield each queue that has unread shelves, with the position to go on from and its last."""
+    """Yield each queue with unread shelves, the position to read on from, and its last shelf."""
     for queue, last_shelf in survey.last_shelves.items():
         after = memory.shelves_read_until.get(queue, ShelfPosition(PARKED_SHELF + 1))
         if last_shelf is not None and last_shelf >= after.shelf:

@@ -1,8 +1,12 @@
-"""The buckets that count the calls under strict rates; see ``core.limits.permits``.
+"""Grants the permits that jobs under a strict rate need just before their function is called.
 
 A strict rate has two *buckets*, which record recent starts. The claim counts a job in one when it
-leases the job, which is the job's *admission*. The other counts the call of the job's function. An
-*application* is one job's request for a permit, and a *refund* takes back a start that was counted.
+leases the job, which is the job's *admission*. The other counts the call of the job's function. If
+a call comes much later than expected, its admission is *postponed* to match, so that the next job
+is not leased too early. An *application* is one job's request for a permit, and a *refund* takes
+back a start that was counted.
+
+``core.limits.permits`` makes the decisions. This module locks, reads and writes the buckets.
 """
 
 from collections.abc import Sequence
@@ -48,7 +52,7 @@ class _LastCounts(Struct):
     """The buckets as this pump's last request has left them."""
 
     buckets: dict[str, RateBucket] = field(default_factory=dict)
-    #: Whether that request found them as the one before it had left them.
+    #: Whether no other pump had changed them between this pump's last two requests.
     were_untouched: bool = False
 
 
@@ -78,7 +82,10 @@ def _refund(session: Session, charges: Sequence[Charge], *, now: datetime) -> tu
 def _try_count_calls_without_reading(
     session: Session, request: PermitRequest, *, now: datetime
 ) -> PermitResult | None:
-    """Take one round trip instead of five, if no other pump has used the key since this one."""
+    """Grant permits from the cached bucket, in one round trip instead of five.
+
+    Return ``None`` if that is not possible, as when another pump has changed the bucket since.
+    """
     last = session.get_state(_LastCounts)
     (key, *other_keys) = request.bucket_keys
     if other_keys or not (last.were_untouched and key in last.buckets):

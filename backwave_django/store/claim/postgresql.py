@@ -1,8 +1,11 @@
 """Leases and permits that take only one statement on PostgreSQL.
 
-A claim picks due jobs in one index range for each subqueue, and leases them. ``LIMIT`` is a
-parameter, so that claims of all sizes share one plan, which is made once: see
-``report/postgresql.py``.
+A claim picks due jobs in one index range for each *subqueue*, which has the jobs of one queue,
+priority, share and limit key, and leases them. A job with a share or a limit key is *keyed*, and
+any other is *plain*. Each range begins at a *floor*, below which the pump expects only dead rows.
+
+``LIMIT`` is a parameter, so that claims of all sizes share one plan, which is made once: see
+``report/postgresql.py``. The end of the module updates the *buckets* that count a rate's use.
 """
 
 import json
@@ -158,7 +161,10 @@ def lease_picked_sql(
     lease_column: str = "limit_key",
     lease_value: str = "c.limit_key",
 ) -> str:
-    """Return the second half of a statement that leases jobs. Followers differ in these parts."""
+    """Return the second half of a statement that leases jobs.
+
+    Only the statement that adds jobs to batches, in ``followers_postgresql``, passes arguments.
+    """
     return fill_sql(
         _LEASE_PICKED_JOBS_SQL,
         ord_of_job=ord_of_job,

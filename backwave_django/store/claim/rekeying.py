@@ -1,4 +1,9 @@
-"""The SQL for rekeying jobs that were enqueued before their job type got a limit."""
+"""The SQL for *rekeying*: giving a limit key to jobs that were enqueued before their type had one.
+
+When a worker receives such a job, it reads the jobs that are queued behind it, computes their keys
+from their stored arguments, and saves those. ``pumps.attempts.rekeying`` does that with these
+functions. Jobs without a limit key (*plain*) and with one (*keyed*) are in different indexes.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -108,7 +113,8 @@ def set_limit_keys(session: Session, keys: Mapping[UUID, str]) -> int:
     by_key: dict[str, list[UUID]] = {}
     with session.executor.transaction():
         for row in session.executor.fetch(_TRY_LOCK_JOBS, {"jobs": list(keys)}):
-            # A job that has become a holder meanwhile would wait for its own slot.
+            # Under a kept limit, a mark in the key means that the job still needs a slot. A job
+            # that has got one meanwhile (``kept_key``) would then wait for its own slot.
             if row.kept_key is None or not has_slot_mark(keys[row.id]):
                 by_key.setdefault(keys[row.id], []).append(row.id)
         for key, job_ids in by_key.items():

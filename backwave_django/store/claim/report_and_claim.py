@@ -1,4 +1,9 @@
-"""A pump's round trip: report outcomes and claim the next jobs at one commit."""
+"""A pump's round trip: report outcomes, and claim the next jobs.
+
+On PostgreSQL, both share one commit if the outcomes are simple and the claim can take its fast
+path. Otherwise the report comes first. If it makes jobs due, other pumps are told only after this
+pump has claimed what it can. A *level* is a pair of queue and priority.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -33,7 +38,8 @@ def report_and_claim(
 ) -> tuple[ReportResult, ClaimResult]:
     """Record ``outcomes``, and then claim jobs; see ``Store.report_and_claim``."""
     if request.batch_sizes and any(outcome.batch_key for outcome in outcomes):
-        # The jobs of a failed call keep their places, which the fast path has passed.
+        # The jobs of a failed batch may return to their old places in the queue. The fast path
+        # reads on from the last job that it has claimed, and would miss them.
         session.get_state(FastPathCache).forget_positions()
     with postpone_due_hints(session) as now_due:
         combined = _try_report_and_claim_together(session, outcomes, request, now=now)
@@ -60,7 +66,8 @@ def report_and_claim(
         except database_errors() as error:
             # The outcomes are recorded by now, so the pump must still get that result.
             raise ClaimFailedAfterReport(reported, translate_error(error)) from error
-        # Otherwise the claim may have taken older jobs, and left the new ones.
+        # Don't wake other pumps for the jobs that we have claimed ourselves. But a claim that is
+        # not exhausted may have taken older jobs, and left the new ones.
         if own_levels and claimed.exhausted:
             now_due.subtract((job.queue, -job.priority) for job in claimed.jobs)
         return reported, claimed
@@ -73,7 +80,7 @@ def _try_report_and_claim_together(
     """Record outcomes and claim in one transaction, or return ``None`` if that is impossible."""
     # If a batch has two outcomes for one lease, only ``report`` can tell that the second is stale.
     has_unique_leases = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
-    # These need statements of their own.
+    # Each of the outcomes that are excluded here needs further statements.
     are_simple = all(
         not (candidate.unroutable or candidate.holds or candidate.next_call or candidate.batch_key)
         and not candidate.is_owner_closed

@@ -1,7 +1,8 @@
-"""Counts what running jobs ask of their keys' rates: tokens that they spend, and calls.
+"""The store's side of ``ctx.spend`` and ``ctx.throttle``, which use up the rate of a limit key.
 
 A rate allows a number of *tokens* in each period, and a key's *bucket* records how many are used
-up. ``core.limits.throttling`` has the requests and their answers.
+up. This module locks the keys, reads their buckets, and saves them again. In between,
+``core.limits.throttling`` works out the answer to each job's request.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -32,7 +33,11 @@ type _Answers = dict[RateRequest, RateAnswer]
 
 
 class _RateRow(NamedTuple):
-    """A ``bucket`` that is full ``at`` a time, a ``hold``, an operator's ``limit`` or the clock."""
+    """One row of ``_RATES_SQL``, whose ``kind`` says what ``at`` means.
+
+    It is when a ``bucket`` is full again, when a ``hold`` ends, or the time on the ``clock``. Only
+    an operator's ``limit`` has no ``at``.
+    """
 
     kind: str
     key: str
@@ -106,8 +111,9 @@ def try_spend(session: Session, list_requests: Callable[[], Sequence[RateRequest
     """Answer requests in one commit; see ``Store.try_spend``."""
     executor = session.executor
     database = session.database
-    # Claims queue for a busy key, so it may never be free for a transaction that does not queue.
-    # The statement sets a timeout, which must not stay behind in a test's transaction.
+    # Claims wait in line for the lock of a busy key, so a mere try might never get it. Where the
+    # database can, wait briefly for the first key too. That sets a lock timeout, which must not
+    # stay behind in a test's transaction.
     if database.lock_limit_key_with_timeout and not executor.in_transaction:
         try:
             with executor.transaction():
@@ -123,6 +129,7 @@ def try_spend(session: Session, list_requests: Callable[[], Sequence[RateRequest
         except database_errors() as error:
             if not is_lock_timeout(error):
                 raise
+    # Waiting was impossible or has timed out, so answer only for the keys that are free right now.
     with executor.transaction():
         requests = list_requests()
         keys = sorted({request.bucket_key for request in requests})
@@ -133,7 +140,8 @@ def try_spend(session: Session, list_requests: Callable[[], Sequence[RateRequest
 def _try_answer_without_waiting(session: Session, requests: Sequence[RateRequest]) -> _Answers:
     """Answer throttles of one key in two statements, unless another transaction gets in between."""
     key, *other_keys = {request.bucket_key for request in requests}
-    # A job usually spends just as a claim has its key, so for expenses alone this would not pay.
+    # ``ctx.spend`` is usually called just as a claim has locked the key, so without a throttle
+    # among the requests, this shortcut would rarely succeed.
     if other_keys or not any(isinstance(each, CallRequest | TokenRequest) for each in requests):
         return {}
     stored, chosen, holds, now = read_rates(session, requests)

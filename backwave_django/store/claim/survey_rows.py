@@ -1,4 +1,8 @@
-"""What a survey reads about each queue and level, whether it is complete or partial."""
+"""The row class and the SQL that ``survey`` and ``partial_survey`` share.
+
+A *survey* asks which queues and priorities have due jobs. *Keyed* jobs, which have a limit key or a
+share, get other rows than *plain* ones. A *shelf* is a numbered batch of blocked jobs, set aside.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -12,8 +16,10 @@ class SurveyRow(NamedTuple):
     """A queue that is not paused, with one priority of its plain or its keyed jobs, if it has any.
 
     ``limited`` means that an operator has set a limit or a window. ``hours`` is that window. No due
-    job is later than ``last_due``, which is ``None`` if none is due. ``any_type_pause`` means that
-    the pause of some job type is unfinished. Shelved jobs count only in ``last_shelf``.
+    job is later than ``last_due``, which is ``None`` if none is due. ``next_due`` is the first due
+    time in the future. ``any_type_pause`` means that some job type is paused, or still has jobs to
+    get back from a pause. Shelved jobs count only in ``last_shelf``, the queue's highest shelf.
+    ``began`` and ``clock`` are the server's time before and after it read the row.
     """
 
     name: str

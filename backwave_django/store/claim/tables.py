@@ -1,9 +1,13 @@
 """The database as one claim sees it: each read and write that ``core.claim`` asks for.
 
-Read the docstring of this package first. It follows two jobs through a claim, and defines *survey*,
-*level*, *subqueue*, *keyed*, *shelf* and the reserving of slots. To *park* a job is to postpone it
-until its type's pause ends, and to *restore* it is to undo that. A *floor* is a position below
-which the pump has seen no job, so that a read can begin there.
+Most methods only pass the call on to another module of this package. Their terms are these:
+
+- A *survey* finds the *levels* that have jobs. A level is one priority of one queue.
+- A *subqueue* has a level's jobs with one limit key and one share. A job with either is *keyed*.
+- A *shelf* is a numbered batch of blocked jobs, which are set aside so that polls skip them.
+- To *park* a job is to postpone it until its type's pause ends, and to *restore* it undoes that.
+- A *floor* is a position below which the pump has seen no job, so that a read can begin there.
+- A *bucket* records the use of a rate. A *reservation* keeps a key's next start for starving jobs.
 
 A lock on a limit key is separate from the rows of limits. So a key needs no row, and a claim never
 waits for an operator who changes a limit. A claim locks only the keys of the jobs that it plans to
@@ -50,7 +54,7 @@ _LOCK_WAIT_COOLDOWN: Final = timedelta(seconds=10)
 class _LastLockTimeout(Struct):
     """When a connection's wait for a limit key last timed out.
 
-    The key's holder may be frozen.
+    The pump that has locked the key may be frozen.
     """
 
     timed_out_at: datetime | None = None
@@ -187,7 +191,7 @@ class SqlClaimTables(ClaimTables):
         return limit_changes.read_limit_changes(self._session, after=after, now=self._now)
 
     def announce_freed_slots(self) -> tuple[Collection[str], bool]:
-        """Announce the slot keys of ended holders. Return them, and whether there may be more."""
+        """Announce freed slots of kept limits. Return their keys, and whether there may be more."""
         return freed_slots.announce_freed_slots(self._session, now=self._now)
 
     def read_reservation_use_times(

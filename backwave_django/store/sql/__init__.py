@@ -1,4 +1,4 @@
 """How the store runs SQL: sessions, statements and errors.
 
-``backends`` has each database's own.
+What differs between databases is in ``store.backends``.
 """

@@ -1,4 +1,4 @@
-"""The rules that keep a job from starting, as SQL conditions. Each stands only here.
+"""The rules that keep a job from starting, as SQL conditions. No other module repeats them.
 
 Limits and windows have no condition, because the claim decides them in ``core``. For what operators
 are told about all of these, see ``monitor.blockers``.
@@ -35,7 +35,7 @@ MAY_QUEUE_START: Final = (
     f"(q.name IS NULL OR NOT (q.paused AND {_is_pause_active_sql('q')}))"
     f"\n    AND {may_any_job_start_sql()}"
 )
-#: Whether a claim has to deal with the pauses of job types, which may have parked jobs.
+#: Whether a job type is paused, or still has jobs that its last pause has postponed.
 HAS_UNFINISHED_TYPE_PAUSE: Final = (
     "EXISTS (SELECT 1 FROM {type_pause} u WHERE u.is_finished = {false})"
 )
@@ -54,8 +54,9 @@ def is_before_deadline_sql(job: str) -> str:
 def is_claimable_sql(job: str) -> str:
     """Return SQL that is true if nothing about the due job ``job`` itself keeps a pump from it.
 
-    The parameter ``others`` lists the types and versions that the pump leaves to others, and
-    ``paused`` the paused types. An empty list may be NULL, so ``NOT`` would not do.
+    The parameter ``others`` lists the types and versions that the pump leaves to other pumps, and
+    ``paused`` the paused types. An empty list may be passed as NULL. Hence IS NOT TRUE, because NOT
+    would then exclude every job.
     """
     return (
         f"{is_before_deadline_sql(job)}"

@@ -1,7 +1,8 @@
 """How statements reach a database.
 
-An executor does not know the contract. It runs statements, makes transactions, and converts values
-to and from its database's types.
+An executor knows nothing about jobs. It runs statements, makes transactions, and converts values
+to and from its database's types. ``opening.DjangoExecutor`` works on Django's connection, and each
+backend has a subclass of ``PumpConnection`` for the connections of pumps.
 """
 
 # Without this, defining the classes below would load the lazy names in their annotations.
@@ -75,7 +76,7 @@ class Executor(ABC):
     ) -> bool:
         """Run a statement for each of ``parameters``.
 
-        On SQLite, return false if it is locked.
+        Return false if a pump has given up waiting for SQLite's write lock.
         """
         self.execute_many(statement, parameters)
         return True

@@ -1,4 +1,4 @@
-"""The values that the operations of each database take and return."""
+"""What each backend's ``apply_outcomes`` takes and returns when it records outcomes."""
 
 from datetime import datetime
 from typing import Final, NamedTuple
@@ -13,7 +13,8 @@ class LeaseConditions(Struct, frozen=True, kw_only=True):
     """The conditions that a lease must meet, besides existing, for its outcome to be recorded.
 
     With ``expired_by``, an outcome applies only if its lease has expired by then.
-    ``keeps_unroutable_since`` leaves the job's ``unroutable_since`` unchanged.
+    ``keeps_unroutable_since`` is no condition. It leaves the job's ``unroutable_since`` unchanged,
+    which says since when pumps have been unable to run the job.
     """
 
     expired_by: datetime | None = None

@@ -1,4 +1,10 @@
-"""The session that every store method works with: one connection, and its cached state."""
+"""The session that every store method works with: one connection, and its cached state.
+
+``BackendOperations`` is the interface of ``session.database``. Its methods for claims use these
+terms: a *subqueue* has the jobs of one queue, priority, share and limit key, and a *plain* job has
+neither a share nor a limit key. A *survey* asks which queues and priorities have due jobs. A
+*bucket* records how much of a limit key's rate is used up.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -120,7 +126,7 @@ class BackendOperations(Dialect, ABC):
     def lease_followers(
         self, session: Session, request: ClaimRequest, calls: Sequence[OpenCall], *, now: datetime
     ) -> None:
-        """Fill up the calls of batch functions; see ``CallTables.lease_followers``."""
+        """Lease more jobs for batches that still have room; see ``CallTables.lease_followers``."""
 
     def claim_by_fast_path(
         self, session: Session, request: ClaimRequest, *, now: datetime
@@ -190,7 +196,7 @@ class Session:
     hints: bool = True
     fixed_clock: Callable[[], datetime] | None = None
     new_id: Callable[[], UUID] = new_id
-    #: The clock of the last result that carried one.
+    #: The database's time, as of the last result that included it.
     last_clock: datetime | None = None
     _state_by_class: dict[type, Any] = field(default_factory=dict)
 

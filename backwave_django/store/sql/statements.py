@@ -90,7 +90,8 @@ def _sql_list(placeholders: Iterable[str]) -> str:
 
 #: Lists that are rules of the core, so that no statement has a copy of one.
 _VALUE_LISTS: Final[dict[str, object]] = {
-    # As the model has it: SQLite takes a partial index only if its condition stands in the text.
+    # Spelled as in the model, because SQLite uses a partial index only if the statement repeats the
+    # index's condition.
     "terminal": _sql_list(TERMINAL_STATES),
     "may_fail": _sql_list(FAILING_STATES),
     "spending": _sql_list(sorted(ATTEMPT_USING_KINDS)),
@@ -120,7 +121,7 @@ class Dialect:
     deadlock_ends_transaction: ClassVar[bool] = False
     #: Whether ``{now}`` is its clock, in the form in which times are kept.
     has_sql_clock: ClassVar[bool] = False
-    #: Whether pumps skip its dead rows; see ``store.claim.floors``.
+    #: Whether claims may start reading an index behind its dead rows; see ``store.claim.floors``.
     uses_floors: ClassVar[bool] = False
     #: Whether one transaction at a time can write.
     has_one_writer: ClassVar[bool] = False

@@ -47,8 +47,8 @@ def chunked_statement(text: str, rows: type[Any] = tuple, **forms: Any) -> State
     """Return a ``Statement`` that MySQL runs once for each ``MAX_BATCH`` items of its lists.
 
     The server ends a connection that sends more than ``max_allowed_packet``, and it scans a whole
-    index for a long list. The statement must treat each item by itself. The caller's transaction
-    holds the parts together.
+    index for a long list. The statement must treat each item independently of the others. The
+    chunks are atomic only if the caller has opened a transaction.
     """
     statement = Statement(text, rows, **forms)
     is_select = _is_select(text)

@@ -1,13 +1,15 @@
 """Operations for MySQL and MariaDB, mostly to replace PostgreSQL's advisory locks.
 
-The table ``backwave_lock`` stands in for those locks. To lock a limit key, a claim locks one of the
-table's fixed rows. To lock a unique key, an enqueue inserts the key's hash between the fixed rows,
-and deletes it again. That lock stays until the transaction ends.
+The table ``backwave_lock`` stands in for those locks. A migration fills it with *fixed rows*, whose
+IDs are evenly spaced. To lock a limit key, a claim locks the fixed row that the key hashes to. To
+lock a unique key, an enqueue inserts a row with the key's hash as its ID, and deletes it again.
+The lock on that row stays until the transaction ends.
 
 The unique index on the jobs cannot do this alone. It locks the gaps around a key too, which would
 block other enqueues until the caller's transaction ends.
 
-A transaction that has locked the job holding a key may pass the key on, without the key's lock.
+A unique key's *holder* is the job that has the key in ``unique_live``. A transaction that has
+locked the holder may give the key to another job, without locking the key itself.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -114,7 +116,8 @@ def lock_unique_key_holders(
         rows = executor.fetch(_SELECT_KEY_HOLDERS, {"keys": sorted(keys)})
         return {key: job_id if started or not run else None for key, job_id, run in rows}
 
-    # From a snapshot, the holders would never seem to change, and the caller would try forever.
+    # Above READ COMMITTED, reads come from a snapshot. The holders would then never seem to change,
+    # and the caller would try forever.
     if (
         keys
         and executor.is_shared_with_caller

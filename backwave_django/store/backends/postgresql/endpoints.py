@@ -3,13 +3,14 @@
 **Is there a pooler?** The server tells a new client its process ID, with which the client can
 cancel statements. A pooler has not chosen a server session at that time, so it makes an ID up.
 
-A pooler does not tell its mode. Each mode needs its own evidence, and there may be none:
+**In which mode?** A pooler does not tell. So each mode has a test, and both may be inconclusive:
 
-- **Session mode** is stated by the project, with ``DIRECT_DATABASE``, and then verified by a pump,
-  with two connections. That verdict holds for the process, and for its jobs' own processes.
-- **Shared sessions** show in a harmless setting, the *marker*. A new connection finds that of
-  another client, or loses its own. Each connection needs its own evidence, because the pooler may
-  have been replaced since the last.
+- **Session mode** is stated by the project, with ``DIRECT_DATABASE``. A pump verifies it by opening
+  two connections, and checking that each keeps its own server session. That verdict holds for the
+  pump's process, and for the processes that it starts for jobs.
+- **Shared sessions** are detected with a harmless setting, the *marker*. Sessions are shared if a
+  new connection finds another client's marker, or sets the marker and then misses it. Each
+  connection is tested anew, because the pooler may have been replaced since the last one.
 
 Projects on other databases import this module too, so it imports psycopg late.
 """
@@ -68,7 +69,7 @@ def examine_for_pump(
     is_pooler = is_behind_pooler(raw)
     is_verified = False
     if is_pooler and is_session_mode_stated:
-        # A full pool has no second session, and then the statement cannot be checked.
+        # A full pool has no second session, and then the stated mode cannot be checked.
         with suppress(psycopg.OperationalError), closing(connect()) as other:
             is_verified = has_dedicated_session(raw, other=other)
     if is_verified:
@@ -93,8 +94,9 @@ def has_dedicated_session(raw: Any, *, other: Any) -> bool:
         with other.transaction():
             if (_query_backend_pid(other), _query_backend_pid(raw)) != (other_pid, own_pid):
                 return False
-        # Taking turns alone, both could keep their sessions, whichever one a pooler hands out
-        # first: the one that was released last, or the one that has waited longest.
+        # While the two clients strictly alternate, a sharing pooler may give each the same session
+        # every time, whether it prefers the last released session or the longest idle one. So
+        # ``raw`` also runs two statements in a row.
         if {_query_backend_pid(raw), _query_backend_pid(raw)} != {own_pid}:
             return False
     return own_pid != other_pid
