@@ -1,6 +1,6 @@
 """Records when each kind of failure was first and last seen, before its jobs are updated.
 
-A *failure group* is the failures of one job type that have the same fingerprint. An operator can
+A *failure group* has the failures of one job type that have the same fingerprint. An operator can
 *acknowledge* a group. ``back_at`` is when it last came back after it had seemed to be over.
 """
 

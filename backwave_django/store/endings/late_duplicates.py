@@ -1,8 +1,9 @@
 """Jobs that turn out to be duplicates only after they were enqueued.
 
-A job may wait behind a running job with its unique key that was asked to stop. If that one succeeds
-after all, the default policy forbids a second run. The waiting job then takes its output, so that
-handles, dependents and gathers get what they would have got from a deduplicated enqueue.
+Suppose that job A is running and was asked to stop, and that job B is enqueued with the same unique
+key. B waits for A. If A succeeds after all, the default policy forbids doing the work twice. B then
+succeeds with A's output, so that its handles and dependents get what they would have got from a
+deduplicated enqueue.
 """
 
 from collections.abc import Sequence

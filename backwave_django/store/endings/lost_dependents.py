@@ -1,6 +1,10 @@
 """Warns when closing an owner cancels work that was not meant to stop with it.
 
-No index could find those jobs among all that a closing cancels. So each gets a ``Notice`` for a
+Closing an owner cancels its jobs, and with them the children that needed their success. Such a
+child is a *lost dependent* if it has another owner or none, or has ``even_if_closed=True``, which
+is stored as "marked".
+
+No index could find those jobs among all that a closing cancels. So each gets a ``Notice`` row for a
 day, from which the alert is made.
 """
 
@@ -54,7 +58,7 @@ _DELETE_NOTICE: Final = Statement("DELETE FROM backwave_notice WHERE cause = %(c
 def warn_of_lost_dependents(session: Session, edge_ids: Sequence[int], *, now: datetime) -> None:
     """Warn of the children that are marked, or have another owner than their closed parent.
 
-    The edges are those that needed the success of a cancelled job with an owner.
+    ``edge_ids`` are the dependencies that needed the success of a cancelled job with an owner.
     """
     if not edge_ids:
         return

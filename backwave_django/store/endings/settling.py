@@ -1,12 +1,11 @@
 """Settling: when a parent ends, its children stop waiting for it.
 
-Each edge from the parent is marked as settled, once, and lowers its child's ``pending_parents``. At
+An *edge* is a row of ``Dependency``, and is *open* while the child waits for that parent. Each edge
+from an ended parent is marked as settled, once, and lowers its child's ``pending_parents``. At
 zero, the child is scheduled. A child that needed a success, and got none, is cancelled.
 
 One transaction settles a limited number of edges, and skips locked children. If edges remain, their
 parent goes into the *settle queue*, and this process's pumps are asked to sweep early.
-
-An *edge* is a row of ``Dependency``, and it is *open* until it has been settled.
 """
 
 from collections import Counter
@@ -162,11 +161,12 @@ def settle_dependents(
 ) -> None:
     """Schedule or cancel the children of ended ``parents``.
 
-    Cancellations cascade. If a sweep's call (``is_retry``) settles nothing, further ones back off.
+    Cancellations cascade, and at most ``bound`` edges are settled in all. A sweep passes
+    ``is_retry``. If it can settle nothing, its request for another sweep is not urgent.
     """
     generation = list(parents)
     while generation:
-        # One more than may be settled shows whether any is left.
+        # Read one edge more than may be settled, to find out whether any will be left.
         open_edges = session.executor.fetch(
             SELECT_OPEN_EDGES, {"parents": generation, "limit": bound + 1}
         )
@@ -238,10 +238,7 @@ def _find_children_to_cancel(edges: Sequence[_OpenEdgeRow]) -> set[UUID]:
 
 
 def _mark_edges_settled(session: Session, edges: Sequence[_OpenEdgeRow]) -> list[_OpenEdgeRow]:
-    """Mark dependencies as resolved.
-
-    Return those that were still open and whose child exists.
-    """
+    """Mark edges as settled. Return those that were still open and whose child exists."""
     if not edges:
         return []
     rows = session.executor.fetch(_MARK_EDGES_SETTLED, {"edges": [edge.id for edge in edges]})

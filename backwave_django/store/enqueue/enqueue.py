@@ -2,6 +2,8 @@
 
 An enqueue that needs several statements gets its savepoint here. If it loses a race for a unique
 key, it is rolled back as a whole, which releases its locks, and starts again.
+
+This module only chooses the path for a batch. A unique key's *holder* is the job that has it.
 """
 
 from collections.abc import Callable, Sequence
@@ -53,7 +55,10 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> Results:
 
 
 def _enqueue_after_commit(session: Session, job: NewJob) -> Results:
-    """Insert ``job``, under its fallback key if its own key is refused."""
+    """Insert a job whose caller has already committed, so that an error would lose the work.
+
+    If a job of another type or owner has its key, it gets a key of its own; see ``fallback_keys``.
+    """
     try:
         return enqueue_in_transaction(session, [job])
     except (KeyOfOtherJobType, KeyOfOtherOwner) as error:
@@ -82,6 +87,7 @@ def enqueue_in_transaction(
             results = enqueue_with_keys_and_parents(session, jobs, last_try=last_try)
         else:
             results = _enqueue_simple_jobs(session, jobs)
+        # A duplicate with ``even_if_closed`` passes that option on to its holder.
         if changed_keys := mark_holders(session, jobs, results):
             raise UniqueKeyHoldersChanged(changed_keys)
         if finish is not None:

@@ -2,11 +2,12 @@
 
 An enqueue raises if a job of another type or owner has its unique key. After a commit, nothing can
 be undone, so raising would lose the work. The job gets a *fallback key* instead, which adds its
-type to its key. Every enqueue also looks for a holder of that key, so the job goes on
-deduplicating those of its type, even once the plain key is free.
+type to its key. Every enqueue also looks for a job with the fallback key. So later jobs of that
+type are still deduplicated, even once the original key is free.
 
-A job that would replace the holder adds its owner too. If its policy drops duplicates instead, the
-key says that the work must not be done twice, so a second owner's enqueue still raises.
+A key's *holder* is the job that has it. If the new job is meant to replace the holder, its fallback
+key includes its owner too. If its policy drops duplicates instead, the key says that the work must
+not be done twice, so a second owner's enqueue still raises.
 """
 
 from typing import Final

@@ -1,13 +1,14 @@
 """Lines: the jobs of one unique key that run one after the other, and debounced jobs.
 
-A new job takes the key from its unfinished holder, and waits for that job. So the last job in line
-always holds the key. The holder's row stays locked until the enqueue commits. Meanwhile the holder
-can neither start nor end, and the next enqueue waits: the line has the order of the commits.
+A key's *holder* is the unfinished job that has it in the column ``unique_live``. A new job takes
+the key from the holder, and waits for that job. So the last job in line always holds the key. The
+holder's row stays locked until the enqueue commits. Meanwhile the holder can neither start nor end,
+and the next enqueue waits: the line has the order of the commits.
 
 The key itself is not locked, because PostgreSQL can hold only a few thousand advisory locks.
 
 A *debounced* job overwrites the arguments of the last job with its key, if that job has not
-started, and postpones it. The column ``unique_live`` has the key only in the holder's row.
+started, and postpones it. Start reading at ``join_lines``.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -97,7 +98,7 @@ class _SameKeyEnqueuePlan(Struct):
 
     #: The last job of each line, including the jobs that have been planned so far.
     last_by_key: dict[str, LastJobWithKeyRow]
-    #: The stored jobs that must not be overwritten, because they are overdue.
+    #: The stored jobs that must not be overwritten, because they are past their ``max_wait``.
     protected: Collection[UUID]
     clock: datetime
     #: The jobs to insert.
@@ -283,8 +284,8 @@ _DELETE_SUCCESSOR_DEPENDENCIES: Final = delete_where(
 def move_to_end_of_line(session: Session, job_id: UUID, *, last: UUID) -> bool:
     """Link an ended job behind ``last``, which gives up its key. The caller has locked both.
 
-    Return false if the job's old successor has not yet been told of its end. The line would then
-    wait for itself.
+    A requeue does this. Return false if the job's old successor is still waiting for it, because
+    the line would then wait for itself.
     """
     executor = session.executor
     if executor.fetch(_SELECT_WAITING_SUCCESSOR, {"job": job_id}):

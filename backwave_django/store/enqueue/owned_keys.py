@@ -1,7 +1,11 @@
 """Unique keys and owners: no work may be lost because its job was merged with another.
 
-A duplicate is dropped because the key's holder does the same work. But closing the holder's owner
-cancels the holder, and the duplicate's work with it.
+A duplicate is dropped because the key's *holder*, the job that already has it, does the same work.
+But closing the holder's owner cancels the holder, and the duplicate's work with it. Hence:
+
+- An enqueue is refused if its key's holder belongs to another owner, and has not succeeded.
+- A job with ``even_if_closed=True`` is *marked*, and survives a closing. When two jobs of one
+  owner are merged, the one that remains gets the mark of the other.
 """
 
 from collections.abc import Sequence
@@ -59,7 +63,7 @@ def check_holders_owner(job: NewJob, *, owner: str | None, state: JobState | Non
 
 
 def take_over_mark(job: NewJob, *, exemption: Exemption | None) -> NewJob:
-    """Return ``job`` as the replacement of its owner's holder, which has this ``exemption``."""
+    """Return ``job``, marked if the holder that it replaces is, as ``exemption`` says."""
     if exemption is Exemption.MARKED and job.owner is not None:
         return replace(job, exemption=exemption)
     return job

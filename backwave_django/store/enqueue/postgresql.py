@@ -9,8 +9,8 @@ job that has it. A *debounced* job overwrites the waiting job with its key, and 
 period ``quiet``.
 
 The scripts need the ``DELETE`` privilege. Without it, the server refuses and logs the first one,
-with the job's arguments, and the process then keeps to the general path. That needs ``DELETE`` only
-if the key's holder finishes during the insert, and the new job is still a duplicate.
+with the job's arguments, and the process then keeps to the general path. That path needs ``DELETE``
+only if the key's holder finishes during the insert, and the new job is still a duplicate.
 """
 
 from datetime import datetime
@@ -67,8 +67,9 @@ _FROM_NEWEST_ENDED_SQL: Final = """
 FROM {job} j WHERE j.unique_key {is_key:%(unique_key)s} AND ({is_considered}) IS TRUE
 ORDER BY j.unique_key DESC, j.id DESC LIMIT 1"""
 # The first statement inserts the job unless its key is taken or blocked, or a job has had its
-# fallback key. The second returns the job that makes it a duplicate, if any, and deletes the new
-# row if that job has ended just now.
+# fallback key, which is the key that its type gets after a clash; see ``fallback_keys``. The second
+# returns the job that makes it a duplicate, if any, and deletes the new row if that job has ended
+# just now.
 _UNIQUE_SQL: Final = fill_sql(
     """
 INSERT INTO {job} ({columns}, run, spent, created_at, due_at)

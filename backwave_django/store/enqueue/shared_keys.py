@@ -35,6 +35,6 @@ def check_holders_job_type(job: NewJob, holder_wire_name: str) -> None:
 
 
 def _get_fixed_key(job_type: AnyJobType | None) -> str | None:
-    """Return the key that a declaration gives to all its jobs. Whoever repeats it, means it."""
+    """Return a job type's constant unique key, if any. Sharing such a key is surely intended."""
     key = job_type and job_type.unique and job_type.unique.key
     return key if isinstance(key, str) else None

@@ -41,14 +41,15 @@ def enqueue_and_supersede(session: Session, jobs: Sequence[NewJob]) -> tuple[Enq
     # Two enqueues that each locked some of a line's rows would deadlock.
     session.database.take_supersede_lock(session.executor, newest)
     last_by_key = read_last_jobs(session, jobs)
-    # Joining a line locks its last job, and a report of that job locks its lease first.
+    # Joining a line locks its last job. A report locks a lease before its job, so to avoid a
+    # deadlock, we first lock the leases of any jobs in these lines that may be running.
     busy = [last.id for last in last_by_key.values() if not _waits_alone(last)]
     lock_leases(session, [*busy, *_find_jobs_ahead(session, busy)])
     results, lasts, now = join_lines(session, jobs, last_by_key)
     # In the usual case, each new job has a key of its own, and at most one waiting job ahead of it.
     # Otherwise, whole lines are cancelled, and their running jobs are asked to stop.
     if len(newest) == len(jobs) and all(map(_waits_alone, lasts)):
-        older = sorted(last.id for last in lasts)  # These are all, and we have locked them.
+        older = sorted(last.id for last in lasts)  # ``join_lines`` has locked them.
         end_jobs(session, dict.fromkeys(older, Ending.cancellation(Cause.SUPERSEDED)), now=now)
         if any(last.run for last in lasts):  # A job that has never run has no parts.
             _cancel_parts(session, older, now=now)

@@ -1,9 +1,10 @@
 """Unique keys at enqueue: which job holds a key, which gets it, and which is replaced.
 
-An enqueue first reads the holders of its keys. It then takes a key by inserting a job with that key
+A key's *holder* is the job that has it: an unfinished job, or under some policies an ended one. An
+enqueue first reads the holders of its keys. It then takes a key by inserting a job with that key
 in ``unique_live``, a unique column. If an unfinished job has the key, the insert does nothing. If
 an uncommitted job has it, the insert waits. When the holders turn out to have changed, the enqueue
-uses the new holder, or rolls back and reads again.
+uses the new holder, or rolls back and reads again. ``_deduplicate_and_insert`` has these steps.
 
 To avoid deadlocks, all code first locks the rows of holders by ID, and then takes keys in sorted
 order. A second try must therefore release all locks of the first. Two deadlocks remain:
@@ -209,6 +210,8 @@ def _deduplicate_and_insert(
     live, locked = _read_holders_and_lock_replaceable(session, candidates, last_try=last_try)
     stopping = _lock_stopping_holders(session, live, last_try=last_try)
     ended = _read_ended_jobs_blocking_keys(session, candidates)
+    # After a clash with another type or owner, a job may have got a *fallback key*. While such a
+    # job holds or blocks that key, new jobs of its type use it too, so start again with it.
     if moved := {
         job.id: job
         for job in fallbacks
@@ -262,7 +265,9 @@ def _plan_batch(
     stopping: Mapping[str, UUID],
     awaited: Collection[UUID],
 ) -> _Plan:
-    """Decide about each job in turn. No job that one of the batch has ``awaited`` is replaced.
+    """Decide for each job in turn whether it is inserted, replaces a holder, or is a duplicate.
+
+    ``awaited`` has the parents of the batch's jobs, which must not be replaced.
 
     Raises ``KeyOfOtherJobType`` and ``KeyOfOtherOwner``, also for a stopping holder, whose success
     could still make the new job a duplicate.
@@ -380,7 +385,8 @@ def _read_ended_jobs_blocking_keys(
         job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
     )
     if reject_keys or allow_after_failure_keys:
-        # The strict keys come first, so that each part of the two lists has the same ones.
+        # MySQL gets both lists in chunks. With the strict keys first, each of them is in the same
+        # chunk of both lists.
         parameters = {"keys": [*reject_keys, *allow_after_failure_keys], "strict": reject_keys}
         rows = session.executor.fetch(_SELECT_ENDED_HOLDERS, parameters)
         for key, job_id, state, wire_name, owner in rows:

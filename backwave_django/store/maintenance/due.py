@@ -1,6 +1,8 @@
-"""The check for pending sweeps: one query serves all sweeps that follow immediately.
+"""One query that tells all of a pump's sweeps whether they have anything to do.
 
-A pump's sweeps run together, and mostly none of them has anything to do.
+The sweeps run right after each other, and mostly find nothing. So the first one runs the query,
+and the others reuse its result. That result also says when a schedule is next due, and when pumps
+must next *visit* a closed owner, to stop or erase its jobs.
 """
 
 from datetime import datetime, timedelta
@@ -37,7 +39,7 @@ class PendingSweeps(NamedTuple):
     - ``lapsed``: a lease has expired.
     - ``orphaned``, ``jobless``: a leased job has no lease, or a lease has no job.
     - ``has_shutdown_locks``: a pump is stopping, and may have been killed.
-    - ``last_queued``: the highest ID in the settle queue, or ``None`` if that is empty.
+    - ``last_queued``: the highest ID in ``SettleQueue``, or ``None`` if that is empty.
     - ``linked``: a job waits for another.
     - ``late``: a scheduled job is past its deadline.
     - ``scheduled``: an active schedule exists that was not saved at run time.

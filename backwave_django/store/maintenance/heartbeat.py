@@ -1,10 +1,10 @@
 """Heartbeats: renew leases, store status and progress, and read stop requests.
 
-A heartbeat never waits for a lock. Leases that another transaction holds are busy, and the registry
-row, which an operator may hold, is written by the next beat.
+A heartbeat never waits for a lock. A lease that another transaction has locked is reported as
+busy. If an operator has locked the pump's own row, the next heartbeat writes it.
 
-The *registry* is the table of pumps. A pump's *peers* are the other healthy pumps with the same
-queues. For the *shutdown lock*, see ``shutdown_locks``.
+A pump's *peers* are the other healthy pumps with the same queues. A stopping pump holds a *shutdown
+lock*, which shows other pumps that its process is still alive; see ``shutdown_locks``.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -187,7 +187,8 @@ def _record_shutdown(session: Session, pump_id: UUID, *, now: datetime) -> None:
     lock = session.get_state(ShutdownLock)
     server = lock.verify(session, pump_id)
     row = {"pump": pump_id, "server": server, "finishing": PUMP_FINISHING_MESSAGE, "now": now}
-    # Connecting can take long. Until then, the row must not name a lock that was lost.
+    # Write the row first. Taking the lock opens a connection, which can take long, and meanwhile
+    # the row must not name a lock that was lost.
     session.executor.try_execute_many(_MARK_PUMP_STOPPING, [row])
     if server is None and (server := lock.take(session, pump_id)):
         session.executor.execute(_MARK_PUMP_STOPPING, row | {"server": server})
@@ -231,8 +232,8 @@ def _store_texts[T](
 ) -> T:
     """Store what jobs have reported, in ASCII if the database's encoding lacks a character.
 
-    Each character outside ASCII then becomes an escape, which only a UTF-8 database avoids.
-    An error would halt the pump, although these texts are only there to be looked at.
+    Each character outside ASCII then becomes an escape sequence. Raising the error instead would
+    halt the pump, although these texts are only for display.
     """
     try:
         return execute_many(statement, rows)

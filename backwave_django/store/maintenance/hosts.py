@@ -1,4 +1,8 @@
-"""The pumps in the registry that started on this host and never recorded a stop."""
+"""Reads and changes the rows of pumps whose processes run, or ran, on this host.
+
+A process can see directly whether another one on its host has died, and so need not wait for its
+leases to expire. ``pumps.pump.dead_pumps`` does that with these functions, which use the ORM.
+"""
 
 from collections.abc import Collection
 from datetime import datetime

@@ -1,6 +1,8 @@
 """The sweep for pumps that were killed while stopping; see ``core.lifecycle.shutdowns``.
 
-A stopping pump holds a *shutdown lock*, which the server frees when the pump's process dies.
+A stopping pump holds a *shutdown lock*, which the server frees when the pump's process dies. If the
+lock is free and the heartbeats have ceased, other pumps end its leases before they expire. The pump
+may still be alive, so ``at_most_once`` and exclusive jobs keep theirs.
 """
 
 from datetime import datetime
@@ -54,7 +56,7 @@ def release_killed_pump_leases(
             if not result.full:
                 retire(session, pump_id=pump.id, problem=PUMP_DIED_MESSAGE, now=now)
         elif now - pump.seen_at >= clamp_seconds_to_duration(pump.lease_seconds):
-            # Its leases have expired by now, so nobody needs to keep looking for evidence.
+            # Its leases have expired by now, so later sweeps need not check its lock.
             session.executor.execute(_FORGET_LOCK, {"pump": pump.id})
     return SweepResult(count=count, full=False, clock=session.clock())
 

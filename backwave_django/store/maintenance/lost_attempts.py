@@ -1,7 +1,8 @@
 """What becomes of an attempt whose pump will never report it.
 
 The sweeps in ``expired``, ``dead_pumps`` and ``killed_pumps`` find the leases of such attempts.
-Each gets an outcome of the kind ``lapsed``, unless more is known about how it ended.
+Each gets an outcome of the kind ``lapsed``, which is a loss, unless more is known about how it
+ended. ``_build_lost_attempt_outcome`` lists those cases.
 """
 
 from collections.abc import Sequence
@@ -64,7 +65,7 @@ class _LostJobRow(NamedTuple):
     runs_alone: bool
 
 
-# Not joined with the leases: whatever the planner believes of the tables, it is one look-up each.
+# The jobs are read by ID, because with a join to the leases, the planner might scan the table.
 _SELECT_LOST_JOBS: Final = Statement(
     "SELECT j.id, j.due_at, j.lost, j.at_most_once, j.wire_name, j.interrupted, j.blamed,"  # noqa: S608 - constants
     f" j.deadline, j.limit_key, {RUNS_ALONE_SQL} AS runs_alone"

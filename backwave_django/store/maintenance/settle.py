@@ -1,4 +1,8 @@
-"""The settle sweep, which updates waiting children and ends overdue jobs in one transaction."""
+"""The settle sweep, which updates waiting children and ends overdue jobs in one transaction.
+
+To *settle* an ended parent is to schedule or cancel its children. Reports usually do that. The
+sweep finds the rest in the ``SettleQueue`` table, and by looking for parents that were deleted.
+"""
 
 from datetime import datetime
 

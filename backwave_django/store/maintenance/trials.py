@@ -1,7 +1,11 @@
-"""The stages of the suspects' trials, which their leases record; see ``core.lifecycle.trials``.
+"""Records in their leases which suspects wait for a trial, and starts those that may begin.
+
+A *suspect* may have killed a worker, and its next attempt is its *trial*. Few trials run at once,
+so a claimed suspect may have to wait. Its lease says so, and a death meanwhile is not its loss. By
+the time that it starts, a pause or a hold may forbid that. ``core.lifecycle.trials`` has the rules.
 
 A *container* is a host name together with a namespace of process IDs. The other pumps in a pump's
-container are its *neighbours*.
+container are its *neighbours*. They share its memory, so some trials must not overlap with theirs.
 """
 
 from collections.abc import Mapping, Sequence
@@ -67,7 +71,7 @@ WHERE l.id {{any:leases}} AND NOT l.cancel_requested AND {MAY_QUEUE_START}
 """,  # noqa: S608 - constants
     _LeaseRow,
 )
-# A request that arrives late must not hide the loss of a job that has started since.
+# COALESCE keeps a late request from marking a started job as waiting, which would hide its loss.
 _MARK_WAITING: Final = chunked_statement(
     "UPDATE {lease}{index:PRIMARY} SET trial = COALESCE(trial, %(stage)s) WHERE id {any:leases}"
 )

@@ -33,7 +33,7 @@ def delete(
             if result.result is not ActionResult.DONE:
                 before = {} if job is None else {"state": str(job.state)}
                 audit.add_entry("delete", ("job", str(job_id)), before, {}, result.result)
-            elif actor.part_of is None:  # else the entry on the whole action counts it
+            elif actor.part_of is None:  # In a bulk action, that action's own entry counts the job.
                 audit.add_entry("delete", ("job", ""), {}, {}, result.result)
         delete_jobs(session, unneeded)
     return order_results_by_job(job_ids, results)

@@ -1,4 +1,8 @@
-"""The statements that follow the need for a success from some jobs down to any depth."""
+"""Finds the jobs that depend on the success of given jobs, directly or at any depth.
+
+These are the jobs that a cancellation takes with it, and that a requeue brings back. The search
+follows the ``on_success`` rows of ``Dependency``, with a recursive query, or on MySQL with a loop.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -55,8 +59,9 @@ def _build_descendants_statement(*, is_root: str, is_child: str) -> Statement[Id
 
 
 # This finds the unsuccessful ``jobs``, and the descendants that were cancelled because of them.
-# An operator can requeue a few jobs as a trial. The job that then requeues the rest is a child of
-# those few, and must not be requeued with them. The ``trial`` parameter names that job's type.
+# An operator can requeue a few jobs as a test, and have a helper job requeue the rest if those
+# succeed. That helper is their child, and must not be requeued with them. The ``trial`` parameter
+# names its type.
 SELECT_CANCELLED_DESCENDANTS: Final = _build_descendants_statement(
     is_root="j.cause IS NOT NULL AND j.state <> 'succeeded'",
     is_child="c.state = 'cancelled' AND c.cause = 'parent' AND c.wire_name <> %(trial)s",

@@ -1,7 +1,10 @@
 """Requeues ended jobs that did not succeed, with the dependents that their failure cancelled.
 
 An *edge* is a row of ``Dependency``. The *named* jobs are those that the operator has asked for, as
-opposed to their dependents. A unique key's *holder* is the unfinished job that has it.
+opposed to their dependents. A unique key's *holder* is the unfinished job that has it. A
+workflow is *marked* once it was cancelled or restarted, and its jobs are then refused.
+
+``requeue`` locks the jobs, and passes them to a ``Requeuer`` one by one, parents first.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -111,10 +114,7 @@ class Requeuer(Struct):
     _locked_keys: set[str] = field(default_factory=set)
 
     def requeue(self, job_id: UUID, *, is_named: bool) -> tuple[ActionResult, str]:
-        """Requeue one job if it is allowed.
-
-        Return the result, and a message for the operator.
-        """
+        """Requeue one job if that is allowed. Return the result, and a message for the operator."""
         state = self.states[job_id]
         if state not in REQUEUEABLE_STATES:
             return refusal_for_state(state, "requeued")
@@ -134,7 +134,12 @@ class Requeuer(Struct):
     def _requeue_if_key_allows(
         self, job: LockedJob, *, keeps_due: bool
     ) -> tuple[ActionResult, str]:
-        # The holder is read first, because it may succeed at any moment.
+        """Requeue ``job`` unless its unique key forbids that.
+
+        It becomes due now, unless it ``keeps_due``, in which case a later due time stays.
+        """
+        # Look for a holder before looking for a success, or a holder that succeeds in between would
+        # be missed by both reads.
         holder: UUID | str | None = self.find_unique_key_holder(job)
         # A job from a line goes to the end of that line. The holder may change while we wait for
         # its lock, so repeat until the job that we have locked is still the holder.

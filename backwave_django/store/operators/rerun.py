@@ -63,7 +63,8 @@ SELECT %(job)s, c.name, c.value, c.version, c.run, c.saves, c.saved_at
 FROM {checkpoint} c WHERE c.id = %(id)s
 """
 )
-# Like the part of a discarded gather, the copy belongs to the job, but is not waited for.
+# If the old job was a part of a ``ctx.gather()``, its copy becomes a part of the same job. The new
+# dependency is already settled, so that job does not wait for the copy.
 _COPY_GATHER_DEPENDENCIES: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
@@ -141,7 +142,7 @@ def _find_refusal(
 
 
 def _find_winning_job(session: Session, job: LockedJob, *, is_bulk: bool) -> NewerJobRow | None:
-    """Return the newer job with the same unique key that forbids this rerun, if there is one."""
+    """Return a newer job with the same unique key whose arguments a rerun must not undo, if any."""
     newer = find_newer_jobs(session, [job.id]).get(job.id) if job.unique_key else None
     if newer is None or not newer.is_same_call:
         return newer
@@ -200,8 +201,8 @@ def _enqueue_copy(
         _COPY_CHECKPOINT, [{"job": copy.id, "id": row.id} for row in kept]
     )
     if from_step is not None:
-        # A replay compares the runs of steps. And a job that has run keeps its arguments, which a
-        # debounce would otherwise overwrite.
+        # The copy continues the old job's ``run`` counter, because a replay compares the runs that
+        # have saved its steps. That also keeps a debounce from overwriting the copy's arguments.
         session.executor.execute(_SET_RUN, {"job": copy.id, "run": original.run})
     return result
 

@@ -1,4 +1,9 @@
-"""Actions on the steps of a job: send an event, end a wait, delete steps and events."""
+"""Actions on the steps of a job: send an event, end a wait, delete steps and events.
+
+Steps, waits and events are all rows of ``Checkpoint``, whose names show their kinds. A wait for an
+event has one row with its deadline, and the event itself is a second row, with ``run`` 0. A
+*snapshot* is a row that records how the parts of a ``ctx.gather()`` had ended.
+"""
 
 import json
 from collections.abc import Sequence
@@ -115,10 +120,12 @@ def _save_event_and_wake_job(
     conflict = ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
     key = event_key(name)
     for row in read_checkpoints(session, job_id=job.id, names=[key, WaitKind.EVENT.key(name)]):
-        # The time decides, because the job may be unable to run and save its timeout.
+        # A wait is over at its deadline, even if the job has not yet run to record the timeout.
         if row.name == key or ((until := decode_wait_deadline(row.value)) and until <= now):
             return conflict
-    try:  # The timeout is saved without the job's lock, so the unique index decides.
+    # A wait that times out stores that under the event's name, without locking the job. So only the
+    # unique index can decide which came first.
+    try:
         with session.executor.transaction():
             event = {"job": job.id, "name": key, "value": value, "now": now}
             version = to_stored_version(1, value)

@@ -2,6 +2,9 @@
 
 A *retry* requeues jobs of the workflow itself. A *restart* enqueues a copy of the whole workflow.
 The *members* are the workflow's jobs, and an *edge* is a row of ``Dependency``.
+
+A cancellation or a restart *marks* the workflow, so that its jobs cannot be requeued one by one. A
+retry *lifts* the mark of a cancellation. ``core.lifecycle.workflow_marks`` has the rules.
 """
 
 import json
@@ -334,6 +337,8 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     states = {job_id: member.state for job_id, member in members.items()}
     locked = lock_jobs(session, unsuccessful).values()
     states |= {job.id: job.state for job in locked}
+    # A retry recognizes the steps that an operator had cancelled earlier by their times, and leaves
+    # them alone. So the mark's time must be after theirs.
     earlier = [job.terminal_at for job in locked if job.cause is Cause.OPERATOR and job.terminal_at]
     now = choose_time_of_mark(earlier, now=action.now)
     unfinished = [job_id for job_id, state in states.items() if state not in TERMINAL_JOB_STATES]
@@ -343,6 +348,7 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     retryable += [
         job.id for job in before.values() if is_retryable(StateAndCause(job.state, job.cause))
     ]
+    # Even with nothing left to cancel, the mark keeps failed jobs from being requeued.
     needs_mark = retryable and read_mark(session, action.workflow_id) is None
     if not (cancelled or requested or needs_mark):
         return action.build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
@@ -373,6 +379,7 @@ def _requeue_failed_jobs(
     members |= dict.fromkeys(repeats, StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED))
     if repeats:
         chosen = choose(members, all_edges, outside)
+    # A step that was cancelled before its workflow needs its own requeue, which the mark forbids.
     if not chosen and has_step_cancelled_by_itself(members.values()):
         lift_marks(session, [action.workflow_id])
         return action.build_result(ActionResult.DONE, detail or ONLY_REOPENED)
@@ -476,7 +483,7 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
 
 
 def _keep_delay(copy: NewJob, original: LockedJob, *, now: datetime) -> NewJob:
-    """Return the copy of a step with the step's delay, or else with a due time that is to come."""
+    """Return the copy of a step with its original delay, or its due time if it has never run."""
     if STEP_DELAY_TAG in copy.tags:
         seconds = dict_or_empty(json.loads(copy.tags)).get(STEP_DELAY_TAG)
         if isinstance(seconds, int | float):

@@ -1,7 +1,11 @@
 """Deletes what an owner has left: its ended jobs, its schedules and its Celery results.
 
-Each function handles one page, and returns the owner's new row, or ``None`` if its stage has no
-more rows.
+Pumps erase a closed owner in stages, one page of rows per transaction. Each public function handles
+one page, and returns the owner's new row, or ``None`` if its stage has no more rows.
+
+An *obstacle* is a reason why the erasure cannot be completed yet, and is noted in the owner's row.
+A *marked* job has ``even_if_closed=True``. If one has failed, no job is deleted, because its
+requeue may need any of them.
 """
 
 from collections import Counter
@@ -64,7 +68,8 @@ _SELECT_JOBS_BY_ID: Final = Statement(
     " WHERE j.id {any:jobs}",
     _EndedJobRow,
 )
-# A schedule with an ``owner`` but no ``shape`` is declared in code, and would only come back.
+# ``job_owner`` is the owner to erase, while ``owner`` says whose code has stored the schedule. One
+# with an ``owner`` but no ``shape`` is declared in code, and would only come back.
 _SELECT_SCHEDULES: Final = Statement(
     """
 SELECT s.name FROM {schedule} s{index:backwave_schedule_job_owner}
@@ -134,6 +139,8 @@ def delete_page_of_jobs(
     page = _read_ended_jobs(session, owner, limit=batch.size)
     if not page:
         return None
+    # Each job has the obstacle that applies if it gets no further: first that it cannot be locked,
+    # and then that other jobs still need it (``SHARED_WORK``). Deleted jobs are taken out.
     obstacles = dict.fromkeys((job.id for job in page), Obstacle.LOCKED_ROW)
     if batch.referenced in obstacles:
         obstacles[batch.referenced] = Obstacle.FOREIGN_KEY

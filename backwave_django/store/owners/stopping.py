@@ -1,4 +1,9 @@
-"""The first stage of a visit, which reads an owner's unfinished jobs page by page."""
+"""Stops the unfinished jobs of a closed owner, one page per transaction.
+
+This is the first stage of a pump's *visit* to that owner. Each function returns the owner's new
+row, with how far the visit has got, and any *obstacle* that keeps it from being complete. A job
+with an ``exemption``, such as ``even_if_closed=True``, is left to run.
+"""
 
 from datetime import datetime
 from typing import Final, NamedTuple

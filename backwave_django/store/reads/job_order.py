@@ -1,6 +1,7 @@
-"""The conditions and orders by which indexes serve lists of jobs.
+"""Says how to filter and sort each list of jobs, so that an index serves it without sorting.
 
-A *segment* is a part of a list that one index can serve in order; see ``pagination``.
+A list is shown as one or more *segments*, each read from one index; see ``pagination``. The
+scheduled jobs need two, because those with and without a limit key are in different indexes.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""A quick test for substrings, which spares most small jobs the regexes of a search.
+"""A cheap prefilter for searches in payloads and outputs, so that few jobs need the exact regex.
 
 PostgreSQL builds a regex's automaton anew for each row. For a short value, that costs ten times as
 much as a ``LIKE`` for each alternative. For a long value, the regex's single pass is faster.

@@ -1,4 +1,4 @@
-"""Adds to the counts of ended attempts.
+"""Adds to the counts of ended attempts, from which metrics are computed.
 
 The driver does not use these counts, so they are not part of the storage contract. All pumps share
 the rows. So each transaction here is short, and locks them in sorted order.

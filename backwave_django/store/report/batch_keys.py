@@ -1,4 +1,8 @@
-"""Stores the sizes of the calls in which jobs run next; see ``core.driver.call_outcomes``."""
+"""Stores the new ``batch_key`` that an outcome gives its job; see ``core.driver.call_outcomes``.
+
+That key says which jobs may share one call of a batch function, and how large the call may be.
+After a call has failed, its jobs get keys for smaller calls, in order to find the bad item.
+"""
 
 from collections.abc import Sequence
 from typing import Final

@@ -64,8 +64,8 @@ def write_unlocked_celery_results(
     Return those that were not stored because their rows were locked. A name keeps the first final
     value that it gets.
     """
-    # In one order, because two pumps could otherwise lock each other's rows.
-    # In reverse order, the first result for each name is the one that stays in the dictionary.
+    # The rows are sorted, so that two pumps cannot deadlock. ``reversed`` makes the first result
+    # for each name the one that stays in the dictionary.
     rows = sorted({success.name: success for success in reversed(successes)}.values())
     locked: set[str] = set()
     for start in range(0, len(rows), _ROWS_PER_WRITE):

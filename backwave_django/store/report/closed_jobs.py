@@ -1,7 +1,8 @@
 """Cancels the waiting jobs of closed owners, and asks the running ones to stop.
 
-Pumps do this, so it skips locked rows. It decides under each job's lock, because an enqueue may
-mark the job at any time; see ``store.enqueue.owned_keys``.
+A job is *exempt* if it must run anyway, for example with ``even_if_closed=True``. A duplicate's
+enqueue may make a stored job exempt at any time; see ``store.enqueue.owned_keys``. So this module
+decides under each job's lock. It skips locked rows, because pumps call it, and must not wait.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -87,6 +88,7 @@ def _cancel_waiting_jobs(
 
 
 def _mark_workflows(session: Session, jobs: Collection[_LockedJobRow], *, now: datetime) -> None:
+    """Mark each of the jobs' workflows as cancelled, if all its jobs have the closed owner."""
     workflows_by_owner: dict[str, set[UUID]] = {}
     for job in jobs:
         if job.workflow is not None:

@@ -1,4 +1,9 @@
-"""The rows of holds, with their outages; see ``core.limits.holds``."""
+"""Stores the holds that attempts have asked for; see ``core.limits.holds``.
+
+A limit key has one row, with the end of its longest hold. An *outage* is a series of holds because
+a vendor is down, and the row has its times too. The outcomes that wait for the end of an outage get
+its key, so that an operator who lifts the hold can make their jobs due.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -52,7 +57,7 @@ _MARK_OUTCOME: Final = Statement(
 def save_holds(session: Session, applied: Sequence[Outcome]) -> None:
     """Store the holds that recorded outcomes request, in key order, which avoids deadlocks."""
     executor = session.executor
-    # The jobs that have shared a call make equal requests, of which one is enough.
+    # The jobs of one batch call make equal requests, of which one is enough.
     requests = {
         (hold, outcome.started_at, outcome.finished_at): (hold, outcome)
         for outcome in applied

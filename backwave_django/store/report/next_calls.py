@@ -1,4 +1,8 @@
-"""Stores the calls with which failed attempts have asked to be retried; see ``NextCall``."""
+"""Gives a job the new arguments and options with which it has asked to be retried.
+
+Celery's ``retry()`` may change a task's arguments, queue and other options. The outcome carries
+these as its *next call*; see ``NextCall``.
+"""
 
 import json
 from collections.abc import Sequence
@@ -54,6 +58,7 @@ def save_next_calls(session: Session, applied: Sequence[Outcome], *, now: dateti
     Call this in the transaction that has applied the outcomes, and so has locked their jobs.
     """
     new_keys = {each.job_id: each.next_call.limit_key for each in applied if each.next_call}
+    # A job that keeps a limit's slot between attempts gives it up if its new key needs another.
     limit_keys = keep_or_free_slots(session, new_keys)
     calls = []
     due_levels = []
@@ -74,8 +79,9 @@ def save_next_calls(session: Session, applied: Sequence[Outcome], *, now: dateti
 def _mask_history(session: Session, job_id: UUID) -> None:
     """Mask the secrets of a job's present payload for good, in all that its attempts have stored.
 
-    Pages mask a text by the payload that the job has when they show it. This reads the whole
-    history, so a job that gets a new secret with each of thousands of retries is slow to report.
+    The admin finds the secrets to mask in a job's current payload, so it would miss those that the
+    new payload lacks. This reads the whole history, so a job that gets a new secret with each of
+    thousands of retries is slow to report.
     """
     executor = session.executor
     (job,) = executor.fetch(_SELECT_CALL, {"job": job_id})

@@ -91,6 +91,10 @@ SELECT v.job_id, v.run, v.spent + 1, v.kind, v.final, v.reason, v.pump_id, v.sta
 """
 _DO_LEASE_AND_JOB_EXIST_SQL: Final = """(SELECT true FROM {lease} l WHERE l.id = {lease_id}
     AND (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NOT NULL)"""
+# The steps: ``input`` has a row for each outcome. ``held`` locks the leases, and ``decided`` locks
+# their jobs and picks each job's ``final`` state. Then the leases are deleted (``released``), the
+# jobs updated (``applied``) and the outcomes inserted (``history``). Ended jobs that have waiting
+# children go into the settle queue (``queued``).
 APPLY_OUTCOMES: Final = Statement(
     fill_sql(
         """
@@ -191,6 +195,7 @@ _VERDICT_OF_SUCCESS: Final = {
 
 
 def _for_success(sql: str) -> str:
+    """Return ``sql`` with each ``v.column`` replaced by its value for a success."""
     return re.sub(r"\bv\.(\w+)", lambda column: _VERDICT_OF_SUCCESS[column[1]], sql.strip())
 
 

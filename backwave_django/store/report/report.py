@@ -11,8 +11,9 @@ A batch passes through these functions, each of which calls the next:
    through ``_record_without_output_tags_log``.
 3. ``record_and_update_dependents`` settles the jobs' children afterwards. An atomic job's report
    begins here.
-4. ``_record_outcomes_and_follow_ups`` adds the holds, next calls, observers and waits, and cancels
-   the jobs of closed owners, in the same transaction.
+4. ``_record_outcomes_and_follow_ups`` adds what must commit with the outcomes: holds, observers,
+   the new arguments of a Celery retry (its *next call*), the end of waits that are already over,
+   and the cancellation of closed owners' jobs.
 5. The database's ``apply_outcomes`` writes the jobs and their history, and deletes the leases.
 """
 
@@ -173,7 +174,8 @@ def _record_outcomes_and_follow_ups(
         ]
         save_holds(session, applied)
         save_batch_keys(session, applied)
-        # This comes first, because an observer's event is masked by the job's present payload.
+        # This must precede ``save_next_calls``, which replaces the payload. The secrets to mask in
+        # an observer's event are those of the old one.
         follow_up_outcomes(session, outcomes, results)
         save_next_calls(session, applied, now=now)
         stop_jobs(session, [item.job_id for item in applied if item.is_owner_closed], now=now)
@@ -208,7 +210,8 @@ def _record_without_output_tags_log(
     session: Session, outcome: Outcome, problem: str, *, fence: LeaseConditions, now: datetime
 ) -> tuple[list[ReportedOutcome], datetime]:
     """Apply an outcome whose values the database refused, without output, tags and log."""
-    # Without its next call, a retry would repeat the old one.
+    # A success cannot be recorded without its output, and a retry without its new arguments would
+    # run with the old ones. So both are dead-lettered.
     if outcome.state is JobState.SUCCEEDED or outcome.next_call is not None:
         outcome = outcome._replace(
             kind=OutcomeKind.OUTPUT_REFUSED,
@@ -250,7 +253,7 @@ def _lock_leases_and_jobs(
     session: Session, outcomes: Sequence[Outcome], *, max_wait: timedelta | None
 ) -> None:
     """Lock the leases in the order of their IDs, as operators do, and each before its job."""
-    # This one also limits the waits of the statements that follow.
+    # The first lock also limits the waits of the statements that follow.
     session.database.lock_lease(session, min(each.lease_id for each in outcomes), max_wait=max_wait)
     if len(outcomes) > 1:
         job_ids = [each.job_id for each in outcomes]

@@ -1,4 +1,8 @@
-"""Declarations of schedules in code, and operator actions on schedules."""
+"""Changes to schedules: from declarations in code, from code at run time, and from operators.
+
+Each function locks the rows, lets ``core.schedules.transitions`` decide, and writes the result.
+Here, ``owner`` says whose code has stored a schedule. The owner of its jobs is ``job_owner``.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime

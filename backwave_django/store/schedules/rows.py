@@ -1,9 +1,8 @@
-"""Rows of schedules: read under a lock, written whole.
-
-The core decides how they change.
+"""Reads, locks and writes the rows of schedules. ``core.schedules`` decides how they change.
 
 A schedule is *active* if it is enabled and not retired, and it is *retired* once the code no longer
-declares it. Its ``shape`` is empty unless code has saved it at run time.
+declares it. Its ``shape`` is empty unless code has saved it at run time. Its ``owner`` says whose
+code has stored it, while ``job_owner`` is the owner of its jobs.
 """
 
 from collections.abc import Iterable, Sequence
@@ -116,8 +115,8 @@ _INSERT_SQL: Final = (
 _INSERT_SCHEDULE: Final = Statement(
     _INSERT_SQL + " {or_nothing:name}", stepwise=insert_ignoring_duplicate(_INSERT_SQL)
 )
-# On MySQL, this locks a row that exists for writing. A failed INSERT would share the lock with
-# other writers, and they would deadlock.
+# If the row already exists, MySQL takes a write lock on it. A plain INSERT that fails would take a
+# shared lock instead, and two writers that both have one would deadlock.
 _ENSURE_SCHEDULE_ROW: Final = Statement(_INSERT_SCHEDULE.text)
 _UPDATE_SCHEDULE: Final = Statement(
     "UPDATE {schedule} SET "  # noqa: S608 - constants

@@ -1,4 +1,8 @@
-"""Chooses the oldest jobs for a batch of the purge, and remembers where the next one starts."""
+"""Chooses the oldest jobs for a batch of the purge, and remembers where the next one starts.
+
+A *target* is the jobs of one state and queue that ended before its ``cutoff``. Such a job is a
+*candidate* once its children and its workflow have ended, unless it is a schedule's last success.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -40,8 +44,9 @@ SELECT_PURGE_CANDIDATES: Final = Statement(
 _SELECT_MORE_PURGE_CANDIDATES: Final = Statement(
     _PURGE_CANDIDATES_SQL + _AFTER_LAST_ROW_SQL + _OLDEST_FIRST_SQL, _PurgeCandidateRow
 )
-# Schedules with a shape come from ``save_schedule``. There may be millions, whose jobs would stay
-# at the head of the index of retention. IS TRUE keeps the planner off the indexes of ended jobs.
+# This leaves out the schedules that were saved at run time, which have a ``shape``. There may be
+# millions, and each purge would have to read past their last successes. IS TRUE keeps the planner
+# off the indexes of ended jobs.
 SELECT_LAST_SUCCESSES: Final = Statement(
     """
 SELECT (SELECT j.id FROM {job} j{index:backwave_job_one_tick}

@@ -1,4 +1,9 @@
-"""Finds the old jobs that must stay, because a job that may still run would need them."""
+"""Finds the old jobs that must stay, because a job that may still run would need them.
+
+A job *may still run* if it is unfinished, or could be requeued. It needs its parents and parts, its
+workflow, the jobs whose handles it has saved, and the children that its failure has cancelled,
+because a requeue brings those back. Whatever a needed job needs must stay too.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -46,7 +51,7 @@ def _build_keep_reasons_query(
 
 # A dependency of the kind ``line`` only makes jobs with the same unique key take turns.
 _IS_NOT_WAIT_FOR_UNIQUE_KEY: Final = "COALESCE(d.kind, '') <> 'line'"
-# A job needs its parents and parts, the dependents that it cancelled, and its workflow.
+# In this order: parents and parts, cancelled children, and the workflow.
 _KEEP_REASON_QUERIES: Final = (
     _build_keep_reasons_query(
         "d.parent_id AS needed FROM {dependency} d",

@@ -42,7 +42,11 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
 def _find_or_reuse_targets(
     session: Session, *, now: datetime
 ) -> tuple[list[PurgeTarget], datetime]:
-    """Keep a backlog's targets while the search for them would read past all purged jobs."""
+    """Return the kinds of rows that have anything to purge (*targets*), and the time.
+
+    In the middle of a backlog, reuse the last targets if dead rows make reads slow. A new search
+    would have to read past all the jobs that were just deleted.
+    """
     scan = session.get_state(PurgeScanPosition)
     if scan.targets and scan.can_continue(now=now) and are_reads_slow(session):
         return scan.targets, now
