@@ -72,9 +72,8 @@ def find_parts(session: Session, job_ids: Collection[UUID]) -> list[Part]:
         for row in session.executor.fetch(_SELECT_GATHERED_JOBS, {"jobs": batch}):
             # A gather puts the jobs that it creates into a workflow whose name begins with the
             # gatherer's job name. A job that existed before is not in such a workflow.
-            is_own = (row.workflow_name or "").startswith(
-                f"{row.gatherer_type} "
-            ) and not row.others
+            was_created_by_gather = (row.workflow_name or "").startswith(f"{row.gatherer_type} ")
+            is_own = was_created_by_gather and not row.others
             if row.id in parts or not (row.unique_key is None or is_own):
                 continue
             parts[row.id] = Part(row.id, row.state, row.gatherer, roots[row.gatherer], row.workflow)

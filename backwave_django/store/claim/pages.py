@@ -125,13 +125,13 @@ def _fetch_page(
         reverse=True,
     )
     # The page's last job says where the next page begins, and its number is the size of this one.
-    job, shelf, size = max(rows, key=lambda row: row.number)
+    last_job, last_shelf, size = max(rows, key=lambda row: row.number)
     # Later entries overwrite earlier ones, so each subqueue keeps its oldest job.
     firsts = {subqueue: position for position, subqueue in oldest_last}
     session.get_state(Floors).lower_subqueues(firsts)
     return JobsPage(
         firsts,
         size,
-        ShelfPosition(shelf or 0, job.priority, job.position),
+        ShelfPosition(last_shelf or 0, last_job.priority, last_job.position),
         has_early_jobs=len(due) < len(rows),
     )

@@ -35,17 +35,9 @@ def insert_with_tenant_checks(
     write, because only the write waits for other transactions with the same key. For such a parent,
     whose output the job could read, this raises ``UnknownParent``.
     """
-    if parents := {parent for job in jobs for parent, _mode in job.parents} - {
-        job.id for job in jobs
-    }:
-        with tenants.in_commit_callback_tenant():
-            public = [{name: tenants.public_schema()} for name in tenant_tags()]
-            foreign = other_tenants_job_ids(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
-            # A parent in the public schema is allowed. Any other foreign parent is refused.
-            if foreign.difference(
-                *(other_tenants_job_ids(pk__in=foreign, tags__contains=tags) for tags in public)
-            ):
-                raise UnknownParent(sorted(foreign))
+    named_parents = {parent for job in jobs for parent, _mode in job.parents}
+    if stored_parents := named_parents - {job.id for job in jobs}:
+        _raise_if_parent_is_foreign(stored_parents)
     if all(job.unique_key is None for job in jobs):
         return insert(jobs)
     rows = Job.objects.using(get_config().database)
@@ -72,6 +64,16 @@ def insert_with_tenant_checks(
                 return results
             transaction.set_rollback(True, using=rows.db)  # The waiting job came just now.
         tags_by_job |= dict(unknown.values_list("pk", "tags"))
+
+
+def _raise_if_parent_is_foreign(parents: set[UUID]) -> None:
+    """Raise ``UnknownParent`` for a parent of another tenant. The public schema is allowed."""
+    with tenants.in_commit_callback_tenant():
+        public = [{name: tenants.public_schema()} for name in tenant_tags()]
+        foreign = other_tenants_job_ids(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
+        in_public = [other_tenants_job_ids(pk__in=foreign, tags__contains=tags) for tags in public]
+        if foreign.difference(*in_public):
+            raise UnknownParent(sorted(foreign))
 
 
 def _pair_with_existing_jobs(

@@ -46,19 +46,21 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepResult:
             unsettled_rows = find_settle_rows_of_ended_parents(
                 session, last_row_id=last_row_id, limit=limit
             )
-        edges = 0
+        settled = 0
         if unsettled_rows:
-            edges = update_children_of_queued_parents(session, unsettled_rows, limit=limit, now=now)
+            settled = update_children_of_queued_parents(
+                session, unsettled_rows, limit=limit, now=now
+            )
         # Settling may have freed jobs that are late already.
-        jobs = expire_jobs_past_deadline(session, limit=limit, now=now)
+        expired = expire_jobs_past_deadline(session, limit=limit, now=now)
         # Each expired job has released the next job in its line, which may be late too. Without
         # this check, such a line would take one sweep interval for each job.
-        has_more = jobs > 0 and has_jobs_past_deadline(session, now=now)
-    full = limit in {edges, jobs} or has_more
+        has_more = expired > 0 and has_jobs_past_deadline(session, now=now)
+    full = limit in {settled, expired} or has_more
     if full:
         yield_to_other_writers(session)
     return SweepResult(
-        count=edges + jobs,
+        count=settled + expired,
         full=full,
         clock=session.clock(),
         has_shutdown_locks=pending.has_shutdown_locks,

@@ -471,7 +471,8 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     for job_id, result in zip(ids, results, strict=True):
         if not result.created:
             raise action.conflict_error(job_id, result.id)
-    if detail := action.find_jobs_to_skip(to_copy)[1]:
+    _repeats, detail = action.find_jobs_to_skip(to_copy)
+    if detail:
         raise _WorkflowActionRefused(
             action.build_result(ActionResult.CONFLICT, f"a restart would have {detail}")
         )

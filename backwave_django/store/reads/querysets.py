@@ -95,4 +95,6 @@ def order_by_index[M: Model](
     MySQL and MariaDB would sort if the order named these columns. The others need them in order to
     choose the index.
     """
-    return rows.order_by(*order[constant if load_database_backend(rows.db).is_stepwise else 0 :])
+    if load_database_backend(rows.db).is_stepwise:
+        return rows.order_by(*order[constant:])
+    return rows.order_by(*order)

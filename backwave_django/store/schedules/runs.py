@@ -172,7 +172,8 @@ def _apply_decisions(
                     job_id, scheduled_time=decision.scheduled_time, now=now, unfinished=unfinished
                 )
             )
-        updated += [] if row is None else [row]
+        if row is not None:
+            updated.append(row)
         results.append(ScheduledRunResult(decision.name, result, job_id))
     update_schedules(session, updated)
     insert_and_announce_jobs(session, jobs)
