@@ -1,7 +1,12 @@
 """Handles for jobs and workflows.
 
 With a handle, you can follow a job or a workflow, read its output, cancel it, and find out why it
-is waiting.
+is waiting. Handles read and act through ``ports``, because this package cannot import the models.
+
+Several private members *guard* an output. A failed job usually has no output, so
+``handle.wait(5).output`` would be ``None``, which could pass for a result. After a wait, reading
+that output therefore raises ``JobFailed``, unless the handle is *checked*, which means that the
+caller has read the state in which the job ended.
 """
 
 import asyncio
@@ -222,7 +227,7 @@ class JobHandle[R = Any]:
         record = self._load_record()
         if record.output is not None:
             return decode_value(record.output, wire_name=record.wire_name, where="output")
-        # Only a wait or ``ctx.gather`` fills this slot, and an old pickle lacks the other one.
+        # Only a wait or ``ctx.gather`` sets this attribute.
         error_class = getattr(self, "_error_if_unchecked", None)
         if error_class and record.state in _UNSUCCESSFUL_STATES and not self._is_checked(record):
             raise_unless_succeeded(record, error_class)
@@ -230,6 +235,7 @@ class JobHandle[R = Any]:
 
     def _is_checked(self, record: JobRecord) -> bool:
         """Return whether the program has read the state in which the job has ended."""
+        # A handle that an older release has pickled lacks ``_seen_state``.
         if getattr(self, "_seen_state", None) == record.state:
             return True
         if self.id in _get_checked_steps(self):
@@ -457,7 +463,7 @@ class JobHandle[R = Any]:
         raise_unless_succeeded(self.record)
 
     def _guard_output(self, error_class: builtins.type[JobFailed]) -> Self:
-        """Keep ``None`` from passing for the result of a job that the caller has waited for."""
+        """After a wait, make the missing output of an unsuccessful job raise ``error_class``."""
         if self._state in _UNSUCCESSFUL_STATES:
             self._error_if_unchecked = error_class
         return self
@@ -573,11 +579,11 @@ class WorkflowHandle:
         return self
 
     def _guard_steps(self) -> None:
-        """Keep ``None`` from passing for the result of a step, from now on."""
+        """After a wait, create ``_checked_steps``, which makes ``steps`` guard its handles."""
         self._checked_steps = _get_checked_steps(self)
 
     def _note_seen(self) -> None:
-        """Note that the caller knows how the workflow has ended, if it has waited for that."""
+        """After a wait, count all steps as checked, because the caller knows the status now."""
         if hasattr(self, "_checked_steps"):
             self._checked_steps.update(self.record.steps.values())
 
@@ -734,7 +740,8 @@ def raise_unless_succeeded(record: JobRecord, error_class: type[JobFailed] = Job
         return
     try:
         history = ports.get_ports().monitor.read_history(record.id, masked=True)
-    except SynchronousOnlyOperation:  # Async code has read ``output``, so the cause must do.
+    except SynchronousOnlyOperation:
+        # Async code has read ``output``, and may not query. So report only the job's ``cause``.
         history = None
     failure = history.attempts[-1].failure if history and history.attempts else None
     reason = f"{failure.error_class}: {failure.message}" if failure else record.cause
@@ -794,8 +801,9 @@ def _describe_unfinished(handle: JobHandle | WorkflowHandle) -> str:
         if isinstance(handle, JobHandle):
             return app_ports.monitor.describe_unfinished_job(handle.id, clock=app_ports.now())
         return app_ports.monitor.describe_unfinished_workflow(handle.id, clock=app_ports.now())
-    # Test runners raise the last two if a test may not use the database. Any other exception may be
-    # that of a signal handler, such as a request's time limit, which must reach the caller.
+    # Test runners raise ``AssertionError`` or ``RuntimeError`` if a test may not use the database.
+    # Any other exception may come from a signal handler, such as a request's time limit, and must
+    # reach the caller.
     except Error, BackwaveError, AssertionError, RuntimeError:
         logger.debug("could not read why %s has not finished", handle.id, exc_info=True)
         return ""

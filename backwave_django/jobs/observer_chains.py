@@ -1,11 +1,14 @@
-"""Chains: an observer enqueues a job, is told of its end, and enqueues the next.
+"""Keeps an observer from looping for ever on the jobs that it has enqueued itself.
 
-A job's ``backwave.observers`` tag has words with blanks between them. A word is the name of an
-observer that has led to the job, or a count: ``next_task/3/research`` means that the observer
-``next_task`` has been told of three unsuccessful jobs in a row, of which the last was a
-``research``. Names contain no slash.
+In a *chain*, an observer enqueues a job, is called when that job ends, and enqueues the next one.
+A chain must be allowed with ``on_outcome(chain=True)``, and is stopped if it keeps failing.
 
-Each job passes the tag on to the jobs that it enqueues; see ``get_causing_observer_names``.
+To recognize a chain, each job passes its ``backwave.observers`` tag on to the jobs that it
+enqueues; see ``tags.get_causing_observer_names``. The tag holds *words*, separated by spaces:
+
+- ``next_task`` is the name of an observer that has led to the job. Names contain no slash.
+- ``next_task/3/research`` is a count of failures. The observer ``next_task`` has been told of three
+  unsuccessful jobs in a row, and the last of them had the job name ``research``.
 """
 
 from typing import Final
@@ -26,7 +29,7 @@ def has_caused(observer: AnyJobType, event: OutcomeEvent) -> bool:
 
 
 def build_count_tag(observer: AnyJobType, event: OutcomeEvent) -> dict[str, str]:
-    """Return the tag for an observer's job, with the failures of its chain counted anew."""
+    """Return the tag for an observer's job: that of the ended job, with the count updated."""
     prefix = f"{observer.wire_name}/"
     words = [word for word in _read_words(event) if not word.startswith(prefix)]
     if failures := _count_failures(observer, event):
@@ -39,7 +42,9 @@ def check_chain(
 ) -> None:
     """Raise ``GiveUp`` if an observer must not be told of a job, because it has caused that job.
 
-    This is decided when the observer's job starts, so that a requeue follows the current code.
+    ``is_allowed`` is true if the observer has ``chain=True``. This is decided when the observer's
+    job starts, so that a requeue follows the current code. The limit on failures applies only to
+    the job's first run, so a requeue also continues a chain that has reached it.
     """
     if not has_caused(observer, event):
         return

@@ -1,6 +1,8 @@
 """The interfaces that ``jobs`` needs from higher layers. Django's startup supplies them.
 
-With them, declaring and enqueueing jobs imports neither the models nor the store.
+These *ports* lead to the store, the monitor and the operations. ``wiring`` installs them, and
+callers reach them with ``get_ports()``. So declaring and enqueueing jobs imports neither the models
+nor the store.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

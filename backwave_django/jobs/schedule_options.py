@@ -1,7 +1,14 @@
-"""How the runs of a saved schedule follow their job type's queue, priority, limits and owner.
+"""Keeps the options of a saved schedule in step with its job type.
 
-A deploy rewrites the schedules that the code declares, but not those from ``save_schedule``. So
-their options are brought up to date when they are read.
+A *saved* schedule comes from ``save_schedule``. A deploy rewrites the schedules that the code
+declares, but not the saved ones. So if a deploy moves a job type to another queue, for example, the
+row of a saved schedule still has the old queue, and must be brought up to date when it is read.
+
+Options that the caller of ``save_schedule`` *stated*, as in ``options(queue="slow")``, must stay.
+So ``mark_inherited_options`` lists in a tag those that *follow* the job type instead. The other two
+public functions apply the job type's current values.
+
+The *mark* is the ``even_if_closed`` option, with which a job runs although its owner is closed.
 """
 
 import json
@@ -26,8 +33,8 @@ from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import warn_once
 
 _INHERITED_OPTIONS: Final = ("queue", "priority")
-# Further words in the tag. A schedule with none of them keeps the owner and the mark that it has,
-# and gains those that it lacks.
+# The tag may also have these words. A schedule that has none of them keeps its stored owner and
+# mark, and takes the job type's only where it has none of its own.
 _FOLLOWS_OWNER: Final = "owner"
 _FOLLOWS_MARK: Final = "even_if_closed"
 _HAS_STATED_MARK: Final = "stated_mark"
@@ -48,7 +55,8 @@ def mark_inherited_options(spec: ScheduleSpec, call: Signature) -> ScheduleSpec:
         spec = replace(spec, even_if_closed=mark)
     elif spec.job_owner is not None:
         inherited.append(_FOLLOWS_MARK)
-        # This drops the mark of a running job, with which no closing would ever stop the schedule.
+        # If a job with ``even_if_closed`` saves the schedule, ``spec`` has inherited that mark.
+        # Drop it, or closing the owner would never stop the schedule.
         spec = replace(spec, even_if_closed=job_type is not None and job_type.even_if_closed)
     return replace(
         spec, tags=json.dumps(json.loads(spec.tags) | {INHERITED_OPTIONS_TAG: " ".join(inherited)})
@@ -83,10 +91,11 @@ def _read_followed_options(spec: ScheduleSpec) -> list[str]:
 
 
 def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
-    """Return ``apply_current_job_type_options(row)``, with what its arguments decide recomputed.
+    """Return ``apply_current_job_type_options(row)``, with a fresh owner, limit key and share.
 
-    This calls the job type's ``owner``, ``by`` and ``share``. If that fails, the stored values
-    apply, because one schedule must not stop the runs of the others.
+    These depend on the job's arguments, so this calls the job type's ``owner``, ``by`` and
+    ``share``. If that fails, the stored values apply, because one schedule must not stop the runs
+    of the others.
     """
     row = apply_current_job_type_options(row)
     spec = row.spec
@@ -115,7 +124,8 @@ def _recompute_owner(spec: ScheduleSpec, job_type: JobType[..., Any]) -> Schedul
         return spec
     if job_type.owner is NOBODY:
         return replace(spec, job_owner="")
-    # The function may be ``current_owner``, and the code that triggers a run must not count.
+    # The job type's function may be ``current_owner``. ``owned_by(NOBODY)`` keeps that from
+    # returning the owner of whichever code has triggered this run.
     with _apply_carried_values_of(spec), owned_by(NOBODY):
         call = job_type.decode(spec.payload, spec.payload_version)
         owner = job_type.parameters.evaluate_key_source(job_type.owner, *call)

@@ -1,7 +1,10 @@
 """The schedules that code declares when Django starts, or saves at run time.
 
 A *declared* schedule comes from ``@schedule`` or ``add_schedule``, and a *saved* one from
-``save_schedule``. The *owner* of a stored schedule says who may change or retire it.
+``save_schedule``. Declared schedules are collected in ``schedules``, and ``migrate`` stores them.
+
+The *owner* of a stored schedule says who may change or retire it. The customer whose work the
+schedule's jobs are is something else, and is called ``job_owner`` here.
 """
 
 # Django's ``Task`` is generic only for type checkers.
@@ -279,7 +282,8 @@ def save_schedule(
         catch_up=catch_up,
         no_overlap=no_overlap,
     )
-    # An observer that saves a schedule must still observe the schedule's jobs.
+    # A job that an observer enqueues is tagged as caused by that observer, which may then ignore
+    # it. The jobs of a schedule that an observer saves must still be observed, so clear the cause.
     context = copy_context()
     context.run(causing_observers.set, "")
     spec = context.run(declared.spec, include_carried_values=True)

@@ -1,4 +1,9 @@
-"""Tags: names with small values on a job, by which people can filter jobs."""
+"""Tags: names with small values on a job, by which people can filter jobs.
+
+This module validates and encodes them. It also names the tags, all starting with ``backwave.``, in
+which Backwave keeps data of its own, such as the values that the ``CARRY`` setting passes from an
+enqueue to its job.
+"""
 
 import json
 import math
@@ -40,7 +45,7 @@ causing_observers: Final = ContextVar("backwave_causes", default="")
 class _ContextPropagationHooks:
     """The functions that read the ``CARRY`` values and the current tenant.
 
-    Each is ``None`` unless its feature is in use.
+    ``wiring`` sets them when Django starts. Each is ``None`` unless its feature is in use.
     """
 
     # Returns the current ``CARRY`` values as tags.
@@ -68,14 +73,15 @@ carry_hooks: Final = _ContextPropagationHooks()
 
 
 def get_causing_observer_names(wire_name: str, tags: str) -> str:
-    """Return the names of the observers that caused a job.
+    """Return the ``CAUSING_OBSERVERS_TAG`` that a running job passes on to the jobs it enqueues.
 
-    These are the observers that enqueued it, directly or indirectly, and the job's own name if it
-    is an observer.
+    It names the observers that enqueued the running job, directly or indirectly, and that job's own
+    type if it is an observer.
     """
     stored = dict_or_empty(json.loads(tags))
     words = str(stored.get(CAUSING_OBSERVERS_TAG, "")).split()
-    # A chain's count of failures ends when the type that kept failing enqueues a successor itself.
+    # A word such as ``next_task/3/research`` counts an observer's failed jobs in a row. The count
+    # is dropped once a job of the type that failed last, here ``research``, enqueues a job itself.
     words = [word for word in words if not word.endswith(f"/{wire_name}")]
     if OBSERVED_JOB_TAG in stored:
         words.append(wire_name)

@@ -1,6 +1,7 @@
-"""``workflow``, ``chain`` and ``parallel``.
+"""``workflow``, ``chain`` and ``parallel``, which enqueue jobs that wait for each other.
 
-They build graphs of jobs that are inserted atomically.
+A ``Workflow`` collects jobs in a ``with`` block, and inserts them atomically when the block ends.
+``chain`` and ``parallel`` build an immutable ``Graph``, whose ``enqueue`` fills such a workflow.
 
 Here, a *part* is a call or a graph inside another graph. It has nothing to do with ``ctx.gather``.
 """
@@ -129,7 +130,8 @@ class Workflow:
     async def __aenter__(self) -> Self:
         if carry_hooks.read is not None:
             self._thread_values = await sync_to_async(_SyncThreadContextSnapshot)(carry_hooks.read)
-            # The loop reads second, because only the thread can query the tenant's key.
+            # Reading the values may need a query for the tenant's primary key, which the event loop
+            # cannot run. So the thread has to read them first.
             self._thread_values.loop_values = carry_hooks.read()
         return self.__enter__()
 
@@ -229,7 +231,7 @@ class Workflow:
     def _check_and_count_name(self, name: str) -> None:
         if check_key("name", name, max_chars=MAX_STEP_CHARS) in self._named_steps:
             raise InvalidOption("name", name, "another step of this workflow has this name")
-        # The workflow's own ID has the length of a step's.
+        # The step has no ID yet, so measure with the workflow's, which has the same length.
         size = self._named_steps_bytes + len(json.dumps({name: str(self.id)}))
         if size > MAX_NAMED_STEPS_BYTES:
             hint = (

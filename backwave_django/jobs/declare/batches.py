@@ -1,4 +1,8 @@
-"""Checks that the options and the function of a job type allow it to have ``batch``."""
+"""Checks that the options and the function of a job type allow it to have ``batch``.
+
+With ``batch``, each job passes a list of *items* as its first argument. A worker joins the lists of
+several jobs, and makes one *call* of the function for all of them.
+"""
 
 import inspect
 from typing import Any, Protocol, get_origin

@@ -52,9 +52,10 @@ def _import_app_job_modules(app: AppConfig) -> None:
 
 
 def _load_lazy_job_modules() -> None:
-    """Load the apps' modules that are imported lazily, if they may declare jobs.
+    """Load the apps' modules that are named in a ``lazy import``, if they may declare jobs.
 
-    Nothing may ever use such a name, so its jobs would be unknown, and their schedules retired.
+    Python loads such a module only when the imported name is first used, which may never happen.
+    Its job types would then be unknown, and their schedules would be retired.
     """
     seen: set[str] = set()
     while names := sys.lazy_modules - seen:  # Each import may add more.

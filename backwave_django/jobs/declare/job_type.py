@@ -1,5 +1,9 @@
 """``JobType``: the object that ``@job`` returns and registers under a job name.
 
+A job type holds a function and its options. In the caller's process, ``enqueue`` uses ``encode`` to
+turn a call into a payload. In a worker, ``decode`` restores and upcasts the arguments, and
+``invoke`` calls the function.
+
 A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, which is stored with
 the name of its class. A call is *unbound* if its arguments cannot be matched to the function's
 parameters, because a decorator changes them on the way.
@@ -223,7 +227,7 @@ class JobType[**P, R]:
         self.even_if_closed = declaration.even_if_closed
 
     def _refuse_batches(self, kind: str) -> None:
-        """Rule out ``batch`` from now on, also in the settings, because this is such a ``kind``."""
+        """Rule out ``batch``, also in the settings. ``kind`` says why, as in "an observer"."""
         self._kind_without_batches = kind
         self.apply_settings(self._declared, self.overridden_by)
 
@@ -290,9 +294,9 @@ class JobType[**P, R]:
         return retry_on is None or issubclass(kind, retry_on)
 
     def names_group(self, kind: type[BaseException]) -> bool:
-        """Return whether the retry options list a matching exception group class.
+        """Return whether ``retry_on`` or ``give_up_on`` lists an exception group class of ``kind``.
 
-        These options are ``retry_on`` and ``give_up_on``.
+        If so, a group's own class decides about a retry, and not the exceptions inside it.
         """
         listed_classes = (*(self._declared.retry_on or ()), *self._declared.give_up_on)
         return any(

@@ -1,6 +1,8 @@
 """The options of job types.
 
-Each option has its type in ``JobOptions``, and its validator in ``OPTIONS``.
+Each option has its type in ``JobOptions``, and its validators in ``OPTIONS``: one for the value in
+a decorator, and one for the value in the ``JOB_OPTIONS`` setting. ``build_declaration`` validates
+the keywords of a decorator, and returns them as a ``Declaration``.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -63,7 +63,11 @@ class JobOptionOverrides:
         job_type.apply_settings(merged, pattern_by_option)
 
     def _select_entries(self, job_type: AnyJobType) -> dict[str, dict[str, Any]]:
-        """Return the entries for a job type, without retries that a wildcard would force on it."""
+        """Return the entries that match a job type.
+
+        A wildcard such as ``"shop.*"`` must not make an at-most-once job retry by accident. So for
+        such a job type, wildcard entries lose their ``retry`` and ``retry_on``.
+        """
         entries = {
             pattern: dict(options)
             for pattern, options in self._entries.items()
@@ -73,7 +77,7 @@ class JobOptionOverrides:
         for options in entries.values():
             at_most_once = options.get("at_most_once", at_most_once)
         for pattern, options in entries.items():
-            # An entry that sets ``at_most_once`` itself means its retries for such jobs.
+            # If the entry sets ``at_most_once`` itself, its retries are deliberate, and stay.
             if at_most_once and "*" in pattern and not options.get("at_most_once"):
                 options.pop("retry", None)
                 options.pop("retry_on", None)

@@ -1,4 +1,9 @@
-"""The registry, which finds job types by job name and lists their declared options."""
+"""The registry, which finds job types by job name and lists their declared options.
+
+``@job`` adds each job type to ``registry``. A pump looks up the type of each job that it has
+claimed, with ``resolve_stored_job``. It also needs some options of all types in advance, which
+methods such as ``timeouts`` and ``retry_policies`` list by job name.
+"""
 
 import difflib
 import inspect
@@ -73,8 +78,9 @@ class JobTypeRegistry:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._by_name: dict[str, AnyJobType] = {}
+        #: Job types whose default name, ``app_label.function``, has to wait for the apps to load.
         self._unnamed: list[AnyJobType] = []
-        #: Backwave's own job types. Every process has them, so no list of a project names them.
+        #: Backwave's own job types. Every process has them, so ``all()`` leaves them out.
         self.built_in: dict[str, AnyJobType] = {}
         #: The finder of each integration that is in use, in the order of the search. Django's tasks
         #: come last, because their finder imports any name that looks like a dotted path.
@@ -85,7 +91,8 @@ class JobTypeRegistry:
         }
         #: Whether ``TASKS`` names Backwave's backend.
         self.uses_django_tasks = False
-        #: The names of all job types that have had a limit. Jobs of the others need no check.
+        #: The names of all job types that have had a limit. Only for their jobs must a worker check
+        #: whether the stored limit key lacks a limit that was declared after the enqueue.
         self.limited: set[str] = set()
         self._overrides: Callable[[AnyJobType], None] | None = None
         self.source: _CeleryTaskSource | None = None
@@ -277,9 +284,10 @@ class JobTypeRegistry:
         return frozenset(name for name, job_type in self._iter_by_name() if job_type.own_process)
 
     def names_needing_any_process(self) -> frozenset[str]:
-        """Return those of ``own_process_job_names`` that need a process only for their hard limit.
+        """Return the names and aliases of the job types that need a process only to be killable.
 
-        That process need not be a new one.
+        They have ``timeout_mode="kill"``, but neither ``own_process`` nor ``memory_limit``, so
+        their process need not be a new one.
         """
         return frozenset(
             name
@@ -293,7 +301,7 @@ class JobTypeRegistry:
         return frozenset(name for name, job_type in self._iter_by_name() if job_type.is_async)
 
     def kept_limit_keys(self) -> frozenset[str]:
-        """Return the keys and patterns that are declared with ``until="finished"``."""
+        """Return the limit keys and patterns that are declared with ``until="finished"``."""
         limits = (limit for _, job_type in self._iter_by_name() for limit in job_type.limits)
         return frozenset(limit.key for limit in limits if is_kept(limit))
 
@@ -435,8 +443,8 @@ def resolve_stored_job(
     job_type = registry.find(wire_name)
     if job_type is None:
         return UnrunnableJob(UnroutableReason.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))
-    # A stored version may only look newer, because of the offset for typed values. So remove the
-    # offset and compare again.
+    # A payload with dataclasses, enums or models has a large offset added to its stored version,
+    # which makes it look newer. So remove the offset and compare again.
     if version > job_type.version and (version := to_job_type_version(version)) > job_type.version:
         message = f"the payload has version {version}, this process knows {job_type.version}"
         message += f" of {wire_name!r}"

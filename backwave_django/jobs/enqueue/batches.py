@@ -1,4 +1,10 @@
-"""The ``batch`` option, and the key with which a new job finds the others of its call."""
+"""The ``batch`` option, with which one *call* of a job function serves several jobs.
+
+Each job passes a list of *items* as its first argument, and a worker joins these lists. Jobs can
+share a call only if they have the same *merge key*, which is everything else that the function
+could notice, such as the other arguments and the owner. An enqueue stores a digest of the merge
+key in the job's ``BatchKey``, by which a claim finds the jobs that belong together.
+"""
 
 import json
 from collections.abc import Callable, Sequence
@@ -145,7 +151,7 @@ def add_batch_key(job: NewJob, *, parameter: str) -> NewJob:
 
 
 def _with_key(job: NewJob, *, wait: timedelta, count: int, others: dict[str, bytes]) -> NewJob:
-    """Return the job with its ``BatchKey``; see ``core.lifecycle.batches`` for the merge key."""
+    """Return the job with its ``BatchKey``. ``others`` are its arguments apart from the items."""
     # The queue and the priority are left out, because operators can move jobs.
     merge_key = (
         (job.wire_name, to_job_type_version(job.payload_version), others),

@@ -1,6 +1,10 @@
-"""Lets the ``on_commit`` callbacks that a block has registered run in a context of that block.
+"""Runs the ``on_commit`` callbacks that a ``with`` block registers inside a context manager.
 
-Django has no hook for a new callback, so the block compares the pending ones at its start and end.
+``owned_by`` needs this. A callback usually runs after that block has ended, but the jobs that it
+enqueues must still get the block's owner.
+
+Django has no hook for a new callback. So ``bind_new_callbacks`` compares the pending callbacks at
+the start and the end of the block, and wraps the new ones.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,4 +1,10 @@
-"""Enqueues jobs: checks and encodes the arguments of a call, and inserts its row."""
+"""Enqueues jobs: checks and encodes the arguments of a call, and inserts its row.
+
+Every enqueue goes through ``BoundOptions``, which is a job type plus the options of its
+``options()`` call. ``new_job`` builds a ``NewJob`` from a call, and ``_insert_jobs`` stores it.
+Several helpers catch one mistake: passing a parameter's name where its value was meant, as in
+``options(unique="order_id")``.
+"""
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -57,7 +63,7 @@ _UNSERVED_QUEUE_WARNING: Final = (
     "%s is enqueued in queue %r, but no group serves it; use one of %s, or add it to the "
     'QUEUES of a group in BACKWAVE["GROUPS"]'
 )
-#: The options of an enqueue in which people write the name of a parameter, but mean its value.
+#: The options that get a warning if they name a parameter, because its value was probably meant.
 _LITERAL_OPTIONS: Final = frozenset({"about", "tags"})
 _PARAMETER_NAME_WARNING: Final = (
     "%s is enqueued with %s= that names the parameter %s, but options() takes the string as it "
@@ -450,8 +456,8 @@ def _read_database_clock() -> datetime:
 
 
 def _insert_jobs(jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:
-    # If a job is enqueueing these, tell its context. A durable function is replayed from its start,
-    # and gets a warning if that repeats an enqueue.
+    # If a job is enqueueing these, tell its context. After a wait, the job's function runs again
+    # from the top, and gets a warning if that repeats an enqueue.
     note_enqueue(jobs)
     try:
         insert: InsertJobs = ports.get_ports().enqueue_store.enqueue

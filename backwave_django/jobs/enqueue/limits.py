@@ -1,4 +1,9 @@
-"""Limits in code: how many jobs run at the same time, and how many start in a period."""
+"""Limits in code: how many jobs run at the same time, and how many start in a period.
+
+This module has the public ``Limit``, and computes the limit keys that a new job stores. A key is
+*fixed*, like ``"api"``, or a *pattern*, like ``"tenant:*"``, which each job fills in from its
+arguments. All keys of a job are joined into one string, because they share one column.
+"""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -83,7 +88,7 @@ class Limit:
     strict: bool | None = field(default=None, kw_only=True)
     margin: Duration = field(default=0, kw_only=True)
     until: Literal["returned", "finished"] = field(default="returned", kw_only=True)
-    # The number and the parsed rate. Elsewhere this is a ``limit``, but the name here is public.
+    # The number and the parsed rate. Other modules call this a ``limit``, but ``cap`` is public.
     cap: LimitSpec = field(init=False, repr=False, compare=False)
     #: Whether the declaration says, with ``by=None``, that all jobs share the key.
     _is_explicitly_shared: bool = field(default=False, init=False, repr=False, compare=False)
@@ -229,8 +234,11 @@ def join_limit_keys(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
     present_keys = [(limit.by is not None, key) for limit, key in keys if key is not None]
     fixed_keys = sorted(key for is_per_value, key in present_keys if not is_per_value)
     ordered_keys = [*fixed_keys, *(key for is_per_value, key in present_keys if is_per_value)]
-    # Stored strings sort by their first ``common`` keys: the fixed ones, or else the first key.
+    # Jobs that have the same first ``common`` keys sort together in the index. Those are the fixed
+    # keys, or the first key if none is fixed.
     stored = join_keys(ordered_keys, common=len(fixed_keys) or 1)
+    # The key of an ``until="finished"`` limit gets a suffix, which tells the claim that the job has
+    # yet to take its slot.
     for limit, key in keys:
         if stored is not None and key is not None and is_kept(limit):
             stored = add_slot_mark(stored, key)

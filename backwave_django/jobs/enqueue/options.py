@@ -1,4 +1,8 @@
-"""The options of one enqueue, validated when they are passed."""
+"""The options of one enqueue, as in ``job.options(delay=60)``, validated when they are passed.
+
+``OptionValues`` has the keywords that callers pass, and ``Options`` their validated form. A *rule*
+is the job type's own ``unique``, ``if_duplicate`` and ``debounce``, as a ``UniquenessOptions``.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -112,7 +116,7 @@ class Options(Struct, frozen=True, kw_only=True):
             attribute, check = _FIELD_AND_CHECK_BY_OPTION[name]
             changes[attribute] = check(value)
         if "unique" in options and "unique" not in values and self.unique is None and rule is None:
-            # The caller's key is optional, and this job has none.
+            # The caller passed ``unique=None``, so this job has no key, and needs no policy.
             values.pop("if_duplicate", None)
             changes.pop("if_duplicate", None)
         if "after" in values:
@@ -143,7 +147,8 @@ class Options(Struct, frozen=True, kw_only=True):
     def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
         """Return the ID of each parent with ``after_mode``, which says whether it must succeed.
 
-        The IDs are read at the time of this call, because a handle's ID can change.
+        The IDs are read at the time of this call. The ID of a handle from ``on_commit`` changes if
+        its job turns out to be a duplicate.
         """
         ids = (
             self.handles[parent_id].id if parent_id in self.handles else parent_id

@@ -1,13 +1,18 @@
 """The ``owner`` option: how owners are spelt, and which owner a new job gets.
 
-Code runs in a *scope*, which has the owner that its jobs inherit. A running job opens one, and so
-does ``owned_by``. Every way to start work obeys these rules:
+An *owner* is the customer or other party whose work a job is. Closing an owner cancels its jobs,
+except for the *marked* ones: the *mark* is ``even_if_closed=True``.
+
+Code runs in a *scope*, which has the owner that new jobs inherit. A running job opens a scope, and
+so does an ``owned_by`` *block*. Every way to start work obeys these rules:
 
 - Work gets its owner when it is built: from ``options``, or else the job type's function, or else
   the scope. It gets its mark from the same three, in the same order.
-- What a block puts off stays in the block's scope: a signature, and a commit callback.
-- Work that others may share inherits no owner: a job with a unique key, and a stored schedule.
-- An observer and a rerun get the owner and the mark of their job.
+- A signature or an ``on_commit`` callback keeps the scope of the block that created it, even if it
+  is used after that block has ended.
+- Work that several owners may share inherits no owner: a job with a unique key, and a stored
+  schedule.
+- An observer and a rerun get the owner and the mark of the job that they observe or repeat.
 - A saved schedule outlasts the code that saved it. So it follows its job type unless ``options``
   states otherwise, and takes no mark from a running job.
 """
@@ -62,7 +67,8 @@ type OwnerFunction = Callable[..., Owner | Nobody | None]
 _ROW_PATTERN: Final = re.compile(
     r"(?:(?P<schema>[^/:]+)/)?(?P<label>\w+\.\w+)\s*:\s*(?P<pk>.*)", re.DOTALL
 )
-#: Padding can make a spelling longer than its name. Parsing a far longer one would be costly.
+#: The longest string that is normalized. Normalizing removes padding, so the input may be longer
+#: than the stored name, but parsing a far longer one would be costly.
 _MAX_SPELLING_CHARS: Final = 10 * MAX_JOB_OWNER_CHARS
 
 
@@ -77,8 +83,8 @@ class _Attempt(Protocol):
 class Scope(NamedTuple):
     """The owner that new jobs inherit, and the owners whose new jobs are ``marked``.
 
-    A job's scope ends with its ``attempt``, because a copy of its context can outlive it, as in an
-    event loop that a module keeps. Later jobs must not work for that owner there.
+    A job's scope ends with its ``attempt``. A copy of the job's context variables can live on, as
+    in an event loop that a module keeps, and must not give its owner to the work of later jobs.
 
     The scope of an ``owned_by`` block has the ``outer`` one in which the block began.
     """
@@ -99,7 +105,8 @@ class Scope(NamedTuple):
 
 _NO_SCOPE: Final = Scope()
 owner_scope: Final[ContextVar[Scope | None]] = ContextVar("backwave_owner", default=None)
-#: In a callback that a block has left behind, that block's scope. An error there would lose work.
+#: While an ``on_commit`` callback runs, the scope of the block that registered it. There, a job
+#: with a unique key gets no owner instead of an error, which after the commit would lose the job.
 _scope_after_commit: Final[ContextVar[Scope | None]] = ContextVar(
     "backwave_owner_after_commit", default=None
 )
@@ -164,15 +171,16 @@ def owned_by(owner: Owner | Nobody | None, *, even_if_closed: bool = False) -> I
         with bind_new_callbacks(lambda: _reenter_after_commit(scope)):
             yield
     finally:
-        # A token would not do. Under ASGI, each hook of a middleware runs in its own context. And a
-        # generator may end after the block around it, whose owner must not come back.
+        # ``ContextVar.reset`` would not do. Under ASGI, a middleware may enter and exit the block
+        # in different contexts, where the token is invalid. And a block in a generator may end
+        # after the block around it, whose owner must not come back then.
         if _is_within(owner_scope.get(), scope):
             owner_scope.set(previous)
 
 
 @contextmanager
 def _reenter_after_commit(scope: Scope) -> Iterator[None]:
-    # A copy of the scope would not do, because a signature recognizes the blocks around its own.
+    # Set the very same object, because ``resume_block`` compares scopes by their identity.
     with owner_scope.set(scope), _scope_after_commit.set(scope):
         yield
 
@@ -358,7 +366,7 @@ def check_owner_is_of_current_tenant(name: str) -> None:
 def add_owner(
     job: NewJob, stated: object, *, even_if_closed: bool | None, may_inherit: bool
 ) -> NewJob:
-    """Return ``job`` with its owner and its exemption. Raises ``InvalidOption``.
+    """Return ``job`` with its owner, and any exemption from a closing. Raises ``InvalidOption``.
 
     ``stated`` is the owner from the options or from the job type's function, or ``None``. With
     ``even_if_closed=None``, the job is marked if its scope says so.
@@ -383,7 +391,10 @@ def add_owner(
 
 
 def exempt_if_cleanup(job: NewJob) -> NewJob:
-    """Return ``job``, with an exemption if it is meant to run however its parents end."""
+    """Return ``job``, exempt from its owner's closing if it runs however its parents end.
+
+    Such a job has ``after_mode="on_any"``, and typically cleans up after its parents.
+    """
     if job.owner is None or job.exemption is not None:
         return job
     if any(mode is EdgeMode.ON_ANY for _parent, mode in job.parents):

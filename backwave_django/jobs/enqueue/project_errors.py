@@ -1,4 +1,8 @@
-"""Tells an operator that one of the project's functions has failed on their arguments."""
+"""Tells an operator that one of the project's functions has failed on their arguments.
+
+An operator can type in the arguments of a job or a schedule. The enqueue passes these to functions
+of the project, such as the job type's ``owner`` or ``unique``, which may raise anything.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,4 +1,9 @@
-"""``Signature``: a job type with options and arguments, to enqueue later or repeatedly."""
+"""``Signature``: a job type with options and arguments, to enqueue later or repeatedly.
+
+``job.s(...)`` creates one, and workflows, schedules and ``ctx.gather`` take them. A signature
+remembers the tenant in which it was created, and refuses to be enqueued in another. It also
+remembers the ``owned_by`` block around it, so that its job gets that owner after the block too.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -62,7 +67,7 @@ def _get_owning_tenant() -> str | None:
 
 
 def _get_owning_block() -> Scope | None:
-    """Return the ``owned_by`` block that a new signature belongs to. A module belongs to none."""
+    """Return the ``owned_by`` block around a new signature, or ``None`` during an import."""
     block = get_scope_of_block()
     return None if block is None or is_called_during_import() else block
 
@@ -133,7 +138,8 @@ class Signature[R = Any]:
         """Return the job to insert as a step of a workflow. Raises ``InvalidOption``."""
         job = self.new_job()
         if (policy := job.if_duplicate) in LINE_POLICIES:
-            # The job before it in line could wait for this workflow, and neither would ever start.
+            # Such a job waits for the previous one with its unique key. That job could be waiting
+            # for this workflow, and then neither would ever start.
             hint = f"a step cannot have debounce or if_duplicate='{policy}': enqueue it from a step"
             raise InvalidOption("step", job.wire_name, hint)
         return job
@@ -158,7 +164,7 @@ class Signature[R = Any]:
             return self.caller._inherits_owner(self.args, self.kwargs)  # noqa: SLF001 - not for users
 
     def _find_stated_mark(self, owner: str | None) -> bool | None:
-        """Return the mark that the options or an ``owned_by`` block give ``owner``."""
+        """Return the ``even_if_closed`` from the options or an ``owned_by`` block, or ``None``."""
         if (mark := self.caller._get_stated_mark()) is not None:  # noqa: SLF001 - not for users
             return mark
         with resume_block(self._block):

@@ -1,4 +1,8 @@
-"""Django's tasks as job types."""
+"""The job type that runs the function of a Django task, and sends the task's signals.
+
+A task's *framework* is ``django.tasks``, or else its backport, the ``django_tasks`` package. Each
+has its own classes and signals, which ``framework_of_task`` finds.
+"""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -103,8 +107,8 @@ class TaskSignalSender:
             send_task_signal(self._signals.task_finished, ctx)
 
     def _build_running_result(self, ctx: JobContext, *, at: datetime) -> TaskResult[..., Any]:
-        # The lease knows all about a first attempt. Only a task that looks at its context can see
-        # what came of earlier ones, so others need no connection to the database.
+        # The claimed job has everything that describes a first attempt. Earlier attempts need a
+        # query, which is only worth making for a task that can see them through its context.
         task = _with_our_backend(self._task)
         if task.takes_context and ctx.leased.run > 1:
             history = ports.get_ports().monitor.read_history(ctx.job_id)

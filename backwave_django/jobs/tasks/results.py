@@ -1,4 +1,9 @@
-"""Builds the ``TaskResult`` of a Django task from its job."""
+"""Builds the ``TaskResult`` of a Django task from its job.
+
+No result is stored. One is built after an enqueue, at the start of an attempt, and from the job's
+history for ``get_result``. Jobs have more states and ways to fail than tasks do, so the tables
+below translate them.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -28,7 +33,7 @@ _TASK_STATUS_BY_JOB_STATE: Final = {
     JobState.LEASED: TaskResultStatus.RUNNING,
     JobState.SUCCEEDED: TaskResultStatus.SUCCESSFUL,
 }
-#: The outcomes that count as attempts of the task.
+#: The outcomes that count as attempts of the task. Snoozes and releases don't.
 _COUNTED_OUTCOME_KINDS: Final = ATTEMPT_USING_KINDS | {
     OutcomeKind.SUCCEEDED,
     OutcomeKind.CANCELLED,
@@ -41,7 +46,8 @@ _ERRORS_BY_OUTCOME_KIND: Final = {
     OutcomeKind.LAPSED: ("JobLost", "the attempt ended with its process"),
     OutcomeKind.CANCELLED: ("Cancelled", "the attempt was cancelled"),
 }
-#: Why a task failed if no attempt has a failure. The history may also be switched off.
+#: The error to report for a failed task if none of its attempts has one, as when it never ran, or
+#: the history of attempts is switched off.
 _ERRORS_BY_CAUSE: Final = {
     Cause.FAILED: ("BackwaveError", "no attempts left"),
     Cause.GAVE_UP: ("GiveUp", "its failure is not retried"),

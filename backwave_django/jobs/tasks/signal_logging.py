@@ -6,6 +6,9 @@ records are mailed to ``ADMINS``, which causes two problems:
 - The exception may quote a secret of the task.
 - With ``MAILERS``, the handler raises if the mail server is down. ``send_robust()`` then logs that,
   raises again, and skips the remaining receivers.
+
+So while ``send_task_signal`` runs, a logging filter masks each error record, and catches the
+exceptions of its handlers.
 """
 
 import logging
@@ -47,7 +50,11 @@ def _install_filter() -> None:
 
 
 class _SafeHandling:
-    """Passes errors to the handlers itself, because only so can a filter catch their exceptions."""
+    """A logging filter that masks an error record, and keeps its handlers from raising.
+
+    A filter normally runs before the handlers, so it cannot catch their exceptions. This one calls
+    the remaining filters and the handlers itself, and then returns false to drop the record.
+    """
 
     def __init__(self, source: logging.Logger) -> None:
         self._source = source
@@ -75,5 +82,6 @@ class _SafeHandling:
 def _mask(record: logging.LogRecord, ctx: JobContext) -> None:
     has_lost_exception = mask_error_record(record, get_attempt_secrets(ctx.leased))
     if has_lost_exception and record.name in _TASK_LOGGERS:
-        # Without the exception, only these tell Sentry that it already has this failure.
+        # Masking has replaced the exception, by which Sentry would recognize a failure that it
+        # already has. These fields identify the failure instead.
         vars(record).update({IS_FINAL_FAILURE: True, "job_type": ctx.wire_name})
