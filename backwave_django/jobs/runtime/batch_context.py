@@ -1,4 +1,8 @@
-"""The context of a call of a function with ``batch``, which may serve many jobs."""
+"""The ``ctx`` of a function with ``batch``, of which one *call* serves several jobs.
+
+Each job has enqueued a list of *items*, and the function gets them all in one list. ``ctx.fail``
+traces an item back to its jobs. A job's *position* is its index in ``leased.jobs``.
+"""
 
 import json
 from collections.abc import Callable, Hashable, Mapping, Sequence

@@ -1,11 +1,15 @@
 """Saves and replays the results and exceptions of ``ctx.remember``.
 
-A function that has caught an exception and taken another step must meet the same exception in a
-replay. Otherwise a declined charge is refunded, and then made after all. But a retry is there to
-repeat calls that have failed. So an attempt that fails forgets the exception that it fails with,
-and those that the function has not handled. An exception is handled once a wait, a checkpoint or a
-call from another place in the code is saved after it. A loop that only collects the failures of
-its calls has not handled them.
+After a wait or a failure, a job function is *replayed* from the top, and each remembered call
+returns its saved result. Exceptions must be replayed too. Take a job whose "charge" call raises,
+and which catches that and makes a "refund" call. If a replay made the "charge" call again, it
+might succeed, and the customer would be charged after the refund.
+
+But a retry is there to repeat calls that have failed. So when an attempt fails,
+``clear_errors_for_retry`` erases the exception that it fails with, and those that the function has
+not *handled*. An exception is handled once the job has saved a wait, a checkpoint, or a call from
+another place in the code after it. A loop that only collects the failures of its calls has not
+handled them.
 
 Each exception is saved under a *key*, made of the call's name and the number of its failure. A
 *site* is the place in the code from which a call is made. A *signal* is an exception with which a
@@ -94,8 +98,11 @@ class _RaisedStepError(Struct):
     site: CallSite
     #: How many calls had started when the exception was raised.
     calls_started: int
+    #: How many positions the attempt had saved by then.
     positions_saved: int
+    #: How many exceptions had been raised before this call began.
     errors_before_call: int
+    #: Whether an earlier attempt saved the exception, and the job has paused at a wait since.
     is_before_wait: bool
 
 
@@ -108,7 +115,7 @@ class RememberedCalls:
         self._errors_by_key: dict[str, _RaisedStepError] = {}
         self._errors_before_last_wait = 0
         self._started_names: set[str] = set()
-        #: By site, the exceptions that only calls from the same site have followed.
+        #: By site, the keys of the exceptions after which no call from another site has begun.
         self._collected_errors_by_site: dict[CallSite, set[str]] = {}
         self._call_sites: list[CallSite] = []
         #: The class of each signal, such as ``Snooze``, by the name of the call that raised it.
@@ -145,7 +152,8 @@ class RememberedCalls:
                 return RememberedCall(name, saved_error, len(self._errors_by_key), site)
         saved = checkpoints.take(name)
         if saved is None:
-            # This call may undo the work of a failed one, and the process may die in it.
+            # Commit any unsaved exception first. This call may undo the work of the failed one, and
+            # if the process dies in it, the replay must still take the same branch.
             checkpoints.commit_queued_step_error()
         return RememberedCall(name, saved, len(self._errors_by_key), site)
 

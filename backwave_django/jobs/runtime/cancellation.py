@@ -1,4 +1,9 @@
-"""A pump's stop signals to a running job function, and the waits that they interrupt."""
+"""A pump's stop signals to a running job function, and the waits that they interrupt.
+
+The pump's thread and the job share one ``AttemptSignals`` per attempt. The pump sets its flags at a
+cancellation, a timeout or a shutdown. The job reads them through ``ctx.cancelled`` and
+``ctx.stopping``, and they wake it from ``ctx.wait``.
+"""
 
 import asyncio
 import threading
@@ -80,8 +85,8 @@ class AttemptSignals:
         until = time.perf_counter() + seconds
         with _condition_creation_lock:
             changed = self._changed = self._changed or threading.Condition()
-        # The condition exists before the flags are read, and a setter looks for it after setting
-        # its flag. So the second thread always sees the first one's write.
+        # No wake-up can be lost: this thread creates the condition and then reads the flags, while
+        # the pump sets a flag and then looks for the condition. So one sees the other's write.
         with changed:
             return changed.wait_for(lambda: self._get_interrupt_reason(until), timeout=seconds)
 

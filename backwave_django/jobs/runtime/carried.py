@@ -1,6 +1,10 @@
 """Implements ``BACKWAVE["CARRY"]``.
 
-Carried values are read when a job is enqueued, and applied around each of its attempts.
+The setting passes context, such as the current tenant or language, from an enqueue to its job. Each
+*entry* names two functions. The *reader* returns the current value, which is stored in a tag of the
+new job. The *applier* is a context manager that activates the value around each attempt.
+
+This module also has the helpers through which other modules use django-tenants, if it is installed.
 """
 
 import json
@@ -57,7 +61,7 @@ def read_carried_tags() -> dict[str, TagValue]:
 
 
 def read_carried_tags_with_tenants() -> dict[str, TagValue]:
-    """Return the current ``CARRY`` values as job tags, with django-tenants."""
+    """Like ``read_carried_tags``, but a commit callback reads the tenant that registered it."""
     tenants = import_tenants_module()
     # This function is only installed as the reader of ``CARRY`` if django-tenants is in use.
     assert tenants is not None, "see wiring"
@@ -118,7 +122,7 @@ def import_tenants_module() -> ModuleType | None:
 
 
 def warn_if_key_ignores_carried_values(key: str, *, wire_name: str, tags: str) -> None:
-    """Warn if a job holds a limit key that other tenants may have too."""
+    """Warn if a job puts a limit key on hold that other tenants may have too."""
     decoded_tags = json.loads(tags) if CARRY_TAG_PREFIX in tags and import_tenants_module() else {}
     values = [
         re.escape(str(decoded_tags[name]))
@@ -143,6 +147,8 @@ def check_carried_values() -> None:
 @contextmanager
 def apply_carried_values(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
     """Activate the ``BACKWAVE["CARRY"]`` values in a job's ``tags`` for the block, in order.
+
+    Pass ``shares_threads`` for an async job, which does not have a thread to itself.
 
     Raises ``NoEntry``, ``GiveUp`` for a deleted tenant, and the errors of the project's functions.
     An error while undoing the values is only logged.
@@ -193,13 +199,15 @@ async def aapply_carried_values(tags: str) -> AsyncIterator[None]:
     """
     manager = apply_carried_values(tags, shares_threads=True)
     if CARRY_TAG_PREFIX not in tags:
-        # This runs no query. While a finished job waited for a thread, it could time out.
+        # Without carried values there is no query, so stay on the event loop. Otherwise a finished
+        # job could time out while it waited for a thread to exit this block.
         with manager:
             yield
         return
 
     def enter() -> Context:
-        # Each synchronous call has another context, and ContextVar.reset needs the same as set.
+        # Each ``sync_to_async`` call runs in a new context, but ``ContextVar.reset`` only works in
+        # the context of its ``set``. So enter and exit in one context, and copy its values out.
         carry_context = copy_context()
         carry_context.run(manager.__enter__)
         for variable, value in carry_context.items():

@@ -1,11 +1,15 @@
 """Saves a job's positions and steps, and stops saving once its attempt has to end.
 
-A step is a remembered call or a wait. Each attempt runs the job function from the top, and gets the
-saved result of each step that an earlier attempt has finished. That is a replay.
+A *position* says how far a long job has got, and is saved by ``ctx.checkpoint`` or ``ctx.chunks``.
+A *step* is a remembered call or a wait. Each attempt runs the job function from the top, and gets
+the saved result of each step that an earlier attempt has finished. That is a *replay*.
 
 Positions, results and exceptions are all saved as ``Checkpoint`` rows. A *marker* is such a row
 with bookkeeping for replays, which is queued and then written with the next save. Saving
 *progress*, which means a new position or step, resets the job's failure counts.
+
+A step can end the attempt by raising, as a wait does. The job function might catch that exception,
+so it is also kept as the ``ending_error``, which each later step raises again.
 
 On SQLite, an atomic step holds the write lock until it returns. If dozens of jobs take slow ones at
 once, some can fail with "database is locked".
@@ -158,7 +162,8 @@ class AttemptCheckpoints:
         self.ending_error: BaseException | None = None
         #: Whether a loop of ``chunks`` is running, and whether one was left before its end.
         self.in_loop = self.has_left_loop = False
-        #: The keys of the exceptions that no saved step or checkpoint has followed yet.
+        #: The row names of the remembered calls' exceptions after which no step or position has
+        #: been saved yet.
         self.trailing_error_keys: Final[set[str]] = set()
         #: How many positions this attempt has saved.
         self.positions_saved = 0
@@ -413,7 +418,8 @@ class AttemptCheckpoints:
         block = store.transaction() if atomic_step is None else store.step_transaction(atomic_step)
         try:
             with block:
-                # Saving locks the lease, so it must wait for the end of a job's own block.
+                # Leave the markers to the first ``save``. Writing them now would lock the lease
+                # while the job's own code runs in this transaction.
                 self._markers_for_transaction = markers
                 check_carried_values()
                 yield

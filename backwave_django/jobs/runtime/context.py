@@ -1,4 +1,11 @@
-"""The context of an attempt: what a job function can read and do while it runs."""
+"""The context of an attempt: what a job function can read and do while it runs.
+
+``JobContext`` is the public ``ctx``. Most of its methods delegate to helpers that are created on
+first use, such as ``DurableSteps`` for checkpoints, remembered calls and waits.
+
+After a wait, the function is *replayed* from the top. An *effect* is something that it does outside
+a remembered call, such as enqueueing a job. Effects are noted, to warn if a replay repeats them.
+"""
 
 # Django's ``Task`` is generic only for type checkers.
 from __future__ import annotations
@@ -49,7 +56,7 @@ lazy from backwave_django.jobs.runtime.progress import AttemptProgress, SendProg
 
 
 class Throttle(Protocol):
-    """The waits of one attempt for its rates."""
+    """What ``ctx.throttle`` calls, to wait until a rate limit allows the job to go on."""
 
     def wait(self, limit: object, amount: int | None) -> None:
         """Wait until ``limit`` allows a call or ``amount`` tokens, and count them."""
@@ -631,7 +638,8 @@ class JobContext:
     def _steps(self) -> DurableSteps:
         if self.started_steps is None:
             checkpoints = self._open_checkpoints()
-            # A saved step resets the failure counts, so the next attempt would not know to do this.
+            # Erase the progress message of a failed attempt now. Saving a step resets the failure
+            # counts, so the next attempt could not tell that the message belongs to a failure.
             self._progress.drop_failure_message()
             self.started_steps = DurableSteps(
                 checkpoints,
@@ -755,7 +763,7 @@ def note_effect(effect: str) -> None:
 
 
 def note_enqueue(jobs: Iterable[NewJob]) -> None:
-    """Call ``note_effect`` for the new jobs that a replay would enqueue again after a success."""
+    """Call ``note_effect`` for each new job whose unique key would not stop a repeated enqueue."""
     if current_context.get() is None:
         return
     for job in jobs:

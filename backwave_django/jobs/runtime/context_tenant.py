@@ -4,17 +4,21 @@ django-tenants keeps the tenant on Django's connection object. Each event loop a
 an object of its own, which starts in the public schema. Files, cache keys and queries would go
 there too.
 
-So in a job, a context variable has the latest choice of a tenant, and a connection adopts
-that choice whenever code looks up a connection. Choosing a tenant runs no query.
+So inside a job, each call of ``connection.set_tenant`` is recorded in a context variable as a
+*choice*. Whenever code looks up ``connections[alias]``, the connection *adopts* the choice of the
+current context, which means that it switches to that tenant. This runs no query. ``_install_hooks``
+patches both places, and ``share_tenant_with_context`` is the entry point.
 
-That goes for the lookup of any database, because a project's ``EXTRA_SET_TENANT_METHOD`` may switch
-others too, such as a replica. That method may itself look connections up, which adopts nothing.
+The lookup of any database has that effect, because a project's ``EXTRA_SET_TENANT_METHOD`` may
+switch other databases too, such as a replica. The lookups inside that method adopt nothing.
 
-A copy of a job's context can live on, as in a module's ``asyncio.Runner``. So a choice ends with
-its job, and never applies on the thread or the connection of another job. A third thread cannot
-tell whom it works for: there, such a copy keeps the tenant for as long as the job runs.
+A copy of a job's context can outlive the job, as in an ``asyncio.Runner`` that a module keeps:
 
-After that, the copy's queries raise, because they would otherwise go to the public schema.
+- On the thread or the connection of another job, the choice in that copy never applies.
+- Any other thread cannot tell which job it works for, so there the choice applies until its job
+  has ended.
+- After that, queries in the copy raise, because they would otherwise go to the public schema. Code
+  can avoid that with a *late switch*, by entering a tenant itself.
 """
 
 import threading
@@ -52,7 +56,8 @@ class _Choice(Struct, frozen=True):
     tenant: Any
     includes_public: bool
     job: _Job
-    #: The connection on which the call was made, and the tenant that this had got from elsewhere.
+    #: The connection on which the call was made, and the tenant that it had adopted before it began
+    #: to make choices of its own.
     connection: Any = None
     inherited_tenant: Any = None
 
@@ -80,7 +85,8 @@ class _Job:
         self.has_logged_late_query = False
         #: The last choice of the job's synchronous code.
         self.latest = _Choice(connection.tenant, connection.include_public_schema, self)
-        #: The choice in the job's own context. It falls behind when code switches in a copy.
+        #: The choice in the context in which the job began. It is older than ``latest`` if the
+        #: job's synchronous code has switched tenants inside a copy of that context.
         self.in_own_context = self.latest
         self._probe = _context_probe.set(None)
         self._outer_bridge = _get_bridge()
@@ -100,7 +106,7 @@ class _Job:
         return is_own and _get_bridge() is self._outer_bridge
 
     def keep(self, choice: _Choice) -> None:
-        """Make a choice of the job's synchronous code last, in whichever context it was made."""
+        """Record a choice of the job's synchronous code, so that it outlasts a copied context."""
         self.latest = choice
         if self.is_in_own_context():
             self.in_own_context = choice
@@ -110,10 +116,13 @@ class _Job:
         choice = _choice.get()
         if choice is None or choice is self.latest or not self.is_in_own_context():
             return
-        # Either a copy has switched, or ``async_to_sync`` has brought back a coroutine's choice.
+        # This context differs from ``latest`` for one of two reasons. If its choice is unchanged,
+        # code has switched in a copy, and ``latest`` wins. Otherwise ``async_to_sync`` has brought
+        # back a coroutine's choice, which wins.
         if choice is self.in_own_context:
             choice = self.latest
-        # The context that made the choice must not fall behind together with the job's own.
+        # ``_find_choice`` replaces ``in_own_context`` by ``latest``, and compares by identity. Use
+        # a new object, so that the context in which the choice was made is not affected by that.
         self.latest = self.in_own_context = copy(choice)
         _choice.set(self.latest)
 

@@ -1,8 +1,13 @@
-"""The signature of a job function, and the parameters that callers pass.
+"""Matches the arguments of a call to the parameters of a job function.
+
+``JobParameters`` checks a call when it is enqueued, and again before it runs. It also picks out the
+arguments that options such as ``unique=`` and ``share=`` need. Most of the complexity is due to
+decorators, which can add, drop or hide parameters.
 
 A *wrapper* is the function that a decorator puts around the job function. An *injected* parameter
 gets a service or the context from the attempt. A *callback* is a function in an option such as
-``unique=``, which gets some of the job's arguments.
+``unique=``, which gets some of the job's arguments. A *key source* is the value of an option such
+as ``share=``: either a callback, or the name of a parameter.
 """
 
 import inspect
@@ -367,8 +372,9 @@ class ResolvedArguments(NamedTuple):
         """Select the job arguments to pass to ``function``, a callback such as ``unique=``.
 
         A parameter that has the name of a job's parameter gets that argument. Any other gets the
-        argument at its position. Raises ``InvalidDeclaration`` if the known names are in another
-        order, so that positions mean nothing.
+        argument at its position. For ``def charge(order_id, amount)``, both ``lambda amount: ...``
+        and ``lambda a, b: ...`` work. ``lambda amount, b: ...`` raises ``InvalidDeclaration``,
+        because ``amount`` has another position than in the job, so positions mean nothing.
         """
         positional, keyword_only_names, variadic_kinds = _inspect_callback_parameters(function)
         names = [parameter.name for parameter in positional]

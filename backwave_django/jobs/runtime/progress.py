@@ -1,4 +1,8 @@
-"""The progress of one attempt. Each report adds to the one before."""
+"""Implements ``ctx.progress``, and passes each report on to the pump.
+
+A report may leave out the count, the message or the data. Those are then filled in from the
+previous report, which may be that of an earlier attempt.
+"""
 
 import json
 from collections.abc import Callable
@@ -30,8 +34,9 @@ class _EarlierReport(NamedTuple):
 class AttemptProgress:
     """Passes a job's progress on to its pump.
 
-    ``earlier`` is the progress of earlier attempts, encoded. With ``follows_failure``, its message
-    may explain a failure, and so must not be shown beside a success.
+    ``earlier`` is the progress of earlier attempts, encoded. ``follows_failure`` is true if one of
+    them has failed. The earlier message may then explain that failure, such as "the API is down",
+    and so must not be shown beside a success.
     """
 
     def __init__(
@@ -39,7 +44,7 @@ class AttemptProgress:
     ) -> None:
         self._earlier = _decode_report(earlier)
         self._shows_failure_message = follows_failure and bool(self._earlier.message)
-        #: What a loop shows if it has no message of its own.
+        #: What ``ctx.track`` and ``ctx.chunks`` show if they have no message of their own.
         self.message_for_loops = "" if follows_failure else self._earlier.message
         self._send = send
         self._wire_name = wire_name
@@ -87,7 +92,7 @@ class AttemptProgress:
         self._shows_failure_message = False
         self._earlier = self._earlier._replace(message="")
         if self.stored is None:
-            # This is no report of the attempt's own, so a wait has nothing to save.
+            # Leave ``stored`` unset. A wait saves ``stored``, and this attempt has reported nothing.
             self._send(*self._earlier)
         else:
             done, total, _message = self._last

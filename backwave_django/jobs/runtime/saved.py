@@ -1,6 +1,7 @@
 """Reads the values that a job's earlier attempts saved.
 
-It uses few statements and a bounded amount of memory.
+Each value, such as a position or the result of a step, is a *checkpoint* row with a name. A job may
+have thousands, so they are read in batches, with few statements and a bounded amount of memory.
 """
 
 from collections.abc import Sequence
@@ -37,6 +38,7 @@ class CheckpointReadCache:
     def __init__(self, source: CheckpointReader) -> None:
         self._source = source
         self._prefetched: dict[str, StoredCheckpoint] = {}
+        #: The rows whose values have not been fetched yet.
         self._unread: dict[str, StoredCheckpoint] = {}
 
     @cached_property
@@ -47,7 +49,7 @@ class CheckpointReadCache:
         return rows_by_name
 
     def take(self, name: str) -> StoredCheckpoint | None:
-        """Return a checkpoint with its value, or ``None``."""
+        """Return a checkpoint with its value, or ``None``. The value leaves the cache."""
         row = self.rows.get(name)
         if row is None or not row.size:
             return row

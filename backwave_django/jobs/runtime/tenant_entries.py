@@ -1,7 +1,10 @@
-"""Which entries of ``BACKWAVE["CARRY"]`` carry the tenant.
+"""Finds out which entries of ``BACKWAVE["CARRY"]`` carry the tenant.
 
-Entries keep the names that a project gave them, because waiting jobs have those in their tags. So
-what counts is what an entry's functions do, and not the words in its name or in their paths.
+Each entry has a name, a *reader* that returns a value at the enqueue, and a function that applies
+that value in the job. A project cannot rename an entry, because waiting jobs have the name in their
+tags. So the tenant's entry may have any name, and is recognized by its functions: they are known
+ones, or the reader returns another value inside a tenant than outside. Only as a last resort do the
+names ``tenant`` and ``tenant_id`` count.
 """
 
 from types import ModuleType
@@ -53,7 +56,8 @@ def _compare_with_public_schema(tenants: ModuleType) -> TenantEntries:
         values = _read_entries()
     with tenants.in_public_schema():
         public_values = _read_entries()
-    # A reader that fails for a stand-in needs a real tenant.
+    # Outside any tenant, ``in_any_tenant`` uses a fake one, which has no schema. A reader that
+    # fails there needs a real tenant, so it counts too.
     names = [
         name for name, value in values.items() if value is _FAILED or value != public_values[name]
     ]

@@ -1,4 +1,9 @@
-"""Reads the source of a decorator's wrapper, to learn which arguments it passes on."""
+"""Reads the source of a decorator's wrapper, to learn which arguments it passes on.
+
+Jobs store their arguments by name, and take the names from the function's signature. But if a
+wrapper calls ``function(connection, *args)``, the caller's first argument is really the function's
+second. No signature shows that, so ``parameters`` asks this module.
+"""
 
 import ast
 import inspect

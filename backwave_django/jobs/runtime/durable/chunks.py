@@ -1,9 +1,12 @@
 """``ctx.chunks()``: rows in chunks, each of which is committed with the position after it.
 
-A loop gives each row once, across attempts, or it is refused before its first chunk. So each loop
-has a position of its own, and each position has a digest that tells whether it belongs to the rows
-that a later attempt passes; see ``chunk_positions``. A loop that has finished before a later step
-gives no more rows, even if its source has new ones.
+A *position* records how far a loop has got, so that a later attempt can resume there. Each loop has
+its own. It is saved with a *digest*, a checksum of the source, which shows whether a later attempt
+passes the same rows. So a loop either gives each row once across all attempts, or raises before its
+first chunk.
+
+The end of a loop is recorded with the job's next save. From then on, the loop gives no more rows,
+even if its source has new ones.
 
 ``chunks_by_pk`` reads querysets, and ``chunks_by_offset`` reads all other sources.
 """
@@ -117,6 +120,7 @@ class ResumableChunkLoops:
         is_finished = ReplayMarker.FINISHED.key(position_key) in saved
         # A finished loop can be skipped without reading its source, which may have changed since.
         # Only if the job has several loops without names is the source needed, to tell them apart.
+        # That is so if a second unnamed loop has saved a position.
         is_unambiguous = is_named or f"{ValueKind.POSITION.prefix}2" not in saved
         if isinstance(rows, QuerySet):
             loop = _resume_by_primary_key(
@@ -147,6 +151,7 @@ class ResumableChunkLoops:
                 name = POSITION_CHECKPOINT
             else:
                 name = f"{ValueKind.POSITION.prefix}{self._unnamed_count}"
+            # This row, if there is one, names the remembered call in which the loop has run.
             marker_key = ReplayMarker.WITHIN.key(name)
             enclosing_call_marker = checkpoints.take(marker_key)
             if enclosing_call_marker is None:

@@ -1,7 +1,11 @@
 """Reads any iterable in chunks, and resumes it by counting the finished rows.
 
-That is safe only if those rows are the same in each attempt, so they are compared with the digest
-of the saved position.
+That is safe only if those rows are the same in each attempt. So ``ctx.chunks()`` saves a *digest*,
+which is a checksum of the finished rows, and compares it with the rows that a later attempt skips.
+
+A *scalar* row, such as a number or a saved model instance, identifies itself. A *compound* row,
+such as a tuple or a dict, needs a digest per field. Those are kept in the ``note``, a dict that is
+attached to the main digest, and is called ``saved`` when it is read back.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -152,7 +156,11 @@ def iter_chunks_by_offset(
 def iter_unpageable_chunks(
     source: UnpageableRows, size: int, *, done: int, saved_digest: int | None, key: RowKey | None
 ) -> ChunksWithPositions:
-    """Yield chunks by offset, and continue with the unfinished rows even if these have moved."""
+    """Yield the chunks of a queryset that cannot be read by primary key.
+
+    Finished rows may have left the queryset, which shifts the offsets. So each position also
+    describes the unfinished rows, and the loop continues wherever it finds those.
+    """
     rows = list(source)
     remaining = RemainingRows(
         [

@@ -1,6 +1,8 @@
 """Reads a queryset in chunks, and resumes it after the last finished primary key.
 
-A queryset is *pageable* if it can be read in the order of its primary key.
+This is how ``ctx.chunks()`` reads a *pageable* queryset, which is one that can be read in the order
+of its primary key. Each chunk comes with the *position* to save after it. That has the last primary
+key, and a *digest*: a checksum of the queryset's filters, with the number of rows read so far.
 """
 
 from collections.abc import Sequence
@@ -96,7 +98,7 @@ def iter_chunks_by_primary_key(
 ) -> ChunksWithPositions:
     """Yield the rows after the primary key ``last_pk``, in chunks.
 
-    ``rows_yielded`` is the number of rows in earlier chunks.
+    ``rows_yielded`` is the number of rows in earlier chunks, or ``None`` if that is unknown.
     """
     read_chunk = _read_models if yields_models(ordered) else _read_values
     while page := read_chunk(ordered if last_pk is None else ordered.filter(pk__gt=last_pk), size):

@@ -1,8 +1,12 @@
 """The steps of an async job, which may run concurrently in several tasks.
 
-A step that cannot continue yet suspends, or *parks*, its task. The ``StepScheduler`` lets one
-parked task continue at a time, and waits until the other tasks have reacted. It chooses in this
-order:
+A *step* is a remembered call or a wait. After a wait, the job function is *replayed* from the top,
+and its steps must finish in the same order as before. Otherwise a race between two events, for
+example, could have another winner.
+
+So a step that cannot continue yet suspends, or *parks*, its task. The ``StepScheduler`` lets one
+parked task continue at a time, and waits until the other tasks have *settled*, which means that
+they have reacted to that. It chooses in this order:
 
 1. steps that an earlier attempt has finished, in the order in which they were saved, so that the
    first of two events is also the first in each replay;
@@ -101,13 +105,15 @@ class StepScheduler:
         self._waits = waits
         self._signals = signals
         self._job_task = signals.task
-        #: A timeout that cancels a call may have begun before earlier calls, which a replay skips.
+        #: A cancelled call saves the time since this moment, and not since its own start. The
+        #: timeout that cancelled it may have begun before earlier calls, which a replay skips.
         self._began_at = perf_counter()
         self._parked: dict[Task, _ParkedStep] = {}
         #: Tasks that are in one of our database calls, and those that are in a remembered call.
         self._tasks_in_database_call: set[Task] = set()
         self._tasks_in_remembered_call: set[Task] = set()
         self._background_tasks: set[Task] = set()
+        #: The future that each task was suspended on when it was found to wait for other tasks.
         self._blocker_by_idle_task: dict[Task, object] = {}
         self._scheduler_task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
@@ -136,8 +142,9 @@ class StepScheduler:
             try:
                 return await self._replay_or_run_call(name, run, site)
             except asyncio.CancelledError:
-                # The cancellation came too late for a rollback. If the job saw it succeed, the job
-                # would take the step for undone. A new run sees how the step has really ended.
+                # If the call has ended, the cancellation came too late for a rollback, yet the job
+                # would think that the step was undone. So end the attempt, and let the next run see
+                # how the step has really ended.
                 is_ending = self._signals.cancel_reason or self._checkpoints.ending_error
                 if call_has_ended.is_set() and not is_ending:
                     restart = Released(f"step {name!r} was cancelled while it was committing")
@@ -212,7 +219,8 @@ class StepScheduler:
                 try:
                     return self._calls.replay(call)
                 except CallCancelled as cancelled:
-                    # The job function will cancel it again, unless its code has changed.
+                    # The job function has cancelled this call before, so give it the time to do so
+                    # again. If it doesn't, its code has changed, and the call is made after all.
                     await asyncio.sleep(cancelled.args[0] + BACKGROUND_TASK_AFTER_SECONDS)
                 return await self._replay_or_run_call(name, run, site)
             return await self._signals.shield(run(call), is_ending=self._is_attempt_ending)
@@ -241,7 +249,8 @@ class StepScheduler:
         was_rolled_back = False
 
         def call_or_roll_back() -> T:
-            # A thread cannot be cancelled. But a job that has cancelled a step takes it for undone.
+            # A thread cannot be cancelled, so the call runs to its end. If the job has cancelled
+            # the step meanwhile, it expects no writes, so roll them back.
             nonlocal was_rolled_back
             try:
                 return make_call()

@@ -1,9 +1,13 @@
 """Checks that ``chunks()`` gets the same rows again, if they are compound, such as tuples or dicts.
 
-A changed value may mean that somebody has corrected a row, or that the rows have moved. Nothing in
-the rows tells these apart, so a loop resumes only if no value has changed, or if the job says with
-``key`` what identifies a row. Each field has its own digest, so that a ``key`` which is added later
-can still be checked.
+A loop resumes by skipping as many rows as it has finished. To check that these are still the same
+rows, it saves *digests*, which are checksums of their values. They are kept in a dict, the *note*,
+that goes with the loop's saved position.
+
+A changed value may mean that somebody has corrected a row, or that the rows have *moved* to other
+offsets. Nothing in the rows tells these apart, so a loop resumes only if no value has changed, or
+if the job says with ``key=`` what identifies a row. Each field, or column, has its own digest, so
+that a ``key=`` which a later deploy adds can still be checked against that field.
 
 The content of XML elements has digests of its own. Positions that release 2.0 has saved lack
 them, because it took an element for an opaque object.
@@ -50,7 +54,10 @@ class FieldDigests:
 
     @property
     def can_show_a_move(self) -> bool:
-        """Whether other rows in these places would probably have given other digests."""
+        """Whether the digests would probably change if the rows moved.
+
+        They might not if all rows look alike, or if some value has no stable text.
+        """
         return (self._has_distinct_rows or self._count == 1) and not self.has_unstable_values
 
 
@@ -88,7 +95,11 @@ class RowDigests:
 
 
 class AddedKeyCheck:
-    """Finds out whether the finished rows are the same, by a key that the saved position lacks."""
+    """Checks the finished rows of a loop that has got a ``key=`` since it saved its position.
+
+    No digest of the keys was saved. But if each part of the key has the saved digest of some field,
+    the rows are the same, even though their other fields have changed.
+    """
 
     def __init__(self) -> None:
         self._rows = RowDigests()

@@ -1,6 +1,10 @@
 """The jobs of a ``ctx.gather``, which are called its parts.
 
-This module builds these jobs, and saves a snapshot of how they ended.
+This module builds these jobs, and saves a *snapshot* of how they ended. After each wait, the
+gathering function is *replayed* from the top, and the snapshot gives it the same results again.
+
+A replay enqueues no parts, so it does not read the gather's ``calls``. That matters if several
+gathers share an iterator, which ``consume_islices_on_replay`` and ``find_source_iterators`` handle.
 """
 
 from collections import deque
@@ -52,9 +56,11 @@ def build_gather_jobs(calls: Iterable[Any]) -> list[NewJob]:
 def refuse_parts_that_need_kept_keys(
     parts: Sequence[NewJob], find_kept_keys: Callable[[], Mapping[str, str]]
 ) -> None:
-    """Raise ``InvalidOption`` if a part needs a slot of a key that a job above it keeps.
+    """Raise ``InvalidOption`` if a part needs a limit's slot that a job waiting for it keeps.
 
-    Free slots make no difference. Otherwise the job would pass its tests, and deadlock under load.
+    Under ``Limit(until="finished")``, a job keeps its slot while it waits for its parts. If a part
+    needs the same key, waiting jobs can fill all slots. This raises even while slots are free,
+    because otherwise the job would pass its tests, and deadlock under load.
     """
     needed = {key: part.wire_name for part in parts for key in list_marked_keys(part.limit_key)}
     if not needed:
@@ -227,7 +233,7 @@ def _decode_value(text: bytes) -> Any:
 
 
 def _progress_to_list(progress: JobProgress) -> list[object]:
-    """Return the three items of the stored format, in which the data is a note on the first."""
+    """Return ``[done, total, message]``. The stored format attaches any data to ``done``."""
     done, total, message = progress
     data = get_stored_data(progress)
     return [done if data is None else IntWithMetadata(done, {"data": data}), total, message]

@@ -1,7 +1,8 @@
 """Finds the unfinished rows of a queryset that ``ctx.chunks`` cannot read by primary key.
 
-An offset is useless once finished rows have left the query. So each position also describes the
-rows that are still to do, and a later attempt looks for exactly that sequence.
+Such a loop resumes at an offset, which is wrong once finished rows have left the query, as with
+``filter(sent=False)``. So its saved position also describes the rows that are still to do, by their
+number and checksums. A later attempt looks for exactly that sequence of rows.
 """
 
 from collections.abc import Iterator, Sequence

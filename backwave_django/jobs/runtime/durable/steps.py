@@ -1,4 +1,10 @@
-"""The durable steps of one attempt, which can override the job function's outcome."""
+"""Bundles the objects behind ``ctx.checkpoint``, ``ctx.chunks``, ``ctx.remember`` and the waits.
+
+Any of these can end the attempt by raising: a wait raises ``Suspended``, for example. That
+exception is also recorded as ``checkpoints.ending_error``, because the job function may catch it.
+When the function has returned or raised, the worker calls ``raise_if_attempt_ended`` or
+``handle_job_error``, which decide whether the ending error overrides the function's own outcome.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -98,8 +104,8 @@ class DurableSteps:
             is_cancelled = self._signals.cancel_reason is CancelReason.OPERATOR
             with suppress(Exception):  # A warning must not change how the attempt ends.
                 self.calls.save_skipped_call_names(is_cancelled=is_cancelled)
-        # If a step has ended the attempt with ``error`` itself, there is nothing to do: the call
-        # below clears errors only if no step has ended the attempt.
+        # The function has failed by itself, or has let the ending error pass. Nothing is overridden
+        # then, and saved exceptions are cleared only in the first case.
         if ending_error is None or ending_error is error:
             self._clear_errors_for_retry(error)
         elif ending_error.__cause__ is error:

@@ -1,5 +1,8 @@
 """Tells whether an attempt's asyncio tasks are working, or only waiting for each other.
 
+The ``StepScheduler`` needs to know that. When an async job reaches a wait such as ``ctx.asnooze``,
+its attempt should end only once no other task is working.
+
 asyncio has no public way to tell, so this reads the private attributes in
 ``private_apis.TASK_STATE``. Without them, a waiting task looks like a working one, so callers
 require them first. Only ``seconds_until_next_timeout`` has a fallback.

@@ -1,7 +1,11 @@
 """Waits that free their worker: for a time, for an event, and for other jobs.
 
-A wait saves what it waits for, and ends the attempt as a snooze. The next attempt starts from the
-top of the function, and finds each wait by its name. A wait that is found keeps its time or jobs.
+These are ``ctx.snooze``, ``ctx.wait_for`` and ``ctx.gather``. A wait saves what it waits for in a
+``Checkpoint`` row, and ends the attempt by raising ``Suspended``. The next attempt *replays* the
+function from the top, and finds each wait by its name, with its original end time or jobs.
+
+A ``begin_*`` method returns a ``PendingWait``. If that is over, ``get_result_or_raise`` gives its
+result, and otherwise ``suspend`` ends the attempt. The jobs of a gather are its *parts*.
 """
 
 import json
@@ -55,7 +59,8 @@ from backwave_django.jobs.tags import carry_hooks
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 from backwave_django.logs import warn_of_mistake
 
-#: A job with several gathers is scheduled, so it needs a due time. An ended part wakes it earlier.
+#: A job that waits for several gathers at once is in the ``scheduled`` state, so it needs a due
+#: time. The end of a part wakes it earlier.
 _MULTI_GATHER_RECHECK_DELAY: Final = timedelta(days=1)
 _MAX_WAITS_LOGGED: Final = 5
 REPEATED_EFFECT_WARNING: Final = (
@@ -184,7 +189,8 @@ class DurableWaits:
         wait = Wait(WaitKind.EVENT, name, self._resolve_end_time("timeout", timeout))
         with self._checkpoints.save_transaction():
             self._save_wait_end_time(wait)
-            # The job is late. Had it been on time, the sender would have got a conflict.
+            # The event came after the timeout, but before the job reached this wait. It counts as
+            # timed out, just as it would if the job had been waiting already.
             if event and isinstance(timeout, datetime) and event.saved_at > timeout:
                 event = event._replace(value=EVENT_TIMED_OUT)
                 timed_out = Checkpoint(event.name, EVENT_TIMED_OUT, saves=event.saves)
@@ -211,7 +217,8 @@ class DurableWaits:
             ids = self._enqueue_gathered_jobs(name, jobs)
             return PendingWait(wait, parts=_read_gathered_jobs(ids), raises=raises)
         hex_ids = cast("list[str]", decode(saved.value))
-        # Measuring other iterables would run the project's code, so only a harness does that.
+        # Only lists and tuples are counted. Counting another iterable would run the project's code,
+        # which is left to the test harness.
         if (type(calls) is list or type(calls) is tuple) and len(calls) != len(hex_ids):
             warn_of_mistake(CHANGED_CALLS_WARNING, self._wire_name, name)
         self._unconsumed_iterators |= consume_islices_on_replay(calls)
@@ -328,7 +335,10 @@ class DurableWaits:
         return saved
 
     def _restore_progress(self, name: str, wait: StoredCheckpoint) -> None:
-        """Report the progress with which the job paused here, as a replay may skip its source."""
+        """Report the progress that the job had when it paused at this wait.
+
+        A replay may skip the code that reported it, such as a remembered call.
+        """
         saved = {
             key: value_by_wait.get(name)
             for key, (run, value_by_wait) in self._saved_progress.items()
