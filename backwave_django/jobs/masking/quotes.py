@@ -1,16 +1,23 @@
-"""Decides which of a job's values are masked where errors, logs, outputs and spans quote them.
+"""Collects a job's own secrets, so that they are masked in its errors, logs, outputs and spans.
 
-A name is only a guess, and the payload stores such a value in plain text anyway. So stored text
-loses only the declared secrets, and whatever shows or sends it masks the rest. The secrets that
-steps return are masked before they are stored too, because lists of jobs read no steps. So are the
-messages in a traceback that name a secret, because only the exception tells them from its frames.
+A job with the argument ``token="abc123"`` may fail with "invalid: abc123". Nothing in that message
+looks secret, so it must be searched for the job's values. There are two kinds:
 
-A doubtful name does not justify an unreadable error. The value of ``key="reports/may.csv"`` is
-therefore masked only under its name, while that of ``key="sk_live_4eC39Hq"`` is masked everywhere.
+- A *declared* secret is named in the job type's ``secret`` option. It is masked before any text is
+  stored.
+- A *guessed* secret only has a name that suggests one. The payload has it in plain text anyway, so
+  it stays in stored text, and is masked when that text is shown or sent.
+
+Two more things are masked before they are stored. One is the secrets that steps return, because the
+lists of jobs don't read steps, and so could not mask them later. The other is a traceback's
+messages that name a secret, because without the exception, they cannot be told from its frames.
+
+A *doubtful* name, such as ``key``, does not justify an unreadable error. So an *ordinary* value,
+which does not look generated, is masked only under that name, as in ``key="reports/may.csv"``. The
+value of ``key="sk_live_4eC39Hq"`` is masked everywhere.
 
 The *forms* of a secret are the strings to search for: the secret itself, and the parts of it that
-are often quoted alone. A *declared* secret is named in the job type's ``secret`` option, and a
-*guessed* one only has a name that suggests a secret. An *ordinary* value does not look generated.
+are often quoted alone.
 """
 
 import re
@@ -69,14 +76,17 @@ _secrets_of_attempts: Final[WeakValueDictionary[tuple[UUID, str, str], JobSecret
 
 
 def get_attempt_secrets(job: LeasedJob) -> JobSecrets:
-    """Return the secrets of a running attempt. Its log keeps them, with those of its steps."""
-    if job.followers:
+    """Return the secrets of a running attempt, including those that its steps have returned.
+
+    All callers share one object, which lives as long as the attempt's log refers to it.
+    """
+    if job.followers:  # With ``batch``, these are the other jobs that the same call serves.
         return share_attempt_secrets(_SecretsOfCall(job), job)
     return share_attempt_secrets(JobSecrets(job.wire_name, job.payload), job)
 
 
 def share_attempt_secrets(secrets: JobSecrets, job: LeasedJob) -> JobSecrets:
-    """Make ``secrets`` those of a job's attempt, unless it has some. Return those that it has."""
+    """Register ``secrets`` for a job's attempt, unless it has some. Return the registered ones."""
     return _secrets_of_attempts.setdefault((job.lease_id, job.wire_name, job.payload), secrets)
 
 
@@ -243,9 +253,10 @@ class JobSecrets:
 
 
 class _SecretsOfCall(JobSecrets):
-    """The secrets of all jobs of a shared call.
+    """The secrets of all jobs that one call of a ``batch`` function serves.
 
-    They are masked before anything is stored, because a page knows only those of its own job.
+    An error of the call may quote any of them, but a page knows only those of its own job. So they
+    all count as declared, and are masked before anything is stored.
     """
 
     def __init__(self, leader: LeasedJob) -> None:

@@ -136,7 +136,7 @@ class KnownSecrets:
         return self.mask(text) if len(text) - end < _MIN_CHARS else self.mask(text[:end]) + MASK
 
     def find_safe_end(self, text: str) -> int:
-        """Return how much of ``text`` can be masked now, whatever text follows it.
+        """Return how much of a text that arrives in pieces can be masked now, whatever follows.
 
         The rest may be the beginning of a secret, either plain or escaped once.
         """
@@ -160,6 +160,7 @@ class KnownSecrets:
         return len(text) < self._strings.shortest and len(text) < self._words.shortest
 
     def _find_beginning(self, text: str) -> int:
+        """Return where an unfinished secret begins at the end of ``text``, or else its length."""
         searched = text.replace("+", " ")
         return min(self._strings.find_beginning(searched), self._words.find_beginning(searched))
 

@@ -58,7 +58,11 @@ class StringSet:
         return self._find_separately(text)
 
     def find_beginning(self, text: str) -> int:
-        """Return where ``text`` begins a string that it does not finish, or else its length."""
+        """Return the index from which the end of ``text`` is the start of a longer string.
+
+        For the string ``"secret"`` and the text ``"my sec"``, that is 3. If ``text`` does not break
+        off inside a string, the result is its length.
+        """
         if not self._lengths:
             return len(text)
         if self._indexed_count != len(self._strings):

@@ -3,6 +3,9 @@
 A string may contain JSON, the ``repr()`` of a dictionary, URLs, a query or a connection string,
 often in the middle of a sentence or cut off. So it is not parsed as a whole. Patterns only locate
 the names, the standard library decodes what is escaped, and all other text stays as it is.
+
+For example, ``mask_text`` turns ``GET /?page=2&token=abc`` into ``GET /?page=2&token=********``.
+``find_secrets`` does the search, and returns a ``Finding`` for each secret.
 """
 
 import json

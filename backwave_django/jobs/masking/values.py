@@ -1,4 +1,9 @@
-"""Masks the secrets in a job's arguments, output and other structured values."""
+"""Masks the secrets in a job's arguments, output and other structured values.
+
+A value is masked if its name suggests a secret, as in ``{"password": ...}``, or if the job type
+*declares* it in its ``secret`` option. Strings are also searched for secrets inside them. Functions
+such as ``build_masked_json_regex`` tell cheaply whether stored JSON may have anything to mask.
+"""
 
 import json
 import re
@@ -89,10 +94,10 @@ def mask_call(
 
 
 def _mask_mail_contents(mail: dict[str, object]) -> dict[str, object]:
-    """Return the fields of a mail without its bodies and attachments, as they may reset a password.
+    """Return the fields of a mail without its bodies and attachments, which may hold a reset link.
 
-    Unlike other secrets, these still reach the SQL of a search, whose time may so depend on them.
-    Otherwise each search would have to read every mail.
+    Unlike other secrets, these are not kept from the SQL of a search, so the time that a search
+    takes may depend on them. Otherwise each search would have to read every mail.
     """
 
     def mask(name: str, value: object) -> object:
@@ -189,8 +194,8 @@ def get_celery_kwargsrepr(call: Any) -> str | None:
     """
     try:
         message = json.loads(call[CELERY_MESSAGE_KEY])
-        # Only a task whose arguments are solely in the message's ``body``, without ``masks``,
-        # qualifies.
+        # The arguments must be solely in the message's ``body``. The message must also lack
+        # ``masks``, which means that the sender has hidden arguments behind a custom repr.
         if call["args"] or call["kwargs"] or "body" not in message or "masks" in message:
             return None
         kwargsrepr = str(message["headers"].get("kwargsrepr") or "{}")

@@ -38,7 +38,10 @@ def get_function_parameters(
 
 
 def _build_stand_in(function: Any, *, follow_wrapped: bool) -> Any:
-    """Return a callable with the same parameters, whose annotations are ``_Unevaluated``."""
+    """Return a callable with the same parameters, whose annotations are ``_Unevaluated``.
+
+    ``inspect.signature`` can read this stand-in without running any of the project's code.
+    """
     build = partial(_build_stand_in, follow_wrapped=follow_wrapped)
     # Like ``inspect.signature``, look through methods, decorators, partials and callable objects.
     if isinstance(function, MethodType):

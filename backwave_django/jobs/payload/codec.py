@@ -14,8 +14,8 @@ The ``values`` module adds dataclasses, enums and models. Here they are decoded 
 that pages, masks and searches need none of their classes.
 
 The text is JSON that every supported database can store, ``jsonb`` included, and holds neither NUL
-nor lone surrogates. Each writer receives the number of bytes left, and stops when none remain, so a
-refusal costs no more than the limit.
+nor lone surrogates. Each type has a *writer* function in ``_WRITERS_BY_TYPE``. A writer receives
+the number of bytes left, and stops when none remain, so a refusal costs no more than the limit.
 
 A *tag* is a JSON object with one key, such as ``{"$uuid": "..."}``, that stands for a type that
 JSON lacks. ``extended_types``, imported here as ``tags``, writes and reads them.
@@ -325,8 +325,8 @@ def _write_dict_key(key: Any, bytes_left: int = MAX_PAYLOAD_BYTES) -> str:
     return _quote_json_string(text)
 
 
-#: Parameters have few names, and each is written with every call. Typed, because a member of an
-#: enumeration may equal a string and is refused all the same.
+#: Cached, because every call writes the same few names. ``typed=True`` keeps an enum member, which
+#: must be refused, from hitting the entry of a string that it equals.
 _write_argument_name = lru_cache(maxsize=4096, typed=True)(_write_dict_key)
 
 

@@ -1,13 +1,13 @@
 """Stores exceptions as text, so that a later attempt can raise the error of a ``ctx.remember``.
 
-The text has the class, the cause, and those arguments and attributes that the codec can store.
-Under ``packed``, it has other values that exceptions often hold, such as exceptions and HTTP
-headers. Only subclasses of ``Exception`` and ``Enum``, and what
-``_DESERIALIZERS_BY_KIND`` returns, are ever made from it.
+The text is JSON with the class, the cause, and those arguments and attributes that the payload
+codec can store. Its ``packed`` field has other values that exceptions often hold, such as nested
+exceptions and HTTP headers, each as ``[kind, content]``. Decoding only ever creates subclasses of
+``Exception`` and ``Enum``, and what ``_DESERIALIZERS_BY_KIND`` returns.
 
-An exception that quotes a secret argument is stored under ``encrypted``. Masking it would not do,
-because the replay might then take another branch. Beside it is a copy without the values that quote
-the secret, because the stored format always has the plain fields.
+An exception that quotes a secret argument is stored in the ``encrypted`` field. Masking the secret
+would not do, because the job might then handle the exception differently in its next attempt. The
+stored format always has the plain fields too, so they get a copy without the values that quote it.
 """
 
 import re
@@ -44,8 +44,8 @@ _MAX_TOP_LEVEL_VALUES: Final = 30
 #: How many values inside the arguments and attributes are kept, and how deep they may be.
 _MAX_NESTED_VALUES: Final = 2_000
 _MAX_NESTING_DEPTH: Final = 12
-#: The attribute that holds the keys under which an exception is saved. A table of the exceptions
-#: themselves would keep their frames alive.
+#: The attribute in which an exception object notes the names of the rows that it is saved in. A
+#: table of the exceptions themselves would keep their frames alive.
 SAVED_KEYS_ATTRIBUTE: Final = "_backwave_mark"
 #: Attributes that the class makes by itself, or that only serve tracebacks and finalizers.
 _SKIPPED_ATTRIBUTES: Final = frozenset(

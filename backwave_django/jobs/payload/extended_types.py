@@ -1,12 +1,12 @@
 """Writes and reads the types that JSON lacks, each as an object with one key, the *tag*.
 
 ``{"$uuid": "..."}`` is a UUID. Only an object whose one key starts with a dollar is a tag; where a
-dict of the author looks like one, its key is written with one dollar more, and reading takes that
-one off again. So objects can be read from the inside out, in one pass of the JSON parser.
+user's own dict looks like one, its key is written with one dollar more, and reading takes that one
+off again. So objects can be read from the inside out, in one pass of the JSON parser.
 
-Plain numbers are what a JSON number keeps in every database. PostgreSQL's ``jsonb`` stores numbers
-as exact decimals: an exponent is written out (``1e300`` would come back as an integer) and a
-negative zero loses its sign. Such floats are tagged.
+A number stays a plain JSON number only if every database gives it back unchanged. PostgreSQL's
+``jsonb`` stores numbers as exact decimals: an exponent is written out (``1e300`` would come back as
+an integer) and a negative zero loses its sign. Such floats are tagged.
 
 A tag may come twice in its object. The first then holds a note, such as the zone of a datetime.
 JSON parsers keep the last of two equal keys, so releases that know no notes still read the value.
@@ -162,7 +162,10 @@ def has_stored_object(value: Any) -> bool:
 
 
 class _JobFunctions(msgspec.Struct):
-    """Finds the job types, whose annotations name classes. The registry fills this in."""
+    """Two lookups of the registry, which imports this module and so cannot be imported here.
+
+    The registry fills them in. Stored classes are found through the annotations of job types.
+    """
 
     find: Callable[[str], Callable[..., Any] | None] = lambda _wire_name: None
     all: Callable[[], Sequence[Callable[..., Any]]] = tuple

@@ -1,6 +1,8 @@
 """Stores what the exceptions of Pydantic and httpx hold, without importing either for that.
 
-API clients such as ``openai`` put the request and the response of httpx into their own exceptions.
+The exception of a ``ctx.remember`` call is saved, so that a later attempt can raise it again. The
+``exceptions`` module does that, and calls this one for Pydantic's ``ValidationError``, and for the
+request and the response of httpx, which API clients such as ``openai`` put into their exceptions.
 """
 
 import reprlib
@@ -73,6 +75,7 @@ def dump_validation_error(error: Any, pack: Callable[[object], object]) -> Store
     """
     if _get_public_path(error) != _VALIDATION_ERROR:
         return None
+    # Each "line" is a dict that describes one error. ``lost`` names what could not be stored.
     lines = error.errors(include_url=False)
     lost = set()
     chars_left = _MAX_INPUT_CHARS

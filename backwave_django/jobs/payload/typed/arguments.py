@@ -1,4 +1,6 @@
-"""Applies ``dump`` and ``load`` to the arguments of a call.
+"""Prepares the typed values in a call's arguments for storage, and restores them.
+
+This applies ``dump`` and ``load`` to each argument, with the annotation of its parameter.
 
 A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, and *plain data* is
 anything else, such as a dict. *Notes* are remarks about a conversion for the person who caused it.

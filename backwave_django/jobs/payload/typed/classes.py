@@ -4,7 +4,8 @@ A stored value names its class by a *path*, such as ``shop.orders:Address``. Imp
 its code, so a path is imported only from an installed app or from ``VALUE_MODULES``. Any other
 class must be a standard one, or appear in the annotations of a job.
 
-A *typed value* is an instance that is stored with its class: see ``is_typed_class``.
+A *typed value* is an instance that is stored with its class: a dataclass, an enum member, a msgspec
+struct, or a Pydantic model or secret.
 """
 
 import re
@@ -73,7 +74,10 @@ def is_secret_class(cls: type) -> bool:
 
 
 def find_unwrapper(cls: type) -> Callable[[Any], object] | None:
-    """Return the function that reduces an instance to its constructor's value, or ``None``."""
+    """Return the function that reduces an instance to its constructor's value, or ``None``.
+
+    For example, it is ``str`` for a path, and ``list`` for a set.
+    """
     return str if _PYDANTIC_URL.fullmatch(get_path(cls)) else _WRAPPERS.get(cls)
 
 

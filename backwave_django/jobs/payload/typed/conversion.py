@@ -4,7 +4,7 @@ Unions and containers are taken apart here, because msgspec supports no unions o
 Pydantic class goes to Pydantic as a whole, and msgspec gets what remains.
 
 A *typed* class is a dataclass, an enum, a msgspec struct or a Pydantic model. Anything else is
-*plain*.
+*plain*. *Typed in* is unrelated: it means that a person has entered the value, as in the admin.
 """
 
 from collections import defaultdict
@@ -80,11 +80,13 @@ class _Attempt(NamedTuple):
 class Converter:
     """Converts values. ``notes`` collects what the person who typed them should know.
 
-    By default, the rules are those of the libraries. ``is_typed_in`` is for an argument that a
-    person has typed, and changes two things outside the fields of classes. Spellings such as
-    ``"Yes"`` are accepted. And what no argument can hold, such as a set, is only checked.
+    By default, the rules are those of Pydantic and msgspec. ``is_typed_in`` is for an argument that
+    a person has entered, and changes two things outside the fields of classes. Spellings such as
+    ``"Yes"`` for ``True`` are accepted. And a value whose annotated type cannot be stored as an
+    argument, such as a set, is checked against that type, but stays JSON data.
 
-    A dry run only finds out whether a value has the fields of a dataclass or a struct.
+    With ``is_dry_run``, no dataclass or struct is built. The converter only finds out whether the
+    value has the fields for one.
     """
 
     def __init__(self, *, is_typed_in: bool = False, is_dry_run: bool = False) -> None:
@@ -253,7 +255,7 @@ class Converter:
             raise
 
     def _is_exact(self, value: Any, member: Any) -> bool:
-        """Return whether a member takes a value without counting it as another spelling."""
+        """Return whether a union's member takes a value without the lenient ``is_typed_in``."""
         if not self._is_typed_in:
             return True
         return not isinstance(self._dry_run.try_member(value, member).result, ValueRefused)

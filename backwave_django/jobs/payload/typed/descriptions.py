@@ -1,4 +1,9 @@
-"""Describes the classes of arguments for the job manifest."""
+"""Describes the dataclasses, enums and models in a job's annotations, for the job manifest.
+
+The manifest is a committed file that lists each job type's parameters, so that a change which would
+break waiting jobs is noticed. Fields are written like parameters, as in ``"count: int = ..."``, so
+that the same rules can compare them.
+"""
 
 from collections import Counter
 from collections.abc import Iterable

@@ -1,8 +1,10 @@
 """Replaces the typed values in a value with ``StoredObject``, or refuses them.
 
-A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. A *layout* describes
-the fields of such a class. Each field is stored with a checksum of its annotation, which shows
-``load`` whether a deploy has changed that annotation.
+A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. The JSON codec cannot
+write one, but it can write a ``StoredObject``, which has the path of the class and the content.
+
+A *layout* describes the fields of such a class. Each field is stored with a checksum of its
+annotation, which shows ``load`` whether a deploy has changed that annotation.
 """
 
 from collections import deque
@@ -35,7 +37,8 @@ from backwave_django.jobs.payload.typed.libraries import (
     serialize_with_pydantic,
 )
 
-#: The least that the tag of an object takes, and how many levels of nesting it counts as.
+#: The fewest bytes that a ``StoredObject`` takes as JSON, and how many levels of nesting it counts
+#: as.
 _OBJECT_BYTES: Final = 30
 _OBJECT_DEPTH: Final = 3
 _NOT_SERIALIZED: Final = sentinel("_NOT_SERIALIZED")
@@ -103,6 +106,7 @@ class _Dumper:
 
     def _dump_object(self, value: Any, expected: tuple[type, ...], depth: int) -> StoredObject:
         cls: Any = type(value)
+        # ``unwrap`` reduces a set, a path or the like to the plain value that rebuilds it.
         unwrap = classes.find_unwrapper(cls)
         layout = find_layout(cls)
         is_named_tuple = layout and issubclass(cls, tuple)
@@ -241,6 +245,7 @@ def _is_same(first: Any, second: Any) -> bool:
 
 
 def _check_post_init_changes_nothing(layout: Layout, state: State) -> None:
+    """Refuse a msgspec struct whose ``__post_init__``, which loading runs again, would alter it."""
     hint = "let it accept its own results unchanged, or use a dataclass"
     try:
         again = layout.read(layout.restore(deepcopy(state))).fields

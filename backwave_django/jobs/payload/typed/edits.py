@@ -41,7 +41,7 @@ class Rebuilt(Struct):
 
 
 class Replaceable(Struct):
-    """An object that takes on the class in its annotation, if that no longer includes its own."""
+    """An object that gets the annotated class, if the annotation no longer allows its stored one."""
 
     stored: StoredObject
 
@@ -81,7 +81,11 @@ def _is_unchanged(plain: Any, edited: Any) -> bool:
 
 
 def _has_same_origins(plain: Any, edited: Any) -> bool:
-    """Return whether no object in two equal values has taken the place of another."""
+    """Return whether the dicts in two equal values also stand for the same stored objects.
+
+    Objects of two classes can have equal fields, so an edit that swaps them shows only in
+    ``ObjectFields.origin``, the object that each dict was made from.
+    """
     if type(plain) is type(edited) is ObjectFields and edited.origin not in (None, plain.origin):
         return False
     if isinstance(plain, dict):
@@ -171,7 +175,10 @@ def _edit_items(original: Any, edited: Any) -> list[Any]:
 
 
 def _has_unclear_copy(original: Any, edited: Any) -> bool:
-    """Return whether a list has a dict that neither its fields nor its place identify."""
+    """Return whether an edited list has a plain dict that could stem from any of several objects.
+
+    A copy such as ``{**item}`` loses its ``origin``, so only its fields or its index identify it.
+    """
     paths: dict[str, set[str]] = {}
     for item in original:
         if type(item) is StoredObject and item.fields is not None:

@@ -1,8 +1,9 @@
 """Fits a stored value to an annotation that a deploy has changed.
 
-The value has already been through its validators, and one that scales, hashes or decodes it must
-not do so twice. The libraries cannot skip validators, so the annotation is taken apart here. They
-only check its constraints, and convert those parts of the value whose type is no longer allowed.
+For example, a field was stored as an ``int``, and is now a ``Decimal``. The value has already been
+through its validators, and one that scales, hashes or decodes it must not do so twice. Pydantic and
+msgspec cannot skip validators, so the annotation is taken apart here. These libraries only check
+its constraints, and convert those parts of the value whose type is no longer allowed.
 """
 
 from collections import abc, defaultdict
@@ -50,12 +51,16 @@ def fits(value: Any, annotation: Any, *, pydantic_config: Any = None) -> bool:
 
 
 class Fitter:
-    """Fits values to annotations. ``convert`` gets each part of another type, if it is given."""
+    """Fits values to annotations.
+
+    ``convert`` is called for each part of a value whose type the annotation does not allow. If it
+    is ``None``, such a part is refused.
+    """
 
     def __init__(self, convert: Change | None, *, pydantic_config: Any) -> None:
         self._convert = convert
         self._config = pydantic_config
-        #: Whether a part of another type has bypassed validators that its input normally gets.
+        #: Whether a part was converted without the validators that normally get its raw input.
         self.has_skipped_validators = False
 
     def fit(self, value: Any, annotation: Any) -> Any:
@@ -110,7 +115,8 @@ class Fitter:
             except ValueRefused as error:
                 errors.append(error)
         if len(candidates) > 1:
-            # The library only chooses the member, because it has run all validators again.
+            # Several members fit, so let the library choose one. Its result is not returned,
+            # because it has been through all validators again.
             chosen = self._convert(deepcopy(value), union)
             candidates = [
                 each for each in candidates if fits(chosen, each[0], pydantic_config=self._config)

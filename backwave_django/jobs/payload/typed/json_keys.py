@@ -1,4 +1,9 @@
-"""Matches the keys of JSON objects to fields, because the libraries drop unknown keys silently."""
+"""Matches the keys of a JSON object to the fields of the class that it is converted to.
+
+Such JSON comes from an operator or an upcast. Pydantic and msgspec drop unknown keys silently, so a
+misspelt field would go unnoticed. The admin also shows each object with a ``"$class"`` key, which
+must be removed again. A *note* is a remark for the operator that does not stop the conversion.
+"""
 
 from collections.abc import Iterator
 from functools import lru_cache

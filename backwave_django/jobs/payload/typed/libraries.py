@@ -1,4 +1,4 @@
-"""The calls of Pydantic and msgspec.
+"""Converts and checks values with Pydantic and msgspec, and raises ``ValueRefused`` for failures.
 
 Errors name the field, but never its value, which may be a secret.
 """
@@ -29,7 +29,9 @@ from backwave_django.jobs.payload.typed.type_forms import describe, iter_constra
 
 _MAX_CACHED_VALIDATORS: Final = 1024
 _NO_CONFIG: Final[dict[str, Any]] = {}
-#: The keys are IDs, because ``A | B`` equals ``B | A``. Each entry keeps its objects alive.
+#: Pydantic's validators, by the ``id()`` of an annotation and a config. Equality would not do,
+#: because ``A | B`` equals ``B | A``, although the order can decide which class a value gets. Each
+#: entry also holds both objects, so that their IDs are not reused.
 _validators: Final[dict[tuple[int, int], tuple[Callable[..., Any], object, object]]] = {}
 
 
@@ -57,8 +59,8 @@ def _convert_custom_type(cls: type, value: Any) -> Any:
     if issubclass(cls, str) and isinstance(value, str):
         return cls(value)
     # Classes such as paths and IP addresses are built from one plain value. Subclasses count
-    # because an annotation says ``Path``, while only ``PosixPath`` or ``WindowsPath`` has an
-    # unwrapper.
+    # because an annotation says ``Path``, while ``find_unwrapper`` knows only ``PosixPath`` or
+    # ``WindowsPath``.
     return cls(value) if any(map(find_unwrapper, (cls, *cls.__subclasses__()))) else value
 
 

@@ -1,9 +1,15 @@
 """Turns each ``StoredObject`` in a decoded value into an instance of its class as it is now.
 
-A *layout* describes the fields of a class. Each field was stored with a *checksum* of its
-annotation, so a field whose checksum is missing has changed, or has a custom type that Pydantic
-serialized. ``Edited``, ``Rebuilt`` and ``Replaceable`` mark what an upcast or a form has done to a
-value: see ``edits``.
+A ``StoredObject`` is a dataclass, an enum member or a model as it is stored: the path of its class,
+and its content. A *layout* describes the fields of a class. Each field was stored with a *checksum*
+of its annotation. A field whose checksum is missing has either been changed by a deploy, and must
+be *fitted* to its new annotation, or has a custom type that Pydantic serialized.
+
+If an upcast or an operator has edited the value, ``edits`` has wrapped its parts:
+
+- ``Edited`` is new or has changed, and must be converted to its annotation.
+- ``Rebuilt`` has another structure than the stored value, so objects may have moved inside it.
+- ``Replaceable`` is an object that may take on another class, if its annotation names one.
 """
 
 from contextlib import suppress
@@ -50,8 +56,8 @@ def load(
 ) -> Any:
     """Return a decoded value with its typed values restored. Raises ``ValueDoesNotFit``.
 
-    An ``Edited`` value is converted to its annotation if a person has typed it in, or if that
-    names a typed class. Remarks about the conversion are added to ``notes``.
+    An ``Edited`` value is converted to ``annotation`` if a person has typed it in, or if the
+    annotation names a dataclass, an enum or a model. Remarks about that are added to ``notes``.
     """
     for_fields, for_argument = Converter(), Converter(is_typed_in=is_typed_in)
     try:
@@ -242,7 +248,8 @@ def _load_pydantic_field(
         with suppress(ValueRefused):
             converted = convert(deepcopy(value), field.annotation)
             is_custom = any(map(_is_custom_type, classes.iter_item_classes(converted)))
-            # The missing checksum may be another field's, and this one's type may be new.
+            # The field without a checksum may be another one, while this one has a new type. So
+            # accept the result only if serializing it gives the stored value again.
             if is_custom and is_serialized_form(value, converted, field.annotation, config=config):
                 return converted
     fitted, has_skipped_validators = _fit_without_validators(value, field, layout)

@@ -1,4 +1,8 @@
-"""Takes resolved annotations apart, and describes them."""
+"""Takes evaluated type annotations apart, and describes them as text.
+
+These helpers hide the differences between the forms that an annotation can take, such as aliases,
+``Annotated``, unions, and the generics of ``typing`` and of Pydantic.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import InitVar
@@ -33,7 +37,10 @@ def join_union(members: Sequence[Any]) -> Any:
 
 
 def iter_narrower_types(annotation: Any) -> Iterator[Any]:
-    """Yield what a union may have been before it was widened: each member, and all but one."""
+    """Yield what a union may have been before a deploy widened it.
+
+    These are each member alone, and the union without that member.
+    """
     origin, parameters = split_generic(unwrap_alias(annotation))
     if origin is Annotated:
         yield from (Annotated[each, *parameters[1:]] for each in iter_narrower_types(parameters[0]))

@@ -1,5 +1,8 @@
 """Runs the validators of an object whose fields are no longer those that it was created with.
 
+A stored dataclass or model is normally restored without validation. ``load`` calls this module if
+an upcast or an operator has edited a field, or if a deploy has added one or changed its type.
+
 A ``Layout`` describes the fields of a class, and a ``State`` has the values of one instance. A
 *derived* field is a dataclass field with ``init=False``, which the class computes itself.
 """
@@ -18,10 +21,10 @@ from backwave_django.jobs.payload.typed.libraries import (
 
 
 class AmbiguousValue(ValueRefused):
-    """A value of a former type may or may not need a validator.
+    """Raised if a field's type has changed, and its stored value may or may not need a validator.
 
-    Nothing that is stored tells an old validator, which has already scaled the value, from a new
-    one that is there to scale it.
+    Take a validator that turns euros into cents. If it existed when the value was stored, it must
+    not run again. If it came with the new type, it must run. Nothing stored tells which is true.
     """
 
     def __init__(self) -> None:
@@ -79,8 +82,8 @@ def _validate_originals(
 ) -> list[dict[str, object]]:
     """Return the fields that result from each way to validate ``originals``.
 
-    A field is missing if a validator has raised. It may expect only raw input, so that confirms
-    nothing.
+    A field is missing from a result if a validator has raised. That validator may accept only raw
+    input, so its error does not show whether the conversion was right.
     """
     state = state._replace(fields=state.fields | originals)
     if has_model_input_validator(layout.cls):  # It may look for names or for aliases.
@@ -91,7 +94,8 @@ def _validate_originals(
         return [{}]
     with suppress(Exception):
         return [_create_anew(layout, state).fields]
-    alone = {}  # The error may be that of an unchanged field.
+    # The whole object was refused, perhaps for an unchanged field. So validate each original alone.
+    alone = {}
     config = layout.pydantic_config
     for name, value in originals.items():
         declared = layout.fields[name].annotation
@@ -114,6 +118,7 @@ def _find_derived_fields(layout: Layout) -> set[str]:
 
 
 def _create_anew(layout: Layout, state: State, *, keys: dict[str, str] | None = None) -> State:
+    """Construct a new object, which runs its validators. ``keys`` maps field names to aliases."""
     derived = _find_derived_fields(layout)
     defaults = {
         name: field.make_default(state.fields)
