@@ -78,9 +78,8 @@ def apply_current_job_type_options(row: ScheduleRow) -> ScheduleRow:
     options: dict[str, Any] = {
         option: getattr(job_type, option) for option in _INHERITED_OPTIONS if option in inherited
     }
-    if _FOLLOWS_MARK in inherited or (
-        job_type.even_if_closed and _HAS_STATED_MARK not in inherited
-    ):
+    gains_mark = job_type.even_if_closed and _HAS_STATED_MARK not in inherited
+    if _FOLLOWS_MARK in inherited or gains_mark:
         options["even_if_closed"] = job_type.even_if_closed
     return replace(row, spec=replace(spec, limit_key=limit_key, **options))
 

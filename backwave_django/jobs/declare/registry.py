@@ -333,9 +333,8 @@ class JobTypeRegistry:
             existing = self._by_name.get(name)
             if existing is not None and existing.label != job_type.label:
                 raise DuplicateWireName(name, existing.label, job_type.label)
-        if (existing := self._by_name.get(names[0])) is not None and _has_same_function_code(
-            job_type, existing
-        ):
+        existing = self._by_name.get(names[0])
+        if existing is not None and _has_same_function_code(job_type, existing):
             logger.warning("a factory declared %s again: its last function runs all jobs", names[0])
         if self._overrides is not None:
             self._overrides(job_type)
@@ -378,10 +377,10 @@ def _has_same_function_code(new: AnyJobType, old: AnyJobType) -> bool:
     """
     new_function = inspect.unwrap(new)
     old_function = inspect.unwrap(old)
+    if new_function is old_function:
+        return False
     # The two defaults differ, so that objects without code never count as the same.
-    return new_function is not old_function and getattr(new_function, "__code__", 0) is getattr(
-        old_function, "__code__", 1
-    )
+    return getattr(new_function, "__code__", 0) is getattr(old_function, "__code__", 1)
 
 
 registry: Final = JobTypeRegistry()

@@ -96,9 +96,8 @@ def names_a_password(name: str) -> bool:
 
 def names_a_detail(name: str) -> bool:
     """Return whether a name inside a secret dictionary is one like ``user`` or ``region``."""
-    return bool(_DETAIL_NAME_PATTERN.search(_to_lowercase_words(name))) and not names_a_credential(
-        name
-    )
+    ends_in_detail = bool(_DETAIL_NAME_PATTERN.search(_to_lowercase_words(name)))
+    return ends_in_detail and not names_a_credential(name)
 
 
 def may_contain_secret_name(text: str) -> bool:

@@ -352,9 +352,8 @@ class RememberedCalls:
         first_fatal_index = min(
             (self._errors_by_key[key].errors_before_call for key in fatal_keys), default=0
         )
-        recent_errors = list(self._errors_by_key.items())[
-            max(first_fatal_index, self._errors_before_last_wait) :
-        ]
+        handled_count = max(first_fatal_index, self._errors_before_last_wait)
+        recent_errors = list(self._errors_by_key.items())[handled_count:]
         undecided_keys = {key for key, raised in recent_errors if not raised.is_before_wait}
         keys = (
             fatal_keys
@@ -387,21 +386,19 @@ class RememberedCalls:
             for position_row in saved.values()
             if checkpoint_kind(position_row.name) is ValueKind.POSITION
         ]
+        only_collected = self._find_errors_loop_continued_past().union(
+            *self._collected_errors_by_site.values()
+        )
+        last_position_run = max(position_runs, default=0)
         # An exception is unhandled if only a loop has gone on after it, and no position has been
         # saved since. If an earlier attempt saved it, it must also be newer than all saved
         # positions, and than all steps that this replay has not reached.
         return {
             key
-            for key in keys.intersection(
-                self._find_errors_loop_continued_past().union(
-                    *self._collected_errors_by_site.values()
-                )
-            )
+            for key in keys.intersection(only_collected)
             if self._errors_by_key[key].positions_saved == self._checkpoints.positions_saved
             if key not in saved
-            or (
-                saved[key].id > last_unreached_id and saved[key].run > max(position_runs, default=0)
-            )
+            or (saved[key].id > last_unreached_id and saved[key].run > last_position_run)
         }
 
     def _find_errors_loop_continued_past(self) -> set[str]:
@@ -447,9 +444,8 @@ class RememberedCalls:
                 "if that undoes the work, raise backwave.GiveUp, or %s",
                 *(name, last_step, CLEANUP_ADVICE),
             )
-        for name in sorted({self._errors_by_key[key].name for key in kept} - result_ids.keys())[
-            :_MAX_NAMES_IN_WARNING
-        ]:
+        not_repeated = {self._errors_by_key[key].name for key in kept}
+        for name in sorted(not_repeated - result_ids.keys())[:_MAX_NAMES_IN_WARNING]:
             warn(
                 "a retry does not repeat step %r, because the job has handled its failure: "
                 "to repeat it, raise its exception again, or requeue the job from that step",

@@ -186,9 +186,8 @@ class AttemptCheckpoints:
 
         Returns ``None`` if the job must start from the beginning.
         """
-        row, waiting = (
-            self.saved.rows.get(name) for name in (POSITION_CHECKPOINT, WAITING_CHECKPOINT)
-        )
+        row = self.saved.rows.get(POSITION_CHECKPOINT)
+        waiting = self.saved.rows.get(WAITING_CHECKPOINT)
         # If the position was saved before the job's last wait, resuming from it could jump over
         # that wait. Note the wait's name, so that ``check_no_wait_is_skipped`` can detect this.
         if (

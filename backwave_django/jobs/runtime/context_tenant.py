@@ -89,7 +89,7 @@ class _Job:
         #: job's synchronous code has switched tenants inside a copy of that context.
         self.in_own_context = self.latest
         self._probe = _context_probe.set(None)
-        self._outer_bridge = _get_bridge()
+        self._outer_async_to_sync_call = _get_async_to_sync_call()
 
     def is_in_own_context(self) -> bool:
         """Return whether the current context is the one in which the job began, and no copy."""
@@ -103,7 +103,7 @@ class _Job:
     def is_in_synchronous_code(self, connection: Any) -> bool:
         """Return whether the job's thread is using ``connection``, and not for a coroutine."""
         is_own = connection is self.connection and _this_thread.job is self
-        return is_own and _get_bridge() is self._outer_bridge
+        return is_own and _get_async_to_sync_call() is self._outer_async_to_sync_call
 
     def keep(self, choice: _Choice) -> None:
         """Record a choice of the job's synchronous code, so that it outlasts a copied context."""
@@ -196,9 +196,8 @@ def _install_hooks(tenant_alias: str) -> None:
         if self is connections and not _is_switching.get():
             tenant_connection = connection if alias == tenant_alias else look_up(self, tenant_alias)
             _adopt_choice(tenant_connection)
-            needs_guard = _find_ended_choice(tenant_connection) and hasattr(
-                connection, "set_tenant"
-            )
+            ended_choice = _find_ended_choice(tenant_connection)
+            needs_guard = ended_choice and hasattr(connection, "set_tenant")
             if needs_guard and guard_query not in connection.execute_wrappers:
                 # An open ``execute_wrapper()`` block will remove the last wrapper.
                 connection.execute_wrappers.insert(0, guard_query)
@@ -221,7 +220,7 @@ def _switching() -> Iterator[None]:
         _is_switching.reset(token)
 
 
-def _get_bridge() -> object:
+def _get_async_to_sync_call() -> object:
     """Return an object that stands for the innermost ``async_to_sync`` call, or ``None``."""
     return getattr(AsyncToSync.executors, "current", None)
 

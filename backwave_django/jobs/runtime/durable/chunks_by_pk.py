@@ -111,7 +111,10 @@ def iter_chunks_by_primary_key(
                 CHUNKS_DIGEST_KEY: IntWithMetadata(digest, {ROW_COUNT_KEY: rows_yielded}),
             },
         )
-    if rows_yielded and (missed := ordered.filter(pk__lte=last_pk).count() - rows_yielded) > 0:
+    if not rows_yielded:
+        return
+    missed = ordered.filter(pk__lte=last_pk).count() - rows_yielded
+    if missed > 0:
         warn(
             "chunks() missed %d of the rows, which joined the queryset behind its position: "
             "run the job again for them",

@@ -187,10 +187,9 @@ class StepScheduler:
         try:
             yield
         except BaseException as error:
-            if error is not self._checkpoints.ending_error or self._job_task in {
-                None,
-                _get_current_task(),
-            }:
+            if error is not self._checkpoints.ending_error:
+                raise
+            if self._job_task in {None, _get_current_task()}:
                 raise
             self._cancel_job_function()
             raise asyncio.CancelledError from None
@@ -463,9 +462,8 @@ class StepScheduler:
         ended_waits = []
         for task, step in parked.items():
             if now and step.wait and (ended_at := step.wait.ended_at(now)):
-                ended_waits.append(
-                    (ended_at, step.wait.event.id if step.wait.event else 0, step.number, task)
-                )
+                event_id = step.wait.event.id if step.wait.event else 0
+                ended_waits.append((ended_at, event_id, step.number, task))
         if not ended_waits:
             return []
         ended_at, *_ties, task = min(ended_waits)
@@ -473,10 +471,9 @@ class StepScheduler:
             # A job that wakes late finds several waits over at once. The task of the earlier wait
             # keeps its head start: the next is resumed only after as much time as lay between their
             # ends.
-            lead_seconds = (
-                ended_at - self._last_wait_end[0]
-            ).total_seconds() or _POLL_INTERVAL_SECONDS
-            if self.loop.time() - self._last_wait_end[1] < lead_seconds:
+            last_ended_at, last_resumed_at = self._last_wait_end
+            lead_seconds = (ended_at - last_ended_at).total_seconds() or _POLL_INTERVAL_SECONDS
+            if self.loop.time() - last_resumed_at < lead_seconds:
                 return []
         self._last_wait_end = ended_at, self.loop.time()
         return [task]
