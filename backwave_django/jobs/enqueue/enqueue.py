@@ -1,7 +1,7 @@
 """Enqueues jobs: checks and encodes the arguments of a call, and inserts its row.
 
-Every enqueue goes through ``BoundOptions``, which is a job type plus the options of its
-``options()`` call. ``new_job`` builds a ``NewJob`` from a call, and ``_insert_jobs`` stores it.
+``JobType.enqueue`` uses ``BoundOptions``, which is a job type plus the options of its ``options()``
+call. There, ``new_job`` builds a ``NewJob`` from a call, and ``_insert_jobs`` stores it.
 Several helpers catch one mistake: passing a parameter's name where its value was meant, as in
 ``options(unique="order_id")``.
 """

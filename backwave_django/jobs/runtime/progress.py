@@ -92,7 +92,7 @@ class AttemptProgress:
         self._shows_failure_message = False
         self._earlier = self._earlier._replace(message="")
         if self.stored is None:
-            # Leave ``stored`` unset. A wait saves ``stored``, and this attempt has reported nothing.
+            # This attempt has reported nothing, so leave ``stored`` unset, or a wait would save it.
             self._send(*self._earlier)
         else:
             done, total, _message = self._last

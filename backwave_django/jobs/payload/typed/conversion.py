@@ -85,8 +85,8 @@ class Converter:
     ``"Yes"`` for ``True`` are accepted. And a value whose annotated type cannot be stored as an
     argument, such as a set, is checked against that type, but stays JSON data.
 
-    With ``is_dry_run``, no dataclass or struct is built. The converter only finds out whether the
-    value has the fields for one.
+    With ``is_dry_run``, a dict is not turned into a dataclass or a struct. The converter only finds
+    out whether it has the fields for one.
     """
 
     def __init__(self, *, is_typed_in: bool = False, is_dry_run: bool = False) -> None:

@@ -41,7 +41,7 @@ class Rebuilt(Struct):
 
 
 class Replaceable(Struct):
-    """An object that gets the annotated class, if the annotation no longer allows its stored one."""
+    """An object that gets the annotated class, if the annotation no longer allows its own."""
 
     stored: StoredObject
 

@@ -5,8 +5,8 @@ its own. It is saved with a *digest*, a checksum of the source, which shows whet
 passes the same rows. So a loop either gives each row once across all attempts, or raises before its
 first chunk.
 
-The end of a loop is recorded with the job's next save. From then on, the loop gives no more rows,
-even if its source has new ones.
+The end of a loop is recorded with the next step or position that the job saves. From then on, the
+loop gives no more rows, even if its source has new ones.
 
 ``chunks_by_pk`` reads querysets, and ``chunks_by_offset`` reads all other sources.
 """
