@@ -52,7 +52,8 @@ class SystemClock:
     """
 
     def __init__(self) -> None:
-        # A guess until the first response: the wall clock of this machine.
+        # The database's time minus the monotonic time. Until the first response, this machine's
+        # wall clock stands in for the database's.
         self._offset_seconds = time.time() - self.monotonic()
         self._is_synchronized = False
 
@@ -80,11 +81,9 @@ class SystemClock:
         timestamp = database_clock.timestamp()
         minimum = timestamp - received_at
         maximum = timestamp - sent_at
-        if (
-            not minimum - MAX_CLOCK_DRIFT_SECONDS
-            <= self._offset_seconds
-            <= maximum + MAX_CLOCK_DRIFT_SECONDS
-        ):
+        lowest_tolerated = minimum - MAX_CLOCK_DRIFT_SECONDS
+        highest_tolerated = maximum + MAX_CLOCK_DRIFT_SECONDS
+        if not lowest_tolerated <= self._offset_seconds <= highest_tolerated:
             return False
         self._offset_seconds = min(max(self._offset_seconds, minimum), maximum)
         return True

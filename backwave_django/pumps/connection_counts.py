@@ -2,9 +2,10 @@
 
 System checks read this without loading a pump.
 
-Each process of a pool is counted as one connection. It has a second one for 5 s after
-``ctx.throttle`` or ``ctx.spend``. With ``"new_session"`` and Django's pool, it can have up to the
-pool's ``max_size``, because that replaces each closed connection in the background.
+With ``"POOL_TYPE": "processes"``, each job process is counted as one connection, but it can have
+more. It has a second one for 5 s after ``ctx.throttle`` or ``ctx.spend``. With ``CONNECTIONS`` set
+to ``"new_session"`` and Django's connection pool, it can have up to that pool's ``max_size``,
+because the pool replaces each closed connection in the background.
 """
 
 from collections.abc import Iterable, Mapping
@@ -40,9 +41,11 @@ def pool_minimum(database: Mapping[str, Any]) -> int:
 def connections_needed(group: GroupSettings, job_types: Iterable[AnyJobType]) -> int:
     """Return how many connections the jobs of ``group`` may use at once in the pumps' process."""
     async_flags = {job_type.is_async for job_type in job_types if job_type.queue in group.queues}
-    if group.uses_processes and True not in async_flags:
+    has_async_jobs = True in async_flags
+    has_sync_jobs = False in async_flags
+    if group.uses_processes and not has_async_jobs:
         return 0
     # If only async jobs run in this process, only the group's ``async_threads`` use connections.
-    has_only_async_jobs = group.uses_processes or async_flags == {True}
+    has_only_async_jobs = group.uses_processes or (has_async_jobs and not has_sync_jobs)
     slots = min(group.pool_size, group.async_threads) if has_only_async_jobs else group.pool_size
     return slots * group.pumps

@@ -1,7 +1,11 @@
 """How an exception group ends an attempt.
 
-A task group wraps every exception of its tasks, including the exceptions that decide how an attempt
-ends.
+``asyncio.TaskGroup`` wraps every exception of its tasks in a group. That includes the *control
+exceptions*, such as ``Snooze`` and ``GiveUp``, which are not errors, but say how the attempt ends.
+If a group has only those, this module picks the one that is raised in place of the group.
+
+``Snooze`` and ``RetryAfter`` can also ask for a hold on a limit key, and no hold may get lost. So
+if no single exception can stand for all holds, the group stays whole, and fails the attempt.
 """
 
 from asyncio import CancelledError
@@ -30,7 +34,7 @@ def iter_leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
     pending = [error]
     while pending:
         exception = pending.pop()
-        # This asks the type, because ``isinstance`` reads ``__class__``, which may raise.
+        # This checks the type, because ``isinstance`` reads ``__class__``, which may raise.
         if issubclass(type(exception), BaseExceptionGroup):
             pending.extend(reversed(exception.exceptions))  # type: ignore[attr-defined]
         else:
@@ -47,21 +51,22 @@ def find_control_exception(
     exceptions = list(iter_leaf_exceptions(group))
     if not all(isinstance(exception, _CONTROL_EXCEPTIONS) for exception in exceptions):
         return None
-    # These exceptions also ask for a hold on a limit key. The longest hold is sorted first.
+    # The longest hold is sorted first. Of two equally long ones, that for an outage comes first.
     with_hold = [
         exception
         for exception in exceptions
         if isinstance(exception, DelaySignal) and exception.hold is not None
     ]
     with_hold.sort(key=lambda exception: (exception.wait_from(now), exception.outage), reverse=True)
-    # In the order at the end of this function, these types would win over the exception with the
-    # longest hold, and that hold would be lost.
+    # The loop at the end of this function prefers these types to the exception with the longest
+    # hold, so that hold would be lost.
     overriding_types: tuple[type[BaseException], ...] = (GiveUp,)
     if with_hold and isinstance(with_hold[0], Snooze):
         overriding_types += (RetryAfter, Suspended)
     is_overruled = any(isinstance(exception, overriding_types) for exception in exceptions)
     # One exception can stand for all holds only if it wins, and covers each of them.
-    if any(is_overruled or not _covers_hold(with_hold[0], other) for other in with_hold):
+    covers_all_holds = all(_covers_hold(with_hold[0], other) for other in with_hold)
+    if with_hold and (is_overruled or not covers_all_holds):
         return None  # The group fails the attempt as a whole, so that each hold begins.
     exceptions = [*with_hold, *exceptions]
     # A job that gives up must not run again. A release keeps the job, unlike a cancellation.

@@ -8,15 +8,17 @@ To have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
     "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter", "default": "-"}}
 
-The capture adds no handlers, and changes no levels. Where a project has set no level, its ``INFO``
-lines are made for the attempt alone, and no handler sees them. The only records that it changes are
-those in which Django or Celery quotes the job's error, which reach the handlers masked.
+The capture patches ``Logger``. It adds no handlers, and changes no levels. Where a project has set
+no level, logging would drop ``INFO`` lines. Inside a job, such a line is stored with the attempt
+anyway, but no handler sees it. It still passes its logger's filters, so that it can be redacted. It
+therefore counts against a filter that limits the rate of lines.
 
-Even those ``INFO`` lines pass their logger's filters, so that they can be redacted. They therefore
-use up the allowance of a filter that limits the rate of lines.
+The capture changes only the records in which Django or Celery quotes the job's error. Those reach
+the handlers with the job's secrets masked.
 
-A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code probably does
-not do what its author means.
+A job's own process also writes its lines to a *journal*, a file that the pump can read even after
+a crash. A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code
+probably does not do what its author means.
 """
 
 import logging
@@ -63,7 +65,8 @@ _STORED_LOGS: Final = logging.getLogger("backwave.stored_logs")
 #: in this module. ``celery_broker.interrupts`` adds that of Celery's soft time limit, because it is
 #: an ordinary ``Exception``, which we would otherwise swallow.
 interruption_errors: Final[set[type[Exception]]] = set()
-#: The logger and the level of the line that is being made only for the attempt's log.
+#: The logger and the level of a line for which ``isEnabledFor`` has returned true only because the
+#: attempt's log wants it. ``handle`` then knows to keep that line from the handlers.
 _line_for_attempt: Final[ContextVar[tuple[logging.Logger, int] | None]] = ContextVar(
     "backwave_line_for_attempt", default=None
 )
@@ -148,6 +151,7 @@ class JobLog:
         return self._streams[0]
 
     def _show_unfinished_output(self, lines: list[str]) -> None:
+        """Show flushed output that has no line break yet as part of the running job's log."""
         self._unfinished_lines = self._format_output(lines[-LIVE_TAIL_LINES:], is_masked=True)
         if self._journal is None:
             self._show_last_lines()
@@ -155,6 +159,7 @@ class JobLog:
             self._journal.write_unfinished(self._unfinished_lines)
 
     def _show_last_lines(self) -> None:
+        """Queue the end of the log for the next heartbeat, so that people can follow the job."""
         if not self.has_ended:
             lines = self._lines[-LIVE_TAIL_LINES:] + self._unfinished_lines
             self._progress_buffer.set_log_lines(self._job.lease_id, lines[-LIVE_TAIL_LINES:])
@@ -215,10 +220,10 @@ class JobLog:
                 message += f"\n{exception}"
             if not is_masked:
                 room = _MAX_LINE_CHARS - len(prefix)
-                # This searches the whole line, although only its start and end are stored. So a
-                # megabyte of escaped text can take seconds. So can thousands of flushes of a line
-                # without spaces, if a secret is as long as a private key. A job avoids that by
-                # logging an excerpt.
+                # Masking searches the whole line for secrets, although only its start and end are
+                # stored. That can take seconds for a megabyte of escaped text. It is as slow if a
+                # line without spaces is flushed thousands of times, and a secret is as long as a
+                # private key. A job avoids that by logging an excerpt.
                 message = self.secrets.mask_for_storage(message, max_chars=room)
         except Exception as error:  # the handlers report it
             if type(error) in interruption_errors:
@@ -359,11 +364,13 @@ class JobFilter(logging.Filter):
 def install_job_log_capture() -> None:
     """Patch ``Logger`` once, so that each attempt stores the lines that it logs.
 
-    Jobs can then log ``INFO`` lines while other code cannot.
+    Inside a job, ``isEnabledFor`` then also lets through the ``INFO`` lines that the attempt's log
+    wants. ``handle`` stores such a line and stops there. ``callHandlers`` stores all other lines.
 
-    A subclass of ``Logger`` may make several records from one such call, as by calling ``_log`` for
-    each line. All but the first then reach the handlers, because they look like records that the
-    job passes to ``handle``. A level of ``WARNING`` on that logger or on the handlers stops them.
+    A subclass of ``Logger`` may make several records after one ``isEnabledFor``, as by calling
+    ``_log`` for each line. All but the first then reach the handlers, because they look like
+    records that the job itself passes to ``handle``. A level of ``WARNING`` on that logger or on
+    the handlers stops them.
     """
     is_enabled = logging.Logger.isEnabledFor
     handle = logging.Logger.handle
@@ -408,8 +415,10 @@ def _mask_if_error_of_framework(record: logging.LogRecord, log: JobLog) -> None:
 
 def _find_log() -> JobLog | None:
     """Return the log that gets the caller's lines, if any."""
-    if (log := current_log.get()) or ProcessLog.current is None:
+    if log := current_log.get():
         return log
+    if ProcessLog.current is None:
+        return None
     return None if threading.current_thread() in ProcessLog.leftover_threads else ProcessLog.current
 
 

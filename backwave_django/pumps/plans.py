@@ -1,4 +1,9 @@
-"""The plan of one process, built from the settings and the command line."""
+"""The plan of one worker process: which groups it runs, and when it ends.
+
+``plan_node`` builds the plan from the settings and the command line, and the ``adapt_`` functions
+change it for ``--pdb`` or Celery's prefork pool. For each pump of the plan, ``build_driver_config``
+then gives the settings of its driver, and ``pump_info`` its row in the table of pumps.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -111,8 +116,8 @@ def adapt_plan_to_prefork(
             "Start one runpumps for each group.",
         )
     group = replace(plan.groups[0], pumps=1, pool_size=1)
-    # These are the settings that differ from their defaults.
-    if "SHUTDOWN_TIMEOUT" not in group.formatted_values(changed=True):
+    has_default_timeout = "SHUTDOWN_TIMEOUT" not in group.formatted_values(changed=True)
+    if has_default_timeout:
         if has_max_time or _is_shutdown_timeout_stated(group):
             logger.warning(
                 "Celery's prefork pool waits for all running tasks when it shuts down: to limit "
@@ -176,11 +181,12 @@ def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> D
     job_type = registry.find(wire_name)
     if job_type is None or job_type.wire_name in registry.built_in:
         return None
-    # The pump's config must list a type that has an option for claims, that is async, or that is
-    # not retried after a timeout.
-    if not (has_option_needed_at_claim(job_type) or job_type.is_async) and job_type.retries(
-        JobTimedOut
-    ):
+    must_be_in_config = (
+        has_option_needed_at_claim(job_type)
+        or job_type.is_async
+        or not job_type.retries(JobTimedOut)
+    )
+    if not must_be_in_config:
         return None  # The worker applies all other options itself.
     registry.add_alias(wire_name, job_type)
     return replace(config, **_job_type_config_fields(config))

@@ -1,10 +1,15 @@
 """What a worker does about limits just before it calls a job's function.
 
-A job whose stored key lacks a limit is released to be claimed again; see ``rekeying``. A job that
-was claimed with the mark of a kept limit becomes a holder; see ``core.limits.kept``. So does a job
-without the mark that is already under way, even if its key is full. Holding it back would not undo
-its start, and other holders may be waiting for it. A job is *under way* if it has made an attempt,
-or saved a step, since it was enqueued or last requeued.
+A job that was stored before its type got a limit lacks that limit's key. The worker stores the key,
+and releases the job to be claimed again; see ``rekeying``.
+
+Under a *kept limit*, a job keeps its slot from its first start until it has finished, even between
+attempts. A job that still needs such a slot has a *mark* in its stored limit key. Here, the worker
+removes the mark and makes the job a *holder* of the slot; see ``core.limits.kept``.
+
+A job is *under way* if it has made an attempt, or saved a step, since it was enqueued or last
+requeued. Such a job becomes a holder without a mark, even if all slots are taken. Making it wait
+would not undo its start, and other holders may be waiting for it.
 """
 
 from typing import Final
@@ -46,10 +51,10 @@ def prepare_limits(assignment: Assignment, clock: Clock) -> AttemptReleased | No
             under_way = find_jobs_under_way(default_store(), [job.job_id]).get(job.job_id)
         if release := rekey_jobs(assignment, clock, is_under_way=under_way is not None):
             return release
-        is_holder = under_way is not None and under_way.kept_key == kept_key and not marked
+        is_already_holder = under_way is not None and under_way.kept_key == kept_key and not marked
         # During a deploy, the mark may be that of a limit which this worker does not know.
         key = kept_key or next(iter(marked), None)
-        if key is None or is_holder or not _can_run(job):
+        if key is None or is_already_holder or not _can_run(job):
             return None
         if default_store().keep_slot(lease_id=job.lease_id, key=key):
             return None

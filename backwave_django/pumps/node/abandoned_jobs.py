@@ -1,4 +1,9 @@
-"""What a worker does last for the jobs that are still running when its process ends."""
+"""What a worker does last for the jobs that are still running when its process ends.
+
+It cancels their SQL, which could otherwise run on in the database. A stopping pump does not release
+an exclusive job that is still running, because a second run would overlap it. The end of the
+process does stop such a job, so its lease is then shortened to a few seconds.
+"""
 
 import os
 import threading
@@ -33,9 +38,10 @@ def abandon_running_jobs(pumps: Collection[Pump], *, using: str) -> None:
     stopped = [pump for pump in pumps if pump.exit_result is not None]
     halts = [assignment.halt for pump in stopped for assignment in pump.assignments]
     # These pumps have left the leases of running exclusive jobs to expire.
-    owners = [pump.info.id for pump in stopped if pump.driver and pump.driver.has_left_leases]
-    if _run_on_threads(halts, until=deadline) and owners:
-        _run_on_threads([partial(_shorten_leases, owners, using=using)], until=deadline)
+    pump_ids = [pump.info.id for pump in stopped if pump.driver and pump.driver.has_left_leases]
+    is_sql_stopped = _run_on_threads(halts, until=deadline)
+    if is_sql_stopped and pump_ids:
+        _run_on_threads([partial(_shorten_leases, pump_ids, using=using)], until=deadline)
 
 
 def _shorten_leases(pumps: Collection[UUID], *, using: str) -> None:

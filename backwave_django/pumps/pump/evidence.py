@@ -1,8 +1,11 @@
 """Brings the stacks and logs of a pump's attempts into its heartbeats and outcomes.
 
-The driver decides a timeout or a release without the job function, so such an outcome gets its
-evidence here, on its way to the store. Heartbeats put samples into the leases, from which any pump
-takes them if the attempt is lost.
+An attempt's *evidence* is its log and a *sample* of its stack, which show where it was when it was
+cut off. The driver decides a timeout or a release without waiting for the job function, so such an
+outcome gets its evidence here, on its way to the store.
+
+Heartbeats also write the samples of slow jobs into their leases. If this process dies, the pump
+that recovers a job copies the sample from there into the outcome.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -36,6 +39,12 @@ _CUT_OFF_KINDS: Final = frozenset(
 )
 
 
+def _is_worth_storing(sample: StackSample, *, previous: StackSample | None) -> bool:
+    if previous is None or sample.frames != previous.frames:
+        return True
+    return abs(sample.taken_at - previous.taken_at) >= _REPEAT_EVERY
+
+
 class EvidenceCollector:
     """The evidence of one pump's attempts. Any thread may call ``sample`` and ``keep``."""
 
@@ -53,14 +62,7 @@ class EvidenceCollector:
         for assignment in assignments:
             sample_if_due(assignment, now=now)
             new = assignment.sample
-            old = assignment.queued_sample
-            # Queue the first sample, one whose stack has changed, and one that is due to be
-            # repeated.
-            if new is not None and (
-                old is None
-                or new.frames != old.frames
-                or abs(new.taken_at - old.taken_at) >= _REPEAT_EVERY
-            ):
+            if new is not None and _is_worth_storing(new, previous=assignment.queued_sample):
                 self._unsent[assignment.job.lease_id] = assignment.queued_sample = new
 
     def take_stacks(self, *, renews_leases: bool = True) -> _SampledLeases:
