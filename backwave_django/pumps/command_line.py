@@ -18,8 +18,8 @@ class Command(NamedTuple):
 class ReleaseCommand:
     """Builds the command for processes that must load the same release as this one has.
 
-    Many deploys move a link, such as ``current``, to the new release. So create this at the start.
-    If ``current`` points to ``v1`` then, the command is::
+    Many deploys move a symlink, such as ``current``, to the new release. So create this object when
+    the process starts. If ``current`` points to ``v1`` then, the command is::
 
         at first                     current/.venv/bin/python current/manage.py runpumps
         once the link points to v2   v1/.venv/bin/python v1/manage.py runpumps
@@ -31,14 +31,15 @@ class ReleaseCommand:
     def __init__(self, words: list[str], *, search_path: list[str]) -> None:
         self._words = words
         self._search_path = search_path
-        # Python and the script may be links too, but both can depend on their own names.
+        # Python and the script may be symlinks too. Only their folders are resolved, because both
+        # programs can depend on the name by which they are started.
         self._folders_of_programs = {
             words[0]: str(Path(words[0]).parent.parent),  # the virtual environment
             sys.argv[0]: str(Path(sys.argv[0]).parent),
         }
         # ``sys.path`` has the folder of ``--pythonpath``.
         folders = (*self._folders_of_programs.values(), *search_path, *map(str, sys.path))
-        #: Where each folder is now, without links.
+        #: The real path of each folder at this moment, with all symlinks resolved.
         self._targets = {each: Path(each).resolve() for each in filter(os.path.isdir, folders)}
         #: The directory that relative paths refer to. A job may change this process's own.
         self.working_directory: Final = Path.cwd()
@@ -63,8 +64,9 @@ class ReleaseCommand:
     def build(self) -> Command:
         """Return the command, with the old target of each link that has moved.
 
-        Until then, paths keep their spelling, because settings may derive further paths from it
-        without resolving links. If the old release has been deleted, this starts the new one.
+        A path whose link has not moved is left as it was written, because settings may derive
+        further paths from it without resolving links. If the old release has been deleted, the
+        command starts the new one.
         """
         moved = {
             folder: target
@@ -80,6 +82,7 @@ class ReleaseCommand:
         return Command([self._replace_moved_path(word, moved) for word in self._words], environ)
 
     def _replace_moved_path(self, word: str, moved: dict[str, Path]) -> str:
+        """Return a word of the command, with the old target in place of any ``moved`` folder."""
         folder = self._folders_of_programs.get(word)
         if folder is not None and folder in moved:
             return str(moved[folder] / Path(word).relative_to(folder))

@@ -1,4 +1,9 @@
-"""Makes sure that processes which a job function forks can end."""
+"""Makes sure that processes which a job function forks can end.
+
+A fork is a copy of the worker, which causes two problems. It inherits the worker's SIGTERM handler,
+so that signal would not end it. And if it returns from the job function, it goes on as a second
+worker. ``default_sigterm_in_forks`` solves the first problem, and ``exit_if_forked`` the second.
+"""
 
 import os
 import signal
@@ -8,7 +13,7 @@ from contextlib import contextmanager
 from functools import cache
 from typing import Final
 
-#: One entry for each node or attempt of this process that runs jobs.
+#: A thread-safe counter, with one entry for each open ``default_sigterm_in_forks`` block.
 _active_job_runners: Final[list[None]] = []
 
 
@@ -44,7 +49,7 @@ def _register_at_fork() -> None:
 
 
 def _block_sigterm() -> None:
-    """Keep SIGTERM pending until the fork has reset its handler, which would swallow the signal."""
+    """Block SIGTERM during a fork, because the inherited handler would swallow an early one."""
     if _active_job_runners:
         already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
         _forking_thread.has_blocked_sigterm = signal.SIGTERM not in already_blocked

@@ -1,6 +1,10 @@
 """Whether and when a failed attempt is retried, according to its job type.
 
 If neither the job nor its type gives a delay, the driver uses the retry policy's.
+
+A job can ask for a delay by raising a *signal*, which is ``RetryAfter`` or ``Snooze``. With
+``hold=``, the signal also names one of the job's limits, under which no job is to start meanwhile.
+This module finds the job's key for that limit, such as ``customer:7`` for ``customer:*``.
 """
 
 from datetime import datetime, timedelta
@@ -33,7 +37,9 @@ def decide_retry(
     ``job_type`` is ``None`` for an error outside the job function. ``GiveUp`` and ``RetryAfter``
     from the job function override the retry rules of its type.
     """
-    is_alone = not job.followers  # No failure of a shared call is final.
+    # ``followers`` are the other jobs in a call with ``batch``. A failure of such a call is never
+    # final, because it may be the fault of any one of its jobs.
+    is_alone = not job.followers
     if not _can_retry(error, job=job, job_type=job_type):
         return RetryDecision(final=is_alone, gave_up=True)
     delay = None

@@ -91,7 +91,7 @@ class Assignment(Struct, eq=False):
     #: In a job's own process, the result of the pump's ``AttemptReporter.hand_over``. For Sentry,
     #: that is the encoded context of the attempt's span.
     handed_over: str | None = None
-    #: In a job's own process, where its log goes.
+    #: In a job's own process, the file through which its log reaches the pump.
     journal: JournalWriter | None = None
     #: In a job's own process, sends the pump a message about the stage that an atomic job has
     #: reached. The attempt must do that itself, because the job may never release the GIL again.
@@ -105,7 +105,7 @@ class Assignment(Struct, eq=False):
     renewed_until: datetime | None = None
     #: When other pumps may take the job over, because its stopping pump seems to have been killed.
     takeover_at: datetime | None = None
-    #: After a timeout, when a ``fenced_transaction`` is ended, by ``perf_counter``.
+    #: Set by a timeout: the ``perf_counter`` time from which any ``fenced_transaction`` is aborted.
     abort_at: float = math.inf
 
     # --- The slot. The pump writes it.
@@ -191,7 +191,7 @@ class Assignment(Struct, eq=False):
 
     @property
     def loses_transactions(self) -> bool:
-        """Whether the timeout is so long ago that any ``fenced_transaction`` is being ended."""
+        """Whether the job timed out so long ago that any ``fenced_transaction`` gets aborted."""
         return time.perf_counter() >= self.abort_at
 
     def set_waited_until(self, at: datetime) -> None:
@@ -216,7 +216,8 @@ class Assignment(Struct, eq=False):
             yield
         finally:
             try:
-                # Such a call is still part of the body, so it too may hang or time out.
+                # If the job has run an event loop, a synchronous call from that loop may still be
+                # running. It is part of the body, so it too may hang or time out.
                 wait_for_outliving_calls()
             finally:
                 self.fenced_connections.discard(wrapper)
@@ -224,9 +225,9 @@ class Assignment(Struct, eq=False):
     def time_out(self) -> None:
         """Tell the job function that it has timed out, and cancel its SQL. Does not block.
 
-        After ``LEASE_DURATION``, a ``fenced_transaction`` can no longer commit, so it is ended. A
-        job's own transaction is not, because its locks may be all that keeps a retry from repeating
-        a payment.
+        ``LEASE_DURATION`` later, a ``fenced_transaction`` can no longer commit, so it is aborted.
+        A transaction that the job has opened itself is left alone, because its locks may be all
+        that keeps a retry from repeating a payment.
         """
         grace_seconds = self.config.lease_duration.total_seconds() if self.config else math.inf
         self.abort_at = time.perf_counter() + grace_seconds
@@ -297,6 +298,7 @@ class Assignment(Struct, eq=False):
         return not self.has_ended or bool(connections and connections.of_thread_calls)
 
     def _list_guards(self) -> list[StatementGuard]:
+        """Return the guard of each connection, through which other threads can cancel its SQL."""
         return [borrowed.guard for borrowed in tuple(self._list_connections())]
 
     def _list_connections(self) -> Sequence[BorrowedConnection]:

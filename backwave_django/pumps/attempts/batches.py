@@ -1,7 +1,11 @@
 """Runs a call of a function with ``batch``: joins its jobs' items, and reports how each job ends.
 
-``core.lifecycle.batches`` defines calls. A job's *own end* is an event for that job alone, which
-takes the place of the call's; see ``core.driver.call_outcomes``.
+One *call* of such a function serves several jobs. The *leader* is the job that was claimed first,
+and its ``followers`` are the others. Each job's *items* are the list in its first argument, and the
+function gets all of them as one list.
+
+One event says how the call has ended. A job that ends differently, as after ``ctx.fail(item)``,
+gets an *own end* inside that event. ``core.driver.call_outcomes`` turns both into outcomes.
 """
 
 from datetime import datetime
@@ -47,6 +51,7 @@ class _Member(NamedTuple):
 
     job: LeasedJob
     items: list[Any]
+    #: The arguments other than the items.
     others: Call
     is_positional: bool
 
@@ -106,7 +111,7 @@ def _decode_member(job: LeasedJob, name: str) -> _Member | UnrunnableJob:
 
 
 def _may_share_call(member: _Member, first: _Member) -> bool:
-    """Return whether two jobs may really share a call. Equal stored keys are only a hint."""
+    """Return whether two jobs may really share a call. The claim has compared only a digest."""
     job, other = member.job, first.job
     return (
         member.others == first.others
@@ -124,6 +129,7 @@ class BatchExecution(JobExecution, kw_only=True, eq=False):
 
     @property
     def _errors(self) -> dict[int, BaseException]:
+        """The errors that the function has passed to ``ctx.fail``, by the index of their job."""
         return cast("BatchContext", self.context).errors
 
     def _store_return_value(self, value: object) -> None:

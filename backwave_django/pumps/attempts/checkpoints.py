@@ -1,4 +1,11 @@
-"""Stores a job's checkpoints while it holds its lease, on the connection of the job's thread."""
+"""Stores a job's checkpoints while it holds its lease, on the connection of the job's thread.
+
+Here, a *checkpoint* is anything that a job saves for its later runs, such as its position or the
+result of a step. ``jobs.runtime`` decides what to save, and calls ``LeasedCheckpoints`` to do it.
+
+Saving progress can reset the job's *failure counts*, such as the attempts that it has used. The
+pump has a copy of those counts, which this module keeps in step with commits and rollbacks.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -89,6 +96,7 @@ class LeasedCheckpoints:
         """
         job = self._assignment.job
         wrapper = connections[self._store.executor.using]
+        # The driver-level connection that gets the commit. ``None`` until the step has returned.
         committing_on = None
         committed: list[bool] = []
         try:
@@ -190,7 +198,11 @@ class LeasedCheckpoints:
         self._store.await_jobs(self._assignment.job.job_id, gathered)
 
     def find_kept_keys(self) -> dict[str, str]:
-        """Return the limit keys that this job or its gatherers keep, each with that job's name."""
+        """Return the limit keys under which a slot stays taken while this job waits.
+
+        The slot is kept by this job, or by one that waits for it through ``ctx.gather``. Each key
+        maps to the name of that job.
+        """
         holders = self._store.find_holders_waiting_for(self._assignment.job.job_id)
         return {holder.kept_key: holder.wire_name for holder in holders}
 

@@ -1,4 +1,11 @@
-"""Runs the job function of one attempt, and turns its result or exception into an event."""
+"""Runs the job function of one attempt, and turns its result or exception into an event.
+
+The event tells the pump's driver how the attempt has ended. ``on_error`` chooses it for an
+exception, which may be a failure or a request such as ``Snooze``.
+
+A job type may have a *listener*, which hears of the start, the success and the final failure. A
+*guard* wraps the call of the function, to interrupt it at a timeout or to wait for its permit.
+"""
 
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
@@ -69,9 +76,9 @@ _current_invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
 class JobExecution(Struct, kw_only=True, eq=False):
     """One call of a job function through its middleware (``handler``).
 
-    No method raises, except that ``run`` leaves an atomic job's error to ``AtomicRunner`` if it
-    will be debugged. That rolls back before it calls ``on_error``. Otherwise the job would hold its
-    locks at the prompt, and on SQLite the pump could not renew the lease.
+    No method raises, with one exception. Under ``--pdb``, ``run`` lets the error of an atomic job
+    through to ``AtomicRunner``, which rolls back and then calls ``on_error``. Otherwise the job
+    would hold its locks at the debugger's prompt, and on SQLite the pump could not renew the lease.
     """
 
     assignment: Assignment
@@ -125,6 +132,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
         return await sync_to_async(self._build_event_and_notify_success)()
 
     def _check_observer_chain(self) -> None:
+        """Guard against ``on_outcome`` observers whose jobs trigger each other without end."""
         job = self.assignment.job
         if OBSERVED_JOB_TAG not in job.tags:
             return
@@ -452,9 +460,10 @@ def make_unroutable_event(
 
 
 def _unwrap_retry(retry: RetryWithCall) -> BaseException:
-    """Return the error of a retry, as if it had come through the middleware itself.
+    """Return the error for which a Celery task retries, with the middleware's frames added.
 
-    The task's last error does, and both must have the same fingerprint.
+    On the task's last attempt, that error is raised through the middleware, without a ``retry``
+    around it. The failures of all attempts must have the same fingerprint.
     """
     entries = split_traceback(retry.__traceback__) + split_traceback(retry.error.__traceback__)
     return BaseException.with_traceback(retry.error, join_traceback(entries))

@@ -1,14 +1,15 @@
-"""The thread that commits what all jobs of a process spend, in one transaction for all who wait.
+"""The thread that commits the ``ctx.spend`` and ``ctx.throttle`` calls of all jobs of a process.
 
-Each transaction locks its keys against claims for several round trips. With one per call, jobs that
-share a key would do little but compete for it.
+It writes all waiting calls in one transaction. A transaction locks its limit keys against claims
+for several round trips, so with one per call, jobs that share a key would mostly compete for it.
 
 The thread has its own connection. On a job's, a rollback would undo the requests, and the job's
 timeout would cancel the statements of all others. A timeout can also raise an exception in a caller
 at any instruction, so callers hold no lock, and nothing waits for them.
 
 A *request* is what one ``ctx.spend`` or ``ctx.throttle`` asks of a limit key's rate. A caller
-*withdraws* by taking its request back before the thread has begun to write it.
+*withdraws* by taking its request back before the thread has begun to write it. It does that if the
+thread is slow to connect, and then commits the request on the job's connection; see ``spending``.
 """
 
 import math
@@ -46,7 +47,7 @@ _IDLE_SECONDS: Final = 5.0
 #: If connecting takes longer, the callers themselves may be holding all of a pooler's sessions.
 #: With TLS and a password, it takes about ten round trips, so a second from another region.
 _MAX_CONNECT_SECONDS: Final = 3.0
-#: A thread raises its timeout's exception only when it wakes.
+#: How often a waiting caller wakes, because a timeout cannot raise in a thread that is asleep.
 _WAKE_SECONDS: Final = 0.2
 
 
@@ -93,7 +94,9 @@ class ExpenseWriter:
         self._serve_calls = _WriterThread(self._state).run
 
     def commit(self, request: RateRequest, *, may_withdraw: bool) -> Clearance | None:
-        """Return the answer once ``request`` is committed. It counts if the caller is interrupted.
+        """Wait until ``request`` is committed, and return the store's answer.
+
+        The request is committed even if the caller is interrupted meanwhile.
 
         With ``may_withdraw``, this may raise ``WithdrawnError``, and then counts nothing. Also
         raises ``InvalidOption`` and ``StoreError``.
@@ -128,7 +131,8 @@ class _WriterThread:
         self._is_failing = self._is_closing = False
 
     def run(self) -> None:
-        # A call that arrives while this thread is closing its connection starts no other thread.
+        # A caller that sees ``running`` locked starts no thread. So this loop looks again for calls
+        # that have arrived while this thread was closing its connection.
         while not self._state.calls.empty() and self._state.running.acquire(blocking=False):
             try:
                 self._serve_until_idle()

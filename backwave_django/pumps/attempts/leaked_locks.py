@@ -30,8 +30,8 @@ _search_lock: Final = threading.Lock()
 def release_leaked_locks() -> None:
     """Release the shared locks that this thread still holds after an interruption.
 
-    Call it while the exception is being handled, unless the job has caught it, and only where none
-    of the callers can be holding one of these locks.
+    Unless the job has caught the interrupting exception, call this while that exception is being
+    handled. No function on the call stack may be holding one of these locks on purpose.
     """
     _release_completely(_imp.release_lock)
     _release_interrupted_condition(sys.exception())
@@ -58,7 +58,8 @@ def _release_interrupted_condition(error: BaseException | None) -> None:
     if not frames:
         return
     frame, line = frames[-1]
-    # Each of the two methods has one statement. The exception comes either before it or after it.
+    # ``Condition.__enter__`` and ``__exit__`` each have one statement. If the exception came before
+    # that statement, the traceback points to the ``def`` line. Otherwise the statement has run.
     has_run = line != frame.f_code.co_firstlineno
     was_acquired = frame.f_code is threading.Condition.__enter__.__code__ and has_run
     was_not_released = frame.f_code is threading.Condition.__exit__.__code__ and not has_run
@@ -75,11 +76,12 @@ def _find_locks_of_logging() -> Iterator[Any]:
 
 @lru_cache(maxsize=1)
 def _find_locks_of_locals(_module_count: int) -> list[Any]:
-    """Return the attributes of each ``Local``, in which Django keeps the language and much else.
+    """Return the attributes of each global ``asgiref.Local``, because they include its lock.
 
-    Other libraries have such objects too. The garbage collector could list them, but it would stall
-    all threads on a large heap, and it misses whatever ``gc.freeze()`` has set aside. So this
-    searches the modules, and the argument only makes it search again after an import.
+    Django keeps the language and much else in such objects, and so do other libraries. The garbage
+    collector could list them, but it would stall all threads on a large heap, and it misses
+    whatever ``gc.freeze()`` has set aside. So this searches the modules. The argument is only the
+    cache's key, so that the search is repeated after an import.
     """
     found = [value for value in _iter_global_objects() if type(value) is _LOCAL_CLASS]
     return [attribute for local in found for attribute in vars(local).values()]

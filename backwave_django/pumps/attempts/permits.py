@@ -106,7 +106,7 @@ class CallPermit:
 
 
 def has_one_writer() -> bool:
-    """Return whether a job's open transaction would keep its pump from granting a permit."""
+    """Return whether the database is SQLite, where a job's transaction blocks the pump's writes."""
     return _is_sqlite(get_config().database)
 
 
@@ -146,6 +146,7 @@ class PermitGuard:
         return await (call() if self._inner is None else self._inner.arun(call))
 
     def _use(self, is_permitted: bool) -> None:  # noqa: FBT001 - the result of a check
+        """Mark the permit as used, or raise ``CallNotPermitted``."""
         self._permit.is_used = is_permitted
         if not is_permitted:
             self._permit.was_missed = not self._can_ask

@@ -8,13 +8,15 @@ behind that one, so most are never claimed needlessly.
 Workers do this, and not the claim, because the limit's ``by`` function is the author's code and may
 be slow. A migration would miss the jobs that are requeued or enqueued later.
 
-This is housekeeping, so the pump rests between batches. But jobs of other types that queue behind
-these jobs cannot start before they are rekeyed, so the worker hurries if it sees any.
+Rekeying is not urgent, so the pump rests between batches. But jobs of other types that queue behind
+these jobs cannot start before they are rekeyed, so there is no rest if the worker sees any.
 
-A job that lacks the mark of its kept limit gets it in the same way, unless it is under way.
+Under a *kept limit*, a job keeps its slot between attempts. Until the job has that slot, its stored
+key needs a *mark*, which makes it wait for one. A missing mark is added like a missing key, unless
+the job is *under way*, which means that it has already made an attempt or saved a step.
 
-A job keeps a former key while another running pump has that in its code. During a deploy, old and
-new workers would otherwise keep undoing each other's work.
+A job keeps a former key as long as the code of another running pump declares that key. During a
+deploy, old and new workers would otherwise keep undoing each other's work.
 """
 
 import threading
@@ -74,6 +76,7 @@ _MAX_FRACTION_OF_TIMEOUT: Final = 0.1
 
 #: Without this, the workers of a process would all compute the keys of the same jobs.
 _rekeying_lock: Final = threading.Lock()
+#: The queue, priority and old limit key of the jobs that a worker of this process is rekeying.
 _subqueues_in_progress: Final[set[tuple[str, int, str | None]]] = set()
 
 
@@ -113,7 +116,7 @@ def rekey_jobs(
 ) -> AttemptReleased | None:
     """Store the limit keys that a claimed job lacks. Return its release if it lacked any.
 
-    A job that ``is_under_way`` does not lack the mark of its kept limit.
+    A job that ``is_under_way`` needs no mark, so it is released only if it lacks a key.
     """
     job = assignment.job
     config = assignment.config
@@ -123,7 +126,7 @@ def rekey_jobs(
     if timeout is not None:
         seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
     deadline = began + seconds
-    # This becomes true if the jobs behind this one all seem to need a new key too.
+    # Rekeying can wait if it delays no other jobs: those behind this one all need a new key too.
     can_wait = False
     key = _compute_new_key(job, job.limit_key)
     if key is None or (is_under_way and not _adds_limit_key(key, job.limit_key)):
@@ -165,7 +168,7 @@ def _try_store_own_key(
 
 
 def _rekey_followers(store: Session, leader: LeasedJob, pumps: Sequence[RunningPump]) -> None:
-    """Store the keys of the other jobs of a call, which are released with its leader."""
+    """Store the keys of the jobs that share a ``batch`` call, and its release, with ``leader``."""
     keys = {
         job.job_id: _keep_former_keys(key, job.wire_name, job, pumps)
         for job in leader.followers or ()

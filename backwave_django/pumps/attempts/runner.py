@@ -1,10 +1,10 @@
 """One attempt: from a leased job to the event that says how it ended.
 
-An attempt passes through these stages. Those of an async job are twins, named with an ``a``.
+An attempt passes through these stages. An async job uses the async versions, such as ``arun``.
 
 1. ``run`` imports an unknown job type, and releases a job whose limit keys are out of date.
 2. ``_reporting`` opens the error tracker's scope.
-3. ``_run_in_own_process`` hands the attempt to a process, if it needs one, which starts at 1.
+3. ``_run_in_own_process`` hands the attempt to a process, if it needs one. That starts at stage 1.
 4. ``AttemptScopes.run`` gives it context variables, services and database connections.
 5. ``_run_with_carried_values`` applies the ``CARRY`` values, such as the tenant.
 6. ``_prepare_execution`` starts the log, decodes and upcasts the arguments, and builds ``ctx``.
@@ -418,6 +418,7 @@ class AttemptRunner:
         self, assignment: Assignment, error: Exception, *, started_at: datetime
     ) -> e.AttemptEnded:
         """Return the event for a job whose ``CARRY`` values cannot be set."""
+        # ``NoEntry`` means that the job carries a value for which our ``CARRY`` has no entry.
         if not isinstance(error, NoEntry):
             return self._fail_outside_job_function(assignment, error, started_at=started_at)
         return e.AttemptUnroutable(  # Another pump may have the entry.
@@ -457,7 +458,7 @@ class AttemptRunner:
     ) -> e.AttemptEnded:
         """Get the permit before any transaction begins, and begin again if it expires in one.
 
-        With only one writer, the pump could not grant a permit during the job's transaction.
+        SQLite has one writer, so the pump could not grant a permit during the job's transaction.
         """
         while permit.wait(self._clock):
             is_atomic = execution.job_type.atomic
@@ -516,6 +517,8 @@ class AttemptRunner:
         lists = None
         try:
             resolved = resolve_stored_job(job.wire_name, job.payload, job.payload_version)
+            # With ``batch``, one call serves this job and its ``followers``. Each brings a list of
+            # items, and the function gets them all.
             if job.followers or (isinstance(resolved, tuple) and resolved[0].batch):
                 joined = join_jobs(job, started_at=started_at)
                 if not isinstance(joined, JoinedCall):

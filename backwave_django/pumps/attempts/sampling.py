@@ -1,4 +1,8 @@
-"""Samples the threads and tasks of an attempt that runs in this process."""
+"""Reads the stacks of an attempt's threads and tasks, so that operators can see where it hangs.
+
+A slow attempt is sampled every 10 s, and again at its timeout. The attempt must be running in this
+process. The text is stored, so the job's secrets are masked in it.
+"""
 
 import asyncio
 import math

@@ -147,6 +147,7 @@ class AttemptScopes:
     def _call_and_clean_up[T](self, call: Callable[[AttemptServices], T]) -> T:
         # The decimal context is mutable, and all copies of the thread's variables would share it.
         decimal.setcontext(decimal.getcontext().copy())
+        # If the job runs an event loop, a helper thread makes that loop's ``sync_to_async`` calls.
         use_helper_threads()
         this_thread.has_attempt = True
         services = AttemptServices(self._new_container)

@@ -1,9 +1,12 @@
 """Commits what a running job asks of a rate, for ``ctx.spend`` and ``ctx.throttle``.
 
-An outage is retried, because an error would repeat the job's paid call. If only the response to a
-commit was lost, the tokens count twice, which errs on the side of the budget.
+A database outage is retried here. An error would fail the attempt, and its retry would repeat the
+API call that the job has already paid for. If only the response to a commit was lost, the tokens
+count twice, which errs on the side of the budget.
 
-The *writer* is the thread in ``expense_writer``, which commits on a connection of its own.
+The request must count even if the job rolls back. So it normally goes to the *writer*, the thread
+in ``expense_writer``, which has a connection of its own. Outside a transaction, the job's own
+connection is used instead: on SQLite, for a retry, and if the writer is slow to connect.
 """
 
 import os
@@ -53,7 +56,8 @@ class TokenSpender:
     """Counts the tokens and the calls of jobs. Any number of threads may use it."""
 
     def __init__(self) -> None:
-        #: Shared by all jobs, so that each need not miss a permit to learn of a distant database.
+        #: How long a permit takes to arrive from the database. All jobs share this estimate, or
+        #: each would first have to miss a permit to learn that the database is far away.
         self.delivery: Final = DeliveryEstimate()
 
     @async_unsafe
@@ -136,9 +140,11 @@ def _commit_with_retries(
 def _commit_on_any_connection(
     request: RateRequest, wrapper: BaseDatabaseWrapper, *, prefers_writer: bool
 ) -> Clearance | None:
-    """Fall back on the job's own connection, because jobs may hold all that the server allows.
+    """Commit a request through the writer, or else on the job's own connection.
 
-    If that is broken, it stays so. A new one would silently lack the job's settings and locks.
+    The writer may get no connection, because jobs may hold all that the server allows. If the job's
+    connection is broken, this waits for the writer after all. It does not reconnect the job,
+    because a new connection would silently lack the job's settings and locks.
     """
     writer = get_writer(os.getpid())
     if prefers_writer:

@@ -1,4 +1,9 @@
-"""``ctx.throttle``: carries out the steps of ``core.limits.throttle_waits`` for one attempt."""
+"""``ctx.throttle``, which makes a running job wait until a rate limit allows its next call.
+
+Under an average rate the job waits for tokens, and under a strict rate for a *permit*, which is a
+short window of time for the call. A ``ThrottleWait`` from ``core.limits.throttle_waits`` decides
+each *step* of such a wait: to sleep, or to ask the store. This module carries the steps out.
+"""
 
 import asyncio
 import threading
@@ -57,7 +62,7 @@ class AttemptThrottle:
         self._declared = declared_limits().limits
         self._thread_locks: dict[str, threading.Lock] = {}
         self._task_locks: dict[tuple[str, asyncio.AbstractEventLoop], asyncio.Lock] = {}
-        #: For each key, the wait that has taken the attempt's start.
+        #: The strict keys for which the attempt has already begun a wait; see ``_begin_wait``.
         self._first_calls: dict[str, object] = {}
         #: Why a wait was cut short. Those behind it then end too, before they take any tokens.
         self._stop_reason = ""
@@ -98,7 +103,10 @@ class AttemptThrottle:
         return _Turn(key, amount, is_strict=rate.strict, began_at=self._clock.now())
 
     def _iter_turns(self, first: _Turn | None) -> Iterator[_Turn]:
-        """Yield ``first``. If that has waited for tokens, also yield a turn for each strict key."""
+        """Yield ``first``. If that has waited for tokens, also yield a turn for each strict key.
+
+        Any permit that the job had under those keys may have expired during the wait.
+        """
         if first is None:
             return
         yield first
@@ -125,7 +133,8 @@ class AttemptThrottle:
             return TokenWait(
                 TokenRequest(key=key, amount=tokens, queue=job.queue, declared=self._declared)
             )
-        # A thread and a task may get here together, and only one of them may have the start.
+        # The attempt's first call may use the permit with which the attempt has started. A thread
+        # and a task may get here together, so the atomic ``setdefault`` decides which is first.
         ticket = object()
         is_first = self._first_calls.setdefault(key, ticket) is ticket
         return CallWait(

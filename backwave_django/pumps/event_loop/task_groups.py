@@ -3,6 +3,9 @@
 Many attempts share one event loop, and a task that a job leaves behind must end with its attempt. A
 context variable says which attempt is running, and the loop's task factory, ``make_task``, adds
 each new task to that attempt.
+
+A *thread call* is a call in the loop's default executor, such as ``asyncio.to_thread``. Cancelling
+its task does not stop it, so an attempt tracks these calls too, and can wait for them.
 """
 
 import asyncio
@@ -43,7 +46,7 @@ class AttemptTasks:
         around_call: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self.job = job
-        #: Returns the block in which one of its calls runs in the loop's default executor.
+        #: Returns the context manager around a thread call, which lets the pump cancel its SQL.
         self.around_call = around_call
         self._pump = pump
         # The event loop itself refers to tasks only weakly.
@@ -105,7 +108,7 @@ async def cancel_leftover_tasks() -> None:
 
 
 def get_thread_call_block() -> AbstractContextManager[None]:
-    """Return the block in which the running attempt's next call on another thread must run."""
+    """Return the context manager in which the running attempt's next thread call must run."""
     attempt = _attempt_tasks.get()
     return attempt.around_call() if attempt else nullcontext()
 

@@ -1,4 +1,4 @@
-"""Sentry as the error tracker of attempts. This imports the SDK only if the project has."""
+"""Sentry as the error tracker of attempts. Only a project that uses the SDK loads it."""
 
 import sys
 from collections.abc import Callable

@@ -1,4 +1,8 @@
-"""What a node does every second for the processes of its pumps' jobs."""
+"""What a node does every second for the child processes in which its pumps run jobs.
+
+It measures their memory for each pump's heartbeat, and lets idle ones exit. A pump's pool of
+processes can keep one ready for the next job, which ends once the pump is stopping.
+"""
 
 from collections.abc import Iterable
 from typing import Final
@@ -6,12 +10,13 @@ from typing import Final
 from backwave_django.pumps.own_process.client import OwnProcessRunner
 from backwave_django.pumps.pump.pump import Pump
 
-#: Jobs that were put back soon become due again, so ``--drain`` might otherwise never end.
+#: ``--drain`` gives up after this many failed tries to start a process. A job that gets no process
+#: goes back to its queue, and is soon due again, so the pump might never be idle.
 _MAX_FAILED_TRIES_OF_DRAIN: Final = 3
 
 
 def tend_job_processes(runner: OwnProcessRunner, pumps: Iterable[Pump]) -> None:
-    """Tell each pump and its pool what the other needs to know, and let spare processes exit."""
+    """Update each pump and its pool from the other's state, and let spare processes exit."""
     for pump in pumps:
         processes = runner.by_pump[pump.name]
         pump.health_tracker.largest_job_process_bytes = processes.measure_largest_process()

@@ -42,8 +42,9 @@ FILE_POLL_INTERVAL_SECONDS: Final = 0.05
 PRIMARY_CHECK_AFTER_SECONDS: Final = 10.0
 #: How long a notification from this process to itself may take. It usually takes 1 ms.
 PROBE_TIMEOUT_SECONDS: Final = 5.0
-#: How long a process leaves a notification unread while all its pumps back off. Each listener
-#: wakes for each job, and would otherwise take the machine's cores from the pump that claims it.
+#: How long a process leaves a notification unread while all its pumps back off, to leave new jobs
+#: to other pumps. Each new job wakes the listeners of all processes, which would otherwise take CPU
+#: time from the one pump that claims it.
 BACKOFF_READ_DELAY_SECONDS: Final = 0.01
 #: After a network outage, TCP retries slowly, which delays new notifications. So a listener
 #: reconnects early.

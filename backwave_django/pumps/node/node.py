@@ -1,5 +1,8 @@
 """A node: one process and its pumps, from their registration to the exit code.
 
+``Node`` builds and starts the pumps. It then checks them every second, restarts those that have
+halted, and reports their health, until they have all ended or a shutdown has timed out.
+
 ``plan.prefork`` is set if this process is a child in Celery's prefork pool. A process *retires* by
 finishing its running jobs and exiting, so that its supervisor replaces it.
 """
@@ -113,7 +116,7 @@ class Node:
         self._loops = EventLoops()
         self._environment = InheritedEnvironment()
         self._middleware = load_middleware(config.middleware)
-        first_pump = (plan.groups[0], 1)
+        first_pump = (plan.groups[0], 1)  # Only this one creates the declared schedules.
         self._pump_factories = [
             partial(self._build_pump, group, number, is_first=(group, number) == first_pump)
             for group in plan.groups
@@ -370,7 +373,8 @@ class Node:
             config = replace(config, is_debugging=True)
         if self._main_thread is not None:  # A timeout on the main thread makes the pump exit.
             config = replace(config, exit_ends_process=True)
-        # Under ``call_command``, a test of a hung job stays quick however many pumps there are.
+        # Other pumps may keep the process alive, so this one must wait for a job that has timed
+        # out. That is skipped under ``call_command``, so that a test of a hung job stays quick.
         if self._plan.ends_process and sum(each.pumps for each in self._plan.groups) > 1:
             config = replace(config, exit_ends_process=False)
         if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):

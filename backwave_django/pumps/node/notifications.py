@@ -34,7 +34,7 @@ def forward_hints_to_pumps(
     """Put wake-up notifications into the inboxes of the right ``pumps`` while the block runs.
 
     Without ``listens``, notifications from other processes must arrive through this process's
-    ``hub``.
+    ``hub``, which passes them on in memory.
     """
 
     def is_backing_off() -> bool:
@@ -72,6 +72,11 @@ def listening_for_hints(
 
 
 def _forward_hint_to_pumps(pumps: Sequence[Pump], hint: Hint) -> None:
+    """Give ``hint`` to each pump that it concerns, as an event.
+
+    A hint says that jobs are due, that a running job is to be cancelled, or (``settle``) that the
+    children of a finished job are waiting to be scheduled.
+    """
     for pump in pumps:
         queues = pump.config.queues
         if hint.settle and (hint.queue is None or hint.queue in queues):

@@ -13,8 +13,9 @@ _MAX_DELAY_SECONDS: Final = 60.0
 def max_wait_for_retry_seconds(group: GroupSettings) -> float:
     """Return how long a job waits for the next try, before it goes back to its queue.
 
-    Without any wait, a broken group of processes would race through the backlog and postpone it
-    all. But in a group of threads, a waiting job would keep its slot from jobs that can run.
+    With ``"POOL_TYPE": "processes"``, the next job would get no process either. Without a wait, the
+    pump would claim and postpone the whole backlog. In a group of threads, other jobs can still
+    run, and a waiting job would only keep its slot from them.
     """
     return _MAX_WAIT_FOR_RETRY_SECONDS if group.uses_processes else 0.0
 

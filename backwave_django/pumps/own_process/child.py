@@ -1,6 +1,7 @@
 """The start and the exit of a job's process. In between, ``workers`` runs its attempts.
 
-Each process starts in the same steps, so that a job finds the same in all of them as on a thread:
+Such a process runs a single job, or one job after another if it belongs to a pump's *pool*. Each
+starts in the same steps, so that a job finds the same environment there as on a worker thread:
 
 1. ``load_project`` imports what the worker has imported. A fork inherits this from the fork server.
 2. ``run_and_exit`` ties the process to its parent, and asks the pump what the process is for.
@@ -58,8 +59,8 @@ _PR_SET_PDEATHSIG: Final = 1
 
 def load_project(*, runs_checks: bool) -> None:
     """Import the same modules as a pump's process, so that the same receivers are connected."""
-    # A supervisor may signal every process of a service; the pump decides what ends here. Not
-    # SIG_IGN, which the programs that job functions start would inherit.
+    # A service manager may signal every process of a service, but only the pump may end this one.
+    # ``SIG_IGN`` would not do, because the programs that job functions start would inherit it.
     for signum in (signal.SIGTERM, signal.SIGINT):
         signal.signal(signum, lambda *_: None)
     install_job_log_capture()

@@ -1,4 +1,8 @@
-"""The events and log lines for an attempt whose process has ended without reporting an outcome."""
+"""The events and log lines for an attempt whose process has ended without reporting an outcome.
+
+``watcher`` finds the cause, and calls the matching method of ``ProcessDeath``. What is left of the
+process is its *evidence*: its log, and the *dump* of its stacks that ``faulthandler`` has written.
+"""
 
 import logging
 from datetime import datetime
@@ -70,7 +74,7 @@ class ProcessDeath:
         return e.AttemptCommitted(lease_id=self._job.lease_id)
 
     def at_hard_limit(self) -> e.AttemptCancelled:
-        """Handle a kill at the hard limit. The pump logs and records it as an ordinary timeout."""
+        """Handle a kill by ``timeout_mode="kill"``. The pump logs and records it as a timeout."""
         self._evidence.receive_dump(self._dump, is_at_timeout=True)
         return self._build_cancellation()
 
@@ -85,7 +89,7 @@ class ProcessDeath:
         return self._build_cancellation()
 
     def with_fork_server(self) -> e.AttemptLost:
-        """Handle the death of the fork server, for which the job is not blamed."""
+        """Handle the death of the process's parent, the fork server. The job is not blamed."""
         self._warn("lost the process of job %s (%s), with pid %d", self._process.pid)
         return e.AttemptLost(lease_id=self._job.lease_id, started_at=self._started_at)
 

@@ -1,8 +1,13 @@
 """The fork server, which starts the processes for jobs.
 
-The server forks where that is safe; see ``fork_safety``. If importing the project leaves a
-connection or a thread behind, each child is a new interpreter instead, which takes longer to start.
-That includes native threads, although many do no harm: nothing tells them apart from the others.
+The pump's process has threads, so it cannot fork safely. It starts this server instead, which
+imports the project once and then forks for each request. A request brings three files: the child's
+socket to the pump, a *control* socket for kill requests and the exit code, and the *trace* file for
+the child's log and crash dump.
+
+If importing the project leaves a connection or a thread behind, a fork is unsafe here too; see
+``fork_safety``. Each child is then a new interpreter, which takes longer to start. Even harmless
+native threads have that effect, because nothing tells them apart from the others.
 
 Only the fork server kills and reaps its children, so that no signal hits another process. When the
 pump's process ends, all children end too.
@@ -109,7 +114,8 @@ class _ForkPolicy:
         # A library may start a Python thread later, for example after the first fork. A thread
         # keeps counting after its end, because it may have left a connection behind.
         self._obstacles = self._obstacles or fork_safety.list_unsafe_python_threads()
-        # A project that asks for processes pays for an import again and again.
+        # A process as a precaution is rare. But a project that asks for processes pays for the
+        # import again and again, which deserves a warning.
         level = logging.INFO if purpose == Purpose.PRECAUTION.value else logging.WARNING
         if self._obstacles and level > self._logged_level:
             self._logged_level = level

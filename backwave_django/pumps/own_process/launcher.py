@@ -51,7 +51,8 @@ class ProcessLauncher:
         self._lock = threading.Lock()
         self._is_closed = self._has_launched = False
         self._memory_lock = threading.Lock()
-        #: The size of the largest process that has become ready. At first, this one stands in.
+        #: The memory that a new process is expected to need: the largest size that one has had when
+        #: it became ready, and at least this process's size at the start.
         self._project_bytes = memory_bytes()
         self._fork_server: subprocess.Popen[bytes] | None = None
         self._request_socket: socket.socket | None = None
@@ -124,7 +125,8 @@ class ProcessLauncher:
         if read_memory_headroom() is None:
             return True
         starting.enter_context(self._memory_lock)
-        # Where forking is unsafe, the child loads the project again, as the fork server does.
+        # If the fork server has yet to start, it needs room too. Where forking is unsafe, the child
+        # shares no memory with it.
         copies = 2 if self._fork_server is None else 1
         return (read_memory_headroom() or 0) >= copies * self._project_bytes
 

@@ -1,8 +1,8 @@
 """A pump's pool of processes, each of which runs one job after another.
 
-A group of processes runs its jobs here. A group of threads has a pool too, but uses it only as a
-precaution, for jobs that may hang or crash. So only a group of processes keeps its last process,
-and lets jobs wait when memory is short.
+A *group of processes*, which is a worker group with ``"POOL_TYPE": "processes"``, runs its jobs
+here. A group of threads has a pool too, but uses it only as a precaution, for jobs that may hang or
+crash. So only a group of processes keeps its last process, and lets jobs wait when memory is short.
 
 The pool grows while jobs wait. Processes start on threads of their own, and only a few at a time,
 because each may have to import the project. A job does not wait for a particular one: whichever
@@ -45,8 +45,9 @@ logger = SafeLogger("backwave.job")
 
 _MAX_STARTING: Final = min(os.cpu_count() or 1, 4)
 _MAX_IDLE_SECONDS: Final = 60.0
-#: A pause lasts this many times as long as the start before it, unless a job waits this long.
+#: The pause after a start lasts this many times as long as that start took.
 _PAUSE_FACTOR: Final = 4
+#: A job that has waited this long for a process ends the pause.
 _LONG_WAIT_SECONDS: Final = 0.1
 
 
@@ -244,7 +245,7 @@ class ProcessPool:
         return now < self._paused_until and longest_wait < _LONG_WAIT_SECONDS
 
     def _turn_away_waiting_jobs(self) -> None:
-        """Answer the jobs that have waited long enough for the next try, if nothing else can."""
+        """Refuse the jobs that have waited too long, unless a process exists or is starting."""
         if self._processes or self._starting:
             return
         max_wait = max_wait_for_retry_seconds(self._group)

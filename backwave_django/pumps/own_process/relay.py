@@ -2,6 +2,9 @@
 
 The main thread runs the job. Meanwhile, a second thread regularly passes the pump's requests to the
 attempt, and the attempt's progress to the pump. Between jobs, the main thread reads the socket.
+
+Before the pump kills this process, it asks it to *halt*: to cancel its SQL and send its log. That
+follows a stop request which the job has ignored, or a *hard limit* (``timeout_mode="kill"``).
 """
 
 import threading
@@ -108,7 +111,7 @@ class AttemptLink:
         if is_at_hard_limit:
             # A job that ends just now must not log a success.
             self.assignment.signals.timed_out = True
-            # This comes first, because without it the pump waits only briefly.
+            # Send this before the stack. It makes the pump wait longer before it kills the process.
             if self.assignment.may_be_running_statement():
                 self._send(cancelling_sql=True)
             self._send(timeout_stack=read_stacks(self.assignment, owns_process=True))
@@ -117,7 +120,7 @@ class AttemptLink:
         self._send(halted=True)
 
     def _ask_for_permit(self, answer: PermitAnswer) -> None:
-        """Ask the pump for a permit, and wait for it here, because the relay would be too slow."""
+        """Ask the pump for a permit, and wait for it here. The second thread polls too rarely."""
         with self._receiving:
             self._send(wants_permit=True)
             while not answer.done():

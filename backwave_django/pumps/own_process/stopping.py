@@ -130,8 +130,9 @@ class ProcessStopper:
 
     def _plan_halt(self, reason: CancelReason, now: float) -> None:
         if self._assignment.committing and reason not in {CancelReason.TIMEOUT, CancelReason.HALT}:
-            # The request came too late, because the job has succeeded. Its ``on_commit`` callbacks
-            # may go on until its timeout, which would not replace this first reason.
+            # The request came too late, because the atomic job has committed. Its ``on_commit``
+            # callbacks may go on until its timeout. Plan for that now, because ``cancel_reason``
+            # keeps its first value, and will not change to ``TIMEOUT``.
             self._halt_at = self._timeout_at + _GRACE_SECONDS_BY_REASON[CancelReason.TIMEOUT]
         else:
             self._halt_at = min(self._halt_at, now + _GRACE_SECONDS_BY_REASON[reason])

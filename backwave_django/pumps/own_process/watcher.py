@@ -1,4 +1,12 @@
-"""Sends one attempt to its process, watches it there, and decides how it has ended."""
+"""Sends one attempt to its process, watches it there, and decides how it has ended.
+
+The watcher passes lease renewals and stop requests to the process, and its progress to the pump.
+``RelayedEvidence`` collects the job's log and stacks. ``ProcessStopper`` kills the process if the
+job ignores a stop request, or reaches its *hard limit*, a timeout with ``timeout_mode="kill"``.
+
+The process normally sends the event that ends the attempt. If it dies first, ``ProcessDeath``
+builds one. After a normal end, a *pooled* process waits for the next job, and any other exits.
+"""
 
 import signal
 import threading
@@ -118,6 +126,7 @@ class AttemptWatcher:
             session_poolers=list(verified_session_poolers),
             reloaded_files=dict(reloaded_files),
             now=self._clock.now(),
+            # With this monotonic reading of the same moment, the process sets its clock to ours.
             mark=self._clock.monotonic(),
         )
 

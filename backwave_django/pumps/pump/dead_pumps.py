@@ -2,6 +2,9 @@
 
 If a process is known to be dead, its leases need not expire first. A wrong guess would repeat a
 job that is still running, although the fence of its lease would refuse the first outcome.
+
+A node calls this module when it starts, and a supervisor calls it for its children. A child is
+*frozen* if a job holds the GIL, so that the pump's thread cannot write to the database itself.
 """
 
 from collections.abc import Callable, Collection
@@ -41,7 +44,7 @@ def dead_pumps(
 ) -> tuple[UUID, ...]:
     """Return the IDs of this host's dead pumps.
 
-    A pump is dead if it recorded no stop or has leases, although ``is_pid_dead(pid)`` is true.
+    A pump counts if ``is_pid_dead(pid)`` is true, and it has recorded no stop or still has leases.
     """
     return tuple(pump.id for pump in _read_other_pumps_on_host(using) if is_pid_dead(pump.pid))
 

@@ -1,4 +1,8 @@
-"""The pump's side of its workers: handing jobs out, and asking them to stop."""
+"""The pump's side of its workers: handing jobs out, and asking them to stop.
+
+``PumpLoop`` calls this for the driver's commands. Each job gets an ``Assignment``, which is the
+state that the pump shares with the worker that runs the job.
+"""
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -198,6 +202,7 @@ class Dispatcher:
         return OverdueAttemptsChecked(delayed=tuple(delayed), withdrawn=tuple(withdrawn))
 
     def _try_withdraw(self, assignment: Assignment) -> bool:
+        """Keep an attempt from beginning. Return false if it has already begun."""
         if assignment.began_at is None:
             # A worker sets ``began_at`` and then reads the signals, so one of us sees the other.
             assignment.signals.cancel(CancelReason.TIMEOUT)
@@ -209,7 +214,7 @@ class Dispatcher:
         return assignment.is_withdrawn
 
     def lift_limits_if_stalled(self) -> float | None:
-        """Start jobs that have stalled behind a thread limit.
+        """Start all held-back jobs if none of them has got a thread for a while.
 
         Returns the seconds until the next check, or ``None`` if none is needed.
         """
@@ -251,7 +256,10 @@ class Dispatcher:
                 assignment.renewed_until = until
 
     def expect_takeover(self, at: datetime | None) -> None:
-        """Tell the jobs when other pumps may take them over, before their leases expire."""
+        """Tell the jobs when other pumps may take them over, if this draining pump seems killed.
+
+        That can be before their leases expire, except for ``at_most_once`` and exclusive jobs.
+        """
         for assignment in self._pump.assignments.list_all():
             if not (assignment.job.at_most_once or assignment.job.is_exclusive):
                 assignment.takeover_at = at

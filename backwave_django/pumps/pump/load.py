@@ -1,4 +1,8 @@
-"""Measures which job types are CPU-bound, so that ``core.driver.batching`` can limit threads."""
+"""Measures which job types are CPU-bound, so that ``core.driver.batching`` can limit threads.
+
+A job that lasts 3 ms and computes for 1 ms needs three threads to keep a core busy. More threads
+would only compete for the GIL. So a type's *thread limit* follows its ratio of wall to CPU time.
+"""
 
 import math
 import sys
@@ -22,7 +26,7 @@ class _AttemptTimings(Struct):
     count: int = 0
     seconds: float = 0.0
     cpu_seconds: float = 0.0
-    #: Waiting for the GIL looks like any other wait, so the best attempt counts.
+    #: The lowest ratio of any attempt, because waiting for the GIL inflates the others.
     min_wall_to_cpu_ratio: float = math.inf
 
 

@@ -103,7 +103,7 @@ class PumpLoop:
         if not self._is_running():
             return []
         # Held-back jobs must not starve behind a job that turns out to be slow. So while there are
-        # any, the sleep is cut into pieces, and they are checked in between.
+        # any, the pump wakes early to check whether they have stalled.
         while True:
             until_deadline = self._seconds_until(self._driver.wake_at)
             until_stall_check = self._dispatcher.lift_limits_if_stalled()
@@ -159,7 +159,8 @@ class PumpLoop:
     def _execute_command(self, command: _PendingWork) -> None:
         # A run of database calls can take long, and held-back jobs must not wait for its end.
         self._dispatcher.lift_limits_if_stalled()
-        # A job may hold the lock that the store waits for, and only its timeout would end that.
+        # The store may wait for a lock that a hanging job holds. Only this thread can time that job
+        # out, so it must not wait beyond the next timeout.
         timeout_at = self._driver.timeout_at
         seconds = None if timeout_at is None else self._seconds_until(timeout_at)
         self._client.store.limit_lock_wait(seconds)
@@ -278,7 +279,7 @@ class PumpLoop:
                 self._log_job_warning(self._assignments.find_recently_ended_job(lease_id), message)
 
     def _request_heartbeat(self) -> None:
-        # Nothing was cancelled, but a heartbeat is the only effect of this event.
+        # Nothing was cancelled. This event is used because its only effect is an early heartbeat.
         self._inbox.put(e.CancelHinted())
 
     def _signal_workers(self, command: c.AttemptCommand) -> None:

@@ -1,4 +1,9 @@
-"""Runs the commands of a pump's ``Driver`` on the store, and turns each result into an event."""
+"""Runs the commands of a pump's ``Driver`` on the store, and turns each result into an event.
+
+On the way out, reports and heartbeats get what the driver does not know of: each attempt's progress
+and its *evidence*, which is its log and stack. On the way back, each response corrects the pump's
+clock and updates its health. A failed call becomes a ``StoreFaulted`` event.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
@@ -75,7 +80,7 @@ class PumpStore(Store, Protocol):
         """Return the times of the other pumps that were seen after ``since``."""
 
     def measure_time_since_leases_expired(self, *, pump_id: UUID) -> timedelta:
-        """Return for how long other pumps have been seen since the last of all leases expired."""
+        """Return for how long other pumps have been sending heartbeats since all leases expired."""
 
     def check_environment(self, name: str | None, *, remember: bool) -> bool:
         """Raise ``ConfigurationError`` if the database belongs to another environment.
@@ -240,10 +245,10 @@ class StoreClient:
         self._flush_attempt_counts()
 
     def _outcomes_ready_to_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
-        """Write the deferred values, and return the outcomes that need not wait for theirs.
+        """Store the values that jobs have left for the pump to write, and return the outcomes.
 
-        An example of such a value is the result of a Celery task. If the outcome were recorded
-        first and the pump died, the job would have succeeded, and its result would be lost.
+        An example is the result of a Celery task. An outcome is left out until its value is stored.
+        Otherwise, if the pump died in between, the job would have succeeded without a result.
         """
         ready = self._deferred_writes.flush(self.store, outcomes)
         return self._add_evidence(self._progress.attach_progress(ready))
@@ -340,7 +345,7 @@ class StoreClient:
             pump_id=self._info.id,
             leases=command.leases,
             lease_duration=self._info.lease_duration,
-            # The rates of a status count from the one before, so only ask for one that is stored.
+            # Building a status resets its rate counters, and only a renewing heartbeat stores one.
             status=self._get_status() if command.renews else PumpStatus(),
             progress=self._progress.take(),
             logs=self._progress.take_logs(),
@@ -441,10 +446,11 @@ class StoreClient:
         return e.StoreFaulted(commands=commands, problem=str(error), fatal=fatal)
 
     def _may_be_credential_rotation(self, command: c.StoreCommand, error: Exception) -> bool:
-        """Return whether a new connection, as another database user, may be spared ``error``.
+        """Return whether ``error`` may only mean that the database user has been replaced.
 
-        A missing table gets one new connection. A missing privilege gets them for a lease duration,
-        because the new credentials may reach this process only after the old ones were revoked.
+        If so, the pump reconnects instead of halting. It does that once for a missing table. For a
+        missing privilege, it keeps trying for a lease duration, because the new credentials may
+        reach this process only after the old ones were revoked.
         """
         if not is_access_error(error):
             return False

@@ -155,7 +155,7 @@ class AttemptLogger(AttemptObserver):
         if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
             secrets = get_attempt_secrets(job)
             reason = f": {secrets.mask(event.failure.message)}"
-        # Error trackers group lines by this text, so the words are not an argument.
+        # Error trackers group lines by their template, so ``phrase`` goes into the template.
         message = f"job %s (%s) {phrase}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
         if end.kind is OutcomeKind.TIMED_OUT and end.sample is not None:
             stack = get_attempt_secrets(job).mask_quotes(end.sample.format().rstrip())
@@ -183,11 +183,11 @@ class AttemptLogger(AttemptObserver):
         decision: RetryDecision | None = None,
         is_expected: bool = False,
     ) -> None:
-        """Log the exception of a job function, once, and what happens next.
+        """Log the exception of a job function, and whether the job gets another attempt.
 
-        Without a ``decision``, there is no further attempt. A broken log handler does no harm.
-        After a timeout, which has its own line, another exception is only a warning. An
-        exception that ``is_expected`` is only information, and has no traceback.
+        Without a ``decision``, it gets none. A timeout has its own line, so an exception after it
+        is only a warning. An exception that ``is_expected`` is logged at ``INFO``, without a
+        traceback. An error in a log handler is not raised.
         """
         # Two exceptions need no line here: the retry of a Celery task, which Celery has
         # logged, and the ``JobTimedOut`` of a timeout that has its own line.

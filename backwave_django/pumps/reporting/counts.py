@@ -43,7 +43,10 @@ class AttemptCounter(AttemptObserver):
             )
 
     def _count_jobs_of_call(self, end: AttemptEnd) -> None:
-        """Count each job of a call that has returned, with an equal part of the call's time."""
+        """Count each job of a ``batch`` call that has returned, with an equal part of its time.
+
+        A job has succeeded unless it has an end of its own in ``own_ends``, as after ``ctx.fail``.
+        """
         jobs = end.job.jobs
         own_ends = end.event.own_ends if isinstance(end.event, AttemptSucceeded) else ()
         kinds = {

@@ -1,6 +1,7 @@
 """The hook through which an attempt has its pump write something before its outcome.
 
-A pump writes the values of many attempts at once. A connection and a commit for each would cost
+An example is the result of a Celery task, which is stored apart from the job's outcome. The pump
+writes such values for many attempts at once, because a connection and a commit for each would cost
 more than a short job does. An outcome is reported only once its attempt's values are stored.
 """
 
@@ -29,6 +30,7 @@ class DeferredWrites:
 
     def __init__(self) -> None:
         self._new: list[DeferredWrite] = []
+        #: The writes that have found their rows locked. Each is retried with its attempt's outcome.
         self._locked: list[DeferredWrite] = []
 
     def add(self, write: DeferredWrite) -> None:
@@ -65,7 +67,7 @@ class DeferredWrites:
         self._locked = [each for each in self._locked if each.lease_id in leases]
 
 
-#: Those of the running attempt's pump, or ``None`` if the attempt has to do its own writing.
+#: Where the running attempt adds its deferred writes, or ``None`` if it must write them itself.
 current_deferred_writes: Final[ContextVar[DeferredWrites | None]] = ContextVar(
     "backwave_deferred_writes", default=None
 )

@@ -1,4 +1,8 @@
-"""The hook through which an error tracker reports attempts."""
+"""The hook through which an error tracker, such as Sentry, reports attempts.
+
+The attempt runner asks the ``ErrorTracker`` for one ``AttemptReporter`` per attempt. An attempt in
+a process of its own has two: one there, and one in the pump's process, which outlives a crash.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -1,4 +1,11 @@
-"""The stream behind ``ctx.stdout``, which keeps what a terminal would show in the end."""
+"""The stream behind ``ctx.stdout``, which turns a job's output into lines for its log.
+
+The log keeps what a terminal would show in the end. A progress *bar* redraws its line with carriage
+returns, and each version of that line is a *state*. Only the last state is stored.
+
+A finished line is *added* to the log for good. The unfinished line is only *shown* to people who
+follow the running job, and may still change. The job's secrets are masked in both.
+"""
 
 import os
 import re
@@ -16,8 +23,8 @@ _MAX_SHOWN_CHARS: Final = 2_000
 #: Django's commands colour their output if the worker has a terminal, whatever stream they get.
 #: This leaves ``_CURSOR_UP`` in place, because it marks a nested bar.
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"\x1b\[(?!A)[\d;?]*[A-Za-z]")
-#: A *redraw* is a carriage return that is not part of a line break. With it, a progress bar (a
-#: *bar*) replaces its previous text, or *state*. A line that begins with one counts as a bar.
+#: A *redraw* is a carriage return that is not part of a line break. A line that begins with one
+#: counts as a bar.
 _REDRAW_IN_FIRST_LINE_PATTERN: Final = re.compile(r".*\r(?!\n)")
 _CURSOR_UP: Final = "\x1b[A"
 
@@ -26,8 +33,7 @@ class LineStream(TextIOBase):
     """A text stream that passes on only whole lines, so that no secret is cut in two.
 
     Whole lines go to ``add_line``, and the unfinished line is masked and goes to ``show_lines``
-    when it is flushed. A progress bar starts its line again with carriage returns, so each of its
-    states is shown, and only the last one is added.
+    when it is flushed.
 
     If flushed output ends with what could be the start of a secret, even one letter, that end is
     held back until more follows. A crash just then loses it. If the job fails just then, an end of
@@ -91,11 +97,13 @@ class LineStream(TextIOBase):
         return _split(self._line + mask(self._unmasked))
 
     def _recognize_bar(self, next_text: str) -> None:
+        """Drop the current line if it is a nested bar, or mark it as a bar if it is redrawn."""
         if self._line.startswith("\r") and (self._line + self._unmasked).endswith(_CURSOR_UP):
             # This is a nested bar, drawn on a lower line. It gives way to whatever comes next.
             self._line = self._unmasked = ""
         elif "\r" in self._line and _REDRAW_IN_FIRST_LINE_PATTERN.match(next_text):
-            # The carriage returns of one write may be data, but a second such write is a bar.
+            # Carriage returns in a single write may be data. If a second write to the same line has
+            # one too, the line is a bar, which the leading carriage return records.
             self._line = f"\r{self._line}"
 
     def _pass_on_whole_lines(self) -> None:

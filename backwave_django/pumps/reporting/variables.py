@@ -2,6 +2,9 @@
 
 Django's error mail and error trackers do that. ``@sensitive_variables`` is not enough: it covers
 the decorated function and what that calls, but its callers hold the same arguments.
+
+So while an error is being reported, its traceback is replaced by a copy. In that copy, each frame
+to hide is an empty stand-in with the same file, function name and line.
 """
 
 from collections.abc import Iterator, Mapping
@@ -112,7 +115,7 @@ def _make_frame_without_locals(code: CodeType, module: str, line: int) -> FrameT
 def _make_stub_code(file: str, name: str, line: int) -> CodeType:
     """Return the code of an empty generator at this file and line.
 
-    It is used to make a frame without variables.
+    Python cannot construct a frame, but a generator that has not started has one without variables.
     """
     code = (lambda: (yield)).__code__
     return code.replace(co_filename=file, co_name=name, co_firstlineno=line)

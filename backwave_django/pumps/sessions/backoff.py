@@ -24,7 +24,7 @@ current_signals: Final[ContextVar[AttemptSignals | None]] = ContextVar(
 )
 
 _FIRST_BACKOFF_SECONDS: Final = 0.1
-#: The server starts a process for each connection that it refuses.
+#: Retries must not be too frequent: the server starts a process even for a connection it refuses.
 _MAX_BACKOFF_SECONDS: Final = 1.0
 _WARNING_INTERVAL_SECONDS: Final = 60.0
 #: The messages of a full server or pooler. PostgreSQL gives a refused connection no error code.
@@ -35,7 +35,8 @@ _SERVER_FULL_PHRASES: Final = (
     "max_user_connections",
     "max client",
 )
-#: For any other refusal. It may be a restart, or the same words in another language.
+#: How long to retry after any other refusal. The server may be restarting, or may be saying in
+#: another language that it is full.
 _OTHER_REFUSAL_TIMEOUT_SECONDS: Final = 10.0
 
 

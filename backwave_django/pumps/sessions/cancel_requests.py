@@ -9,15 +9,16 @@ from typing import Any, Final
 
 import psycopg
 
-#: The job can neither go on nor end its transaction while its request is on its way.
+#: The timeout of a request without a pooler. While a request is on its way, its job is blocked, and
+#: cannot even end its transaction.
 _DIRECT_TIMEOUT_SECONDS: Final = 5.0
 
 
 class CancelRequests:
     """Cancels the statements of one connection. Only one thread may use it at a time.
 
-    Unless the connection ``is_direct``, a request waits for its response however long that takes.
-    Before version 1.21, PgBouncer can crash if its client hangs up first.
+    ``is_direct`` means that there is no pooler. Otherwise a request has no timeout, because before
+    version 1.21, PgBouncer can crash if its client hangs up first.
     """
 
     def __init__(self, raw: Any, *, is_direct: bool) -> None:

@@ -1,12 +1,16 @@
 """Cancels the SQL of an attempt that has timed out.
 
-A cancellation needs a connection of its own, and hits whatever the session is running when it
-arrives. So it is sent from a thread of its own, and until it has been delivered, the attempt can
+Each connection of an attempt has a ``StatementGuard``, through which its statements run. After a
+timeout, a ``StatementCanceller`` uses the guards to cancel the running statement. It then checks
+every second, and cancels any later statement that lasts from one check to the next.
+
+A cancellation needs a connection of its own, and hits whatever the server session is running when
+it arrives. So it is sent from a thread of its own, and until it has been delivered, the attempt can
 neither begin another statement nor give the session up. The session is then never reused.
 
 A ``COMMIT`` is never cancelled. If it is waiting for a synchronous standby, PostgreSQL would report
-success for a write that a failover can lose. A statement outside a transaction commits too, which
-cannot be seen from outside, so it raises if that has happened to it.
+success for a write that a failover can lose. A statement in autocommit mode can be in that same
+wait, which cannot be seen from outside. If a cancellation hits it there, the guard raises an error.
 
 Behind a pooler, the answer is awaited without a time limit, because an old PgBouncer can crash if
 its client hangs up first. If the pooler cannot reach the server, the attempt therefore keeps its

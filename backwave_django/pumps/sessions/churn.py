@@ -1,4 +1,7 @@
-"""Tells the team when a busy worker opens a connection for each attempt, and why."""
+"""Warns of *churn*: a busy worker that opens a new connection for each attempt.
+
+Each connection that cannot be reused has an ``Obstacle``, whose texts go into the warning.
+"""
 
 import threading
 import time

@@ -5,7 +5,8 @@ that the next attempt inherits nothing: no transaction, hook or query log, and n
 function has set.
 
 A *wrapper* is Django's connection object. The *raw* connection is the driver's one underneath,
-which a ``ServerSession`` holds and a pool lends to the wrapper.
+which a ``ServerSession`` holds and a pool lends to the wrapper. If an ``Obstacle`` prevents its
+reuse, it is closed after the attempt, and a ``ChurnWarning`` counts how often that happens.
 """
 
 import threading
@@ -211,9 +212,9 @@ class BorrowedConnection:
                 return Obstacle.UNCLEAN
             if obstacle := session.prepare_for_reuse():
                 return obstacle
-            # A job that still holds a raw cursor may go on using the session. So each of its calls
-            # of ``connection.close()`` costs a new session, even with Django's pool. The job need
-            # not make that call, because the worker returns the connection for it.
+            # A job that still holds a raw cursor could go on using the session, so the session is
+            # closed. For such a job, each ``connection.close()`` thus costs a new session, even
+            # with Django's pool. It need not make that call, as the worker returns the connection.
             if session.has_other_references():
                 return Obstacle.UNCLEAN
             session.idle_since = self._last_used_at

@@ -1,7 +1,8 @@
-"""MySQL sessions, whose statements can be cancelled. Only ``"persistent"`` reuses them.
+"""The driver's connections to MySQL and MariaDB: how to cancel their statements, and reuse them.
 
-MySQL has no safe reset: ``change_user()`` of MariaDB's client library writes to freed memory if the
-connection is lost, and mysqlclient lacks the protocol's own command.
+They are reused only with ``CONNECTIONS`` set to ``"persistent"``, because there is no safe way to
+reset a session between attempts. ``change_user()`` of MariaDB's client library writes to freed
+memory if the connection is lost, and mysqlclient lacks the protocol's own reset command.
 """
 
 import selectors
@@ -41,7 +42,10 @@ _Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
 
 
 class _Server(NamedTuple):
-    """One run of a server, with those of its settings that Django asks for and that can change."""
+    """A server between two restarts, with those of its settings that Django caches.
+
+    ``run`` differs for another server, and for the same one after a restart.
+    """
 
     run: str
     settings: tuple[object, ...]

@@ -1,6 +1,8 @@
 """In a job's own process, lets a kill also cancel the SQL of threads that the job has started.
 
-Their connections stay Django's own. In a process that jobs share, nobody can tell whose they are.
+Each connection of such a thread gets a ``StatementGuard``, through which another thread can cancel
+its statement. Otherwise it stays an ordinary Django connection, which no attempt borrows. This
+cannot work in a process that jobs share, where nobody can tell which job has started a thread.
 """
 
 from functools import partial

@@ -112,7 +112,8 @@ def _get_connections_outside_loop() -> dict[str, BaseDatabaseWrapper]:
 
 
 def _call_with_connections[T](call: Callable[[], T], wrappers: dict[str, BaseDatabaseWrapper]) -> T:
-    # With a hook, the receivers of ``connection_created`` leave this thread's connections alone.
+    # Our receivers of ``connection_created`` skip any thread that has this hook, taking its
+    # connections for an attempt's. So set a hook that does nothing.
     thread_connections.lend = lambda _wrapper: None
     for alias, wrapper in wrappers.items():
         connections[alias] = wrapper
@@ -133,9 +134,10 @@ def _call_in_owner_scope[T](scope: owners.Scope | None, call: Callable[[], T]) -
 
 
 def _close_if_lost(wrapper: BaseDatabaseWrapper) -> None:
-    """Do for ``close_old_connections()`` only what cannot harm the job's transaction or cursors.
+    """Close a lent connection only if it has broken outside a transaction.
 
-    Channels calls that function around each call, as if the call had the connection to itself.
+    This replaces what ``close_old_connections()`` does to it. Channels calls that function around
+    each call, which could otherwise harm the job's transaction or cursors.
     """
     is_suspect = wrapper.connection is not None and wrapper.errors_occurred
     if is_suspect and not wrapper.in_atomic_block and not wrapper.is_usable():
@@ -144,7 +146,7 @@ def _close_if_lost(wrapper: BaseDatabaseWrapper) -> None:
 
 @cache
 def _make_waiting_class(real_class: Any) -> type:
-    """Return a subclass of a connection's class, which makes its lender wait for the calls."""
+    """Return a subclass in which the job's thread waits for its helper before any access."""
 
     def take_back_first(method: Callable[..., Any]) -> Callable[..., Any]:
         def access(wrapper: BaseDatabaseWrapper, *args: object) -> Any:

@@ -1,8 +1,13 @@
-"""Supplies attempts with server sessions, and keeps the idle ones in a pool.
+"""Supplies attempts with raw database connections, and keeps the idle ones in a pool.
 
-A session can reach the next job without a reset in two rare setups. A session pooler whose
-``server_reset_query`` keeps settings is taken for a transaction pooler. And groups with different
-``CONNECTIONS`` share Django's own pool if one process serves them.
+A *session* is the driver's raw connection, and a *wrapper* is Django's connection object above it.
+Each alias has one ``SessionSource``: our ``SessionPool``, Django's own pool, or no pool at all if
+an ``Obstacle`` prevents reuse. That depends on the driver and on the ``CONNECTIONS`` setting.
+
+In two rare setups, a session can reach the next job without the reset that it should get:
+
+- A session pooler whose ``server_reset_query`` keeps settings is mistaken for a transaction pooler.
+- Groups with different ``CONNECTIONS`` share Django's own pool if one process serves them.
 """
 
 import os

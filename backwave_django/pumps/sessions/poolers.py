@@ -1,11 +1,12 @@
 """Keeps a worker from taking more of a pooler than its share.
 
-In session mode, a kept connection occupies a session, for which others may be waiting. So a worker
-gives up one such connection each second. That gives other clients a turn, and the connection that
-replaces it shows how long they wait. If that is long, the worker keeps none for a while.
+Behind a session pooler, a connection that we keep between attempts occupies a server session, for
+which other clients may be waiting. So a worker closes one such connection each second, which gives
+them a *turn*. The connection that replaces it shows how long a client has to wait for a session. If
+that is long, the worker keeps no connections for a while.
 
-The *marker* is a custom setting that we make on a session. If a new connection already has it, or a
-connection loses it, then the pooler shares its sessions among clients.
+To detect a transaction pooler, we make a custom setting on a session, the *marker*. If a new
+connection already has it, or a connection loses it, the pooler shares its sessions among clients.
 """
 
 import time
@@ -101,7 +102,8 @@ class Pooler:
                     "than the number of concurrent jobs and requests, or lower POOL_SIZE",
                     self._alias,
                 )
-        # A turn is the closing of one connection. The next one is planned by the call after it.
+        # Once per turn, one caller is told to close its connection. The call after that one plans
+        # the next turn.
         if self._next_turn_at is None:
             self._next_turn_at = now + _TURN_SECONDS
         elif now > self._next_turn_at:

@@ -1,4 +1,9 @@
-"""PostgreSQL sessions, which are reset or examined between attempts."""
+"""A psycopg connection that passes from one attempt to the next.
+
+In between, the session is reset if that is safe, and checked for anything that the job has left
+behind. An ``Obstacle`` is a reason to close it instead. ``postgresql_sources`` chooses each
+connection's ``ReusePolicy`` when it opens the connection, mainly by whether there is a pooler.
+"""
 
 import socket
 from collections import deque
@@ -84,8 +89,8 @@ class PostgresSession(ServerSession):
     ) -> None:
         super().__init__(raw, wrapper, parameters)
         self.obstacle = policy.obstacle
-        # A reset removes a job's state. ``needs_same_settings`` is set behind a pooler that shares
-        # its sessions, where closing the connection would not remove that state either.
+        # ``keeps_state`` makes a failed job's connection close. A reset makes that unnecessary.
+        # Behind a pooler that shares its sessions (``needs_same_settings``), it would be useless.
         self.keeps_state = policy.reset is None and not policy.needs_same_settings
         self._policy = policy
         if policy.obstacle is None:

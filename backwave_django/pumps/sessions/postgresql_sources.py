@@ -1,6 +1,11 @@
 """Opens PostgreSQL sessions, and finds out for each how attempts can reuse it.
 
-*Our settings* are those of ``server_settings``, by which the server notices a dead worker.
+A *session* is psycopg's raw connection. It is *direct* if there is no pooler in between. To *reset*
+it is to discard what a job has left in it, as ``DISCARD ALL`` does, which must never happen to a
+session that a pooler shares with other clients.
+
+*Our settings* are the keepalives and checks in ``server_settings``, by which the server notices a
+dead worker. A reset has to keep or restore them.
 """
 
 from functools import partial
@@ -100,8 +105,8 @@ class PostgresSessionOpener:
 
     def __init__(self, alias: str, *, is_persistent: bool, may_reset: bool) -> None:
         self._chooser = _PolicyChooser(alias, is_persistent=is_persistent, may_reset=may_reset)
-        #: The parameters of a direct session, and the options for further ones. They are one value,
-        #: because many threads read it.
+        #: Connection parameters that are known to reach the server directly, and the startup
+        #: options to use with them. As one tuple, they always match when a thread reads them.
         self._startup_options: tuple[Parameters, str] | None = None
 
     def open_for_one_use(

@@ -1,5 +1,9 @@
 """Decides whether a PostgreSQL connection passes from one attempt to the next, and how.
 
+To *reset* a session is to discard what a job has left in it. Without a pooler, that is simple. A
+session pooler reserves a server session for each connection, while a transaction pooler *shares*
+its sessions among clients, whom a reset would hit too. ``Endpoint`` says what is known about that.
+
 ``tests/pumps/sessions/test_reuse.py`` has the decisions as a table.
 """
 
@@ -29,6 +33,7 @@ def choose_reuse(
 ) -> Reuse:
     """Return how to reuse a connection to ``endpoint``.
 
+    ``is_persistent`` means that ``CONNECTIONS`` is ``"persistent"``, which needs no reset.
     ``may_reset`` is false if the engine may have set up something that a reset would undo.
     ``prepares`` means that the driver prepares the statements that it sends often.
     """

@@ -1,7 +1,10 @@
 """The settings by which PostgreSQL notices that the worker behind a job's session is gone.
 
-Without them, the server runs a dead worker's statement to its end and commits it, and keeps the
-locks of a worker that the network has cut off for hours.
+Without them, the server runs a dead worker's statement to its end and commits it. And if the
+network cuts a worker off, the server keeps its locks for hours.
+
+Behind a pooler, the settings could reach other clients. So there they are made only if the alias is
+in ``verified_session_poolers``, which means that each client is known to have its own session.
 """
 
 from typing import Any, Final

@@ -1,4 +1,9 @@
-"""The base class of sessions for all databases."""
+"""The base class of sessions for all databases.
+
+A *session* holds the driver's *raw* connection, which may outlive an attempt. Each attempt has a
+new *wrapper*, which is Django's connection object, and borrows a session from a pool. A subclass
+for each database knows how to check, reset and cancel it. An ``Obstacle`` prevents its reuse.
+"""
 
 import sys
 import time
@@ -18,14 +23,15 @@ type Parameters = Mapping[str, Any]
 #: Django's function that opens a driver's connection.
 type Connect = Callable[[Parameters], Any]
 
-#: A ``CONN_MAX_AGE`` of 0 is about requests. For attempts this is the maximum instead, so that
-#: ``ALTER ROLE ... SET`` and the like reach them at some time.
+#: The maximum age if ``CONN_MAX_AGE`` is 0, because that value is meant for requests. Sessions must
+#: be replaced at some time, so that ``ALTER ROLE ... SET`` and the like take effect.
 _DEFAULT_MAX_AGE_SECONDS: Final = 300.0
-#: A busy worker saves the ping. A fault within this time is like one during the attempt itself.
+#: A connection that was idle for less is reused without a ping, which saves a busy worker a round
+#: trip. A fault within this time is no worse than one during the attempt itself.
 _PING_AFTER_SECONDS: Final = 0.05
 PING_TIMEOUT_SECONDS: Final = 2.0
 
-#: The raw connections of Django's pool that other code than an attempt has used since their reset.
+#: The raw connections of Django's pool that were used outside an attempt, and so need a reset.
 used_outside_attempts: Final[WeakSet[Any]] = WeakSet()
 
 

@@ -31,7 +31,7 @@ def close_connections_on_thread_exit() -> None:
 
 
 def _track_connection(*, connection: BaseDatabaseWrapper, **_: object) -> None:
-    # This thread runs attempts, which release their own connections.
+    # Only a thread that runs attempts has this hook, and attempts release their own connections.
     if thread_connections.lend is not None:
         return
     if connection.vendor == "postgresql" and has_pool(connection.alias):

@@ -19,7 +19,7 @@ from backwave_django.pumps.stacks.frames import Stack
 MAX_STACK_CHARS: Final = 12_000
 _MAX_STACKS: Final = 6
 _MAX_LINE_CHARS: Final = 300
-#: Whatever has called this file has only started the worker.
+#: The file in which an attempt begins. The frames further out have only started the worker.
 _RUNNER_PATH: Final = BACKWAVE_PATH_PREFIX + os.sep.join(["pumps", "attempts", "runner.py"])  # noqa: PTH118 - spelled as in frames
 #: The code that starts threads and tasks, and in which idle ones wait.
 _PLUMBING_PATHS: Final = (
@@ -83,13 +83,14 @@ def _format_stack(stack: Stack, max_chars: int) -> str:
     inside_out = range(len(stack) - 1, 0, -1)
     last_of_project = next((each for each in inside_out if not is_library_file(stack[each][0])), 0)
     kept: dict[int, str] = {}
-    # These are the frames in order of importance, each once.
+    # Take the frames in order of importance until the room is used up. ``fromkeys`` drops repeats.
     for index in dict.fromkeys((0, last_of_project, *inside_out)):
         frame = _format_frame(*stack[index])
         if (max_chars := max_chars - len(frame)) < 0:
             break
         kept[index] = frame
     text = ""
+    # Print them in their real order, with a note for each gap.
     for previous, index in pairwise((-1, *sorted(kept))):
         if omitted := index - previous - 1:
             text += f"  ... {omitted:,} more frames ...\n"

@@ -1,4 +1,8 @@
-"""Child processes that run the same command as this one."""
+"""The two ends of the link between a parent and a child that runs the same ``runpumps`` command.
+
+Under ``--processes`` and ``--reload``, the parent has a ``ChildProcess`` for each child, and each
+child has a ``ParentProcess``. Over a socket, the parent sends requests, and the child its status.
+"""
 
 import json
 import os
@@ -43,13 +47,14 @@ class ChildProcess:
     every process, and a second signal would end the child immediately. The socket closes when the
     parent dies, and the child drains then too.
 
-    The child loads the given ``release`` of the project, or else the newest one.
+    With a ``template``, which is a process that has already loaded the project, the child is a fork
+    of that. Otherwise it loads the given ``release`` of the project, or else the newest one.
 
     With ``shares_terminal``, the child keeps this process's group and standard input instead. It
     needs both to read from the terminal. If this process is in the background, it gets no input.
 
-    The same thread reads the child's reports, and is the only one that writes the public fields.
-    While no reports come, it calls ``is_busy`` every 2 s. A true result resets
+    The thread that calls ``ended`` also reads the child's reports, and is the only one that writes
+    the public fields. While no reports come, it calls ``is_busy`` every 2 s. A true result resets
     ``silent_seconds``.
     """
 

@@ -91,9 +91,12 @@ class Supervisor:
     A child that ends as ``plan.stop`` says, as with ``--drain``, is not replaced. The other
     children then end too. ``recover`` gets the pid of a child that died, and may take long.
 
-    In a prefork pool, a job may hold the interpreter lock or kill its process, as under Celery. So
-    ``renew`` renews the leases of a silent child, and only deaths at the first start end the pool.
-    Any other child that cannot start is retried without limit only during a database outage.
+    In a prefork pool, a job may hold the GIL or kill its process, as under Celery. So ``renew``
+    renews the leases of a silent child, and dead children are replaced without limit. Deaths end
+    such a pool only in a slot where no child has ever started.
+
+    Outside such a pool, the supervisor gives up if a slot's children keep dying. Failed starts
+    during a database outage do not count.
     """
 
     def __init__(
@@ -207,7 +210,7 @@ class Supervisor:
             self._manager.ready()
         started = (child for child in self._running_children() if child.has_reported)
         overdue = {child for child in started if child.silent_seconds >= _REPORT_OVERDUE_SECONDS}
-        # Pings stop while a child that was overdue at the last ping is still overdue.
+        # Skip the ping only while a child that was overdue at the last ping is still overdue.
         self._overdue_children &= overdue
         if not self._overdue_children:
             self._manager.report_alive()
@@ -364,7 +367,7 @@ class Supervisor:
 
 def _is_database_down() -> bool:
     try:
-        # This only reads the database's clock, and any time is true.
+        # This reads the database's clock and passes it to ``bool``, which is true for any time.
         return not read_with_timeout(bool)
     except DATABASE_UNAVAILABLE_ERRORS:
         return True
