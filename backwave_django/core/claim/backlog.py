@@ -1,15 +1,18 @@
 """A pump's view of one level: the subqueues that have due jobs, ready or blocked.
 
-A blocked subqueue waits behind the key that blocks it. Claims then check that key and not its
-subqueues, so a full key costs the same however many jobs and other keys wait for it.
+A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
+share and limit keys. A *head* is what the pump knows about one subqueue. The view only says where
+to look. Each claim reads the jobs and the limits that it acts on.
 
-The view only says where to look. Each claim reads the jobs and the limits that it acts on. If there
-is no room for a subqueue, the view keeps a note of where and when to look for it again.
+A subqueue is *ready* unless one of its limit keys is known to be full. A *blocked* subqueue waits
+behind that key until the key *opens*, which means that it has capacity again. Claims then check the
+key and not its subqueues, so a full key costs the same however many jobs and other keys wait.
 
-A subqueue is *ready* unless one of its limit keys is known to be full. A key *opens* when it has
-capacity again. A subqueue is *forgotten* if the pump has dropped it to save memory, although it
-still has due jobs. A *head* is what the pump knows about one subqueue. ``turns`` explains who owes
-a turn.
+A subqueue is *forgotten* if the pump has dropped it to save memory, although it still has due jobs.
+The view keeps a note of where and when to look for it again.
+
+A share *owes a turn* after it has started a job from a limited backlog. Its next start then goes to
+another of its keys, if it has one, so that the backlog cannot lock the others out; see ``turns``.
 
 For example, the key "vendor" allows two jobs at a time. Share A has jobs 1, 2 and 3 under that key,
 and share B has jobs 4 and 5. So there are two subqueues, and both are ready.
@@ -45,8 +48,10 @@ from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 class ForgottenSubqueues:
     """What is left of the subqueues that a pump had no room for. None has a job before ``first``.
 
-    Those that were ready, or behind one of ``keys``, are worth a look when no remembered subqueue
-    is ahead of them. The keys of the others were forgotten too, and none opens before ``opens_at``.
+    ``has_ready`` says that some were ready, and ``keys`` are the keys for which others were
+    waiting. These subqueues are worth a look once no remembered one is ahead of them. With
+    ``has_lost_keys``, the pump has also forgotten some blocking keys, of which none opens before
+    ``opens_at``.
     """
 
     first: JobPosition
@@ -75,7 +80,7 @@ class LevelBacklog:
         self.forgotten: ForgottenSubqueues | None = None
         #: The shares in which a subqueue owes a turn.
         self.owed_turns: dict[str, OwedTurns] = {}
-        #: What a backlog owes before this pump's first start, on behalf of the pump before it.
+        #: The turns that count as owed before this pump's first start; see ``offset_turns``.
         self.owed_at_first = NO_OWED_TURNS
         #: The subqueues that have waited for several keys since their last start, longest first.
         self.starving: dict[Subqueue, None] = {}
@@ -84,7 +89,7 @@ class LevelBacklog:
 
     @property
     def has_ready_keyed(self) -> bool:
-        """Whether a subqueue other than the plain one is ready."""
+        """Whether a subqueue with a limit key or a share is ready."""
         return any(head.subqueue.key is not None for head in self.ready)
 
     def turn_order_containing(self, head: SubqueueHead) -> TurnOrder:
@@ -96,7 +101,10 @@ class LevelBacklog:
         return share in self.owed_turns or any(self.owed_at_first)
 
     def offset_turns(self, fraction: float) -> None:
-        """Begin as if another pump had made this fraction of a round of turns."""
+        """Begin as if another pump had made this fraction of a round of turns.
+
+        Pumps that end after a few jobs would otherwise all serve the same shares and keys.
+        """
         self.ready.offset_rotations(fraction)
         # Two low bits of the fraction serve as coin tosses for the turns that are owed. They are
         # too low to affect where the rotations begin.
@@ -127,7 +135,7 @@ class LevelBacklog:
         return added
 
     def _is_behind_forgotten(self, head: SubqueueHead) -> bool:
-        """Return whether a subqueue would only join the end of a line that was too long already."""
+        """Return whether a subqueue would queue behind forgotten ones, and so need not be kept."""
         forgotten = self.forgotten
         key = head.blocked_by
         if not (forgotten and key and key in forgotten.keys and head.first > forgotten.first):
@@ -237,7 +245,8 @@ class BlockingKeyTimers:
         self._keys_to_recheck: dict[str, None] = {}
         #: The keys with a limit of 0, which only an operator can open.
         self._zero_limit_keys: set[str] = set()
-        #: The slot keys that sleeping holders fill. They open when a holder's end is announced.
+        #: The keys of kept limits whose slots all belong to *sleepers*: jobs that keep their slot
+        #: while they are not running. Such a key opens when the store announces a sleeper's end.
         self.keys_of_sleepers: dict[str, None] = {}
         self._opens_at_by_key: dict[str, datetime] = {}
         #: The same as a heap, which may also have outdated entries.

@@ -1,14 +1,19 @@
 """How a pump finds the subqueues of a level that have due jobs.
 
-Most levels are *small*: one page has all their unshelved jobs, and each claim reads it. A large one
-is *scanned* in the order of due times, one page per claim. While its jobs keep a pump busy, claims
-also read the newest jobs, and the scan is repeated now and then. That only serves to give turns to
-subqueues that are far from the front.
+A *level* is the jobs of one queue and priority. A *subqueue* is those of them with the same share
+and limit keys, and a job that has either is *keyed*. The subqueues that are found go into the
+level's *backlog*. Blocked jobs may be *shelved*, which takes them out of the index that claims
+normally read; see ``queues``.
+
+Most levels are *small*: one page has all their unshelved jobs, and each claim reads it. A *large*
+one is *scanned* in the order of due times, one page per claim. While its jobs keep a pump busy,
+claims also read the newest jobs, and the scan is repeated now and then. That only serves to give
+turns to subqueues that are far from the front. A scan also finds the *forgotten* subqueues again,
+which the pump has dropped from the backlog to save memory.
 
 A claim that runs out of jobs relies on no earlier read of unshelved jobs. It reads them again, and
 if they are many, it shelves some, so that the level becomes small. A pump that keeps starting jobs
-leaves that reading to the repeated scan; see ``core.housekeeping``. For the shelved jobs, see
-``queues``.
+leaves that reading to the repeated scan; see ``core.housekeeping``.
 
 In this module, ``firsts`` maps each subqueue that was read to the position of its oldest job.
 """
@@ -84,8 +89,8 @@ class SubqueueDiscovery:
     ) -> None:
         """Add subqueues to the backlog.
 
-        If they ``are_many`` and some subqueues are blocked, most probably are. Measuring them in
-        bulk keeps them from using up the search.
+        If they ``are_many`` and some are blocked by a limit, most probably are. So their limits are
+        read in bulk here. Otherwise the search would use up its budget on finding them blocked.
         """
         if self.scan:
             self.scan.unseen.difference_update(firsts)
@@ -181,7 +186,10 @@ class LevelReader:
         return True
 
     def _is_scan_paused(self) -> bool:
-        """Tell whether the pump has enough to choose from, including jobs older than the rest."""
+        """Return whether the scan can wait, because the pump has enough subqueues to choose from.
+
+        At least one of them must have a job that the scan has passed, so no unread job is older.
+        """
         scan = self._discovery.scan
         ready = self._backlog.ready
         assert scan is not None

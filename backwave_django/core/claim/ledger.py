@@ -4,7 +4,9 @@ A claim may measure keys without locks, which is enough to skip the full ones. I
 keys of the jobs that it wants, and measures those: only that count permits a start.
 
 To *measure* a key is to read its limit and its use, which together give its ``Capacity``. A
-*bucket* holds the recent starts under a rate. For *reservations*, see ``core.limits.reservations``.
+*bucket* holds the recent starts under a rate. A *subqueue* is the jobs with the same queue,
+priority, share and limit keys. A *reservation* keeps a key's next free slot for a subqueue that
+would otherwise starve; see ``core.limits.reservations``.
 """
 
 from collections import Counter
@@ -59,7 +61,7 @@ class CapacityLedger:
             self.capacities |= measured
 
     def forget_slot_keys(self, keys: Iterable[str]) -> None:
-        """Have these slot keys measured again, because slots may have been freed since."""
+        """Have these keys of kept limits measured again, because slots may have been freed."""
         for key in keys:
             if key not in self.busy:
                 self.capacities.pop(key, None)
@@ -100,7 +102,8 @@ class CapacityLedger:
     def lock(self, starts: Sequence[Sequence[str]]) -> None:
         """Lock and count the keys of each start, unless they are known to have no limit.
 
-        Keys that other claims hold count as full. If all starts need one key, it is worth a wait.
+        ``starts`` has the keys of each job that the claim wants to start. A key that another claim
+        has locked counts as full. But if all the jobs need that key, the claim may wait briefly.
         """
         starts_by_key: Counter[str] = Counter()
         for keys in starts:

@@ -1,9 +1,14 @@
-"""A claim's search of one level that has keyed jobs.
+"""A claim's search of one level, which is one priority of one queue, for jobs that limits allow.
+
+The search is needed if some jobs are *keyed*, which means that they have a limit key or a share.
+The level's jobs with the same share and keys are a *subqueue*, and a *head* is what the pump knows
+about one. The *backlog* has all heads. Each is either *ready*, or *blocked* behind a full key.
 
 The search repeats three steps. It picks the subqueues whose turn is next. It *inspects* them, which
 means reading their first jobs. Then it locks their limit keys, and leases the jobs for which there
-is capacity. A *head* is what the pump knows about one subqueue (see ``turns``), and ``backlog`` has
-the heads of the level. For *reservations*, see ``core.limits.reservations``.
+is capacity. Subqueues that might starve *reserve* the next free slot of the key that blocks them.
+
+To *measure* a key is to read its limit and its use. The claim's *ledger* has the results.
 """
 
 from collections import Counter
@@ -108,7 +113,10 @@ class LevelSearch:
         return is_done
 
     def _pass_over_jobs_to_rekey(self) -> None:
-        """Treat the jobs that can be rekeyed later as locked, if there are any others."""
+        """Treat the subqueues that await rekeying as locked, unless the level has no others.
+
+        Their jobs were stored before their type got its limit, so a worker must correct their key.
+        """
         if waiting := self.claim.request.awaiting_rekeying:
             heads = self._backlog.heads
             # These two fields are the level's queue and priority.
@@ -315,7 +323,7 @@ class LevelSearch:
         self.has_changed = True
 
     def _update_backlog_after_starts(self, started: list[PlannedStart]) -> None:
-        """Bring the backlog up to date with these starts."""
+        """End the turns of the subqueues that have started jobs, and move on to their next jobs."""
         backlog = self._backlog
         # A share that spent its turn elsewhere must not keep a key's free slot from the others.
         orders = [

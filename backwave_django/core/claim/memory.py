@@ -1,7 +1,12 @@
 """What a pump remembers between claims, and what it forgets when that is too much.
 
-``backlog`` explains *ready*, *blocked* and *forgotten* subqueues, and ``turns`` explains *heads*.
-In this module, a *line* is either a level's ready subqueues, or those that wait for one key.
+A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
+share and limit keys. Jobs that have either are *keyed*. For each level, the pump keeps a *backlog*,
+with a *head* for each subqueue that has due jobs. A subqueue is *ready*, or *blocked* by a full
+key. In this module, a *line* is either a level's ready subqueues, or those that wait for one key.
+
+``make_room`` drops the subqueues that are likely to start last, and a later scan finds them again.
+*Shelved* jobs are blocked ones that were taken out of the index that polls read; see ``queues``.
 """
 
 from collections import Counter
@@ -61,7 +66,7 @@ class QueueCache:
     shelved_jobs_read: int = 0
     #: The number of the last known change to a limit.
     last_limit_change: int = 0
-    #: When to look for ended holders again, if no blocked job depends on that.
+    #: When to look again for freed slots of kept limits, if no blocked job depends on that.
     announce_at: datetime = FIRST_POSITION.due_at
     #: What was true at the last claim.
     declared: DeclaredLimits | None = None

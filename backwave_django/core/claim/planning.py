@@ -1,7 +1,11 @@
 """The starts that a claim intends to make, before it has locked anything.
 
-``turns`` describes the order of starts, and explains *heads* and owed turns. The *ledger* has the
-capacities of the limit keys that the claim has read so far.
+A *subqueue* is the jobs with the same queue, priority, share and limit keys, and a *head* is what
+the pump knows about one. The *backlog* keeps one order of turns for the ready heads, and one for
+those behind each full key. A plan merges the candidates from all these orders into one.
+
+A share *owes a turn* to its other keys after a start from a limited backlog; see ``turns``. The
+*ledger* has the capacities of the limit keys that the claim has read so far.
 """
 
 from collections import Counter
@@ -101,8 +105,8 @@ def _build_merged_turn_order(
             # The earliest possible position makes this copy the oldest in its share.
             order.add(SubqueueHead(head.subqueue, head.keys, FIRST_POSITION, head.turn))
         else:
-            # This becomes the copy's ``has_more``, because the plan may lack the other subqueues of
-            # its key.
+            # A start also owes a turn if other subqueues have the same first key, but the plan may
+            # lack those. So ask the backlog, and store its answer as the copy's ``has_more``.
             owes_turn_after_start = shares[head].owes_turn_after_start(head)
             order.add(
                 SubqueueHead(head.subqueue, head.keys, head.first, head.turn, owes_turn_after_start)

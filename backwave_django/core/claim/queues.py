@@ -1,5 +1,8 @@
 """One claim's work on a queue's shelves, and on the limits that block its jobs.
 
+A *level* is one priority of the queue. Its jobs with the same share and limit keys are a
+*subqueue*, and jobs that have either are *keyed*. To *measure* a key is to read its limit and use.
+
 A pump must not read a blocked backlog at each poll, and yet must miss no job that appears in the
 middle of it, as a slow transaction's does. Due times cannot tell the two apart. So pumps *shelve*
 the jobs of a backlog that is mostly blocked: they write a number into each, which takes it out of
@@ -121,8 +124,8 @@ class QueueSearch:
     def shelve_blocked_jobs(self, *, has_leased: bool) -> bool:
         """Shelve jobs of the levels that are mostly blocked, unless that is not worth a write.
 
-        Return whether a later claim should shelve more. Jobs that this one ``has_leased`` are
-        waiting for it to end, so it then takes a small batch.
+        Return whether a later claim should shelve more. If this claim ``has_leased`` jobs, they
+        cannot start until it ends, so it shelves only a small batch.
         """
         tuning = self._claim.tuning
         counts = self._blocked_counts
@@ -145,7 +148,11 @@ class QueueSearch:
         return has_more
 
     def _is_floor_held_down(self) -> bool:
-        """Tell whether a blocked job makes reads pass the dead rows of many newer ones."""
+        """Return whether an old blocked job slows the reads of its level down.
+
+        A *floor* makes reads begin at the level's oldest unshelved job. If that job stays blocked,
+        each read passes the dead index entries of all the newer jobs that have been claimed.
+        """
         long_ago = self._claim.now - self._claim.tuning.survey_every
         return self._survey.has_floors and any(
             order.next.first.due_at < long_ago
@@ -168,6 +175,7 @@ class QueueSearch:
     # Shelves
 
     def _refresh_if_needed(self) -> None:
+        """Begin to read all shelved jobs again, if what the pump knows of them may be outdated."""
         claim = self._claim
         memory = self._memory
         skipped = self._survey.skipped_types
@@ -209,7 +217,8 @@ class QueueSearch:
         self._add(page.firsts)
         memory.shelved_jobs_read += page.size
         if page.has_early_jobs:
-            # Another pump's clock was ahead of this claim's. Nothing would tell when they are due.
+            # Another pump's clock was ahead of this claim's.
+            # Shelves are read only once, so nothing would notice when these jobs become due.
             claim.tables.unshelve_early_jobs(self._queue, from_shelf=after.shelf)
         end = page.end or after
         if page.size == size:
@@ -250,7 +259,11 @@ class QueueSearch:
                 self._add(claim.tables.find_subqueues(self._queue, key, limit=claim.request.size))
 
     def _notice_freed_slots(self, *, has_lost_keys: bool) -> Collection[str]:
-        """Measure the keys of sleeping holders if they are few. Return any with freed slots."""
+        """Return the keys of kept limits in which the store has found freed slots.
+
+        Under a kept limit, a job is the *holder* of a slot until it has finished, and a *sleeper*
+        while it is not running. If sleepers fill only a few keys, the search measures them all.
+        """
         claim = self._claim
         memory = self._memory
         if not claim.request.declared.limits.kept:

@@ -1,5 +1,10 @@
 """One claim: it visits queues and priorities in order, and works out when to claim again.
 
+A claim begins with a *survey*, which lists the *levels*: each queue and priority that has jobs.
+*Plain* jobs, which have neither a limit key nor a share, are leased here. A level with other,
+*keyed* jobs is left to a ``QueueSearch``, which may also *shelve* blocked jobs so that polls no
+longer read them. A *subqueue* is a level's jobs with the same share and limit keys.
+
 The *ledger* has the capacities of the limit keys that the claim has read. ``memory`` is what the
 pump remembers about keyed jobs from its earlier claims.
 """
@@ -132,7 +137,7 @@ class ClaimSearch:
         return job._replace(is_exclusive=is_exclusive(runs_alone=job.is_exclusive, limits=limits))
 
     def subqueues_with_freed_slots(self) -> list[Subqueue]:
-        """Return the subqueues of other pumps for which this claim has left a free slot."""
+        """Return the subqueues of other pumps' queues whose reserved slot is now free."""
         reservations = (
             capacity.reservation for capacity in self._ledger.capacities.values() if capacity.free
         )
@@ -225,6 +230,7 @@ class ClaimSearch:
         return True
 
     def _build_no_more_jobs_result(self, survey: Survey) -> ClaimResult:
+        """Return an exhausted result, which says when the next job may be able to start."""
         now = self._now
         times = [survey.opens_at] if survey.opens_at else []
         waits_indefinitely = False
@@ -242,7 +248,8 @@ class ClaimSearch:
             exhausted=True,
             may_have_overlooked=survey.has_floors,
             # Jobs under a limit of 0 count as due now, because an operator may raise it at any
-            # time. So do those behind sleeping holders, which may be cancelled.
+            # time. So do those behind a kept limit whose slots all belong to waiting jobs, which
+            # may be cancelled.
             next_due=now if waits_indefinitely else earliest and max(earliest, now),
             awaits_operator=waits_indefinitely and (earliest is None or earliest > now),
             next_opening=min((start_at for start_at in times if start_at > now), default=None),

@@ -1,4 +1,10 @@
-"""What a claim reads from a store and writes to it."""
+"""What a claim reads from a store and writes to it. ``store.claim.tables`` implements this in SQL.
+
+A job is *keyed* if it has a limit key or a share, and *plain* otherwise. A *subqueue* is the jobs
+with the same queue, priority, share and limit keys. Keyed jobs that are blocked may be put on a
+numbered *shelf*, which takes them out of the index that polls read. A *reservation* keeps a limit
+key's next free slot for one subqueue, and a *bucket* holds the recent starts under a rate.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -66,7 +72,8 @@ class ShelfPosition(NamedTuple):
     job: JobPosition = FIRST_POSITION
 
 
-#: The shelf of the parked jobs of paused types. It has no place in the order of shelves.
+#: The shelf of *parked* jobs, which were postponed to the end of their type's pause. It has no
+#: place in the order of shelves.
 PARKED_SHELF: Final = 0
 
 
@@ -152,9 +159,9 @@ class ClaimTables(Protocol):
         """
 
     def announce_freed_slots(self) -> tuple[Collection[str], bool]:
-        """Make the slot keys of holders that have ended count as changed, for all pumps.
+        """Record a limit change, for all pumps, for each kept limit in which a job has ended.
 
-        Return those keys, and whether there may be more.
+        Return the keys that count those limits' slots, and whether there may be more.
         """
 
     def read_reservation_use_times(

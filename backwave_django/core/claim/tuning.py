@@ -5,7 +5,9 @@ workloads take the paths that otherwise need millions of jobs. The simulator dra
 ``refresh_every`` for each seed. The others concern SQL, so the start-order tests, the conformance
 suite and the torture set them on PostgreSQL.
 
-A *scan* is a pass through the due jobs of a level, one page per claim; see ``discovery``.
+A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
+share and limit keys. A *survey* asks which levels have due jobs, and a *scan* reads a level's due
+jobs, one page per claim. To *shelve* blocked jobs is to take them out of the index that polls read.
 """
 
 from datetime import timedelta
@@ -36,7 +38,7 @@ class ClaimTuning(Struct, frozen=True, kw_only=True):
     #: The shortest time between two scans of shelved jobs, for changes that nothing announces.
     refresh_every: timedelta = timedelta(minutes=1)
     #: How long a pump that finds full batches of plain jobs may go without a survey. It also
-    #: paces complete surveys, and the shelving of jobs that hold a floor down.
+    #: paces complete surveys, and the shelving of old blocked jobs that slow down reads.
     survey_every: timedelta = timedelta(seconds=1)
     #: If a survey takes the server this long, or has more queues, partial surveys follow it.
     slow_survey: timedelta = timedelta(milliseconds=1)

@@ -3,15 +3,16 @@
 A normal rate is a token bucket, whose whole state is the instant at which it is full again. Jobs
 can spend more tokens than it has. It is then in debt, and takes longer than one period to fill.
 
-Jobs that throttle in a loop would keep it in debt for ever, so that no other job could start. So
-starts have a *turn* in their line: one job may start after each round of waiting jobs. Tokens that
-are spent without waiting postpone the turn.
+Running jobs that call ``ctx.throttle`` in a loop would keep the bucket in debt for ever, so that no
+other job could start. So starts get a *turn* among the jobs that wait for tokens: one job may start
+after each round of those jobs. Tokens that ``ctx.spend`` takes without waiting postpone the turn.
 
 A strict rate is a sliding window. It keeps a counter for each hundredth of its period, so its size
 does not depend on the rate. A counter expires one period after its last start, plus a margin that
 ``permits`` explains. Both roundings only make jobs wait longer, by at most 4 % together.
 
-A rate's own ``margin`` dates each start ahead, so pumps of every release count it for longer.
+A rate may also declare a ``margin`` of its own. Each start is then stored as if it had happened
+that much later, so that pumps of every release count it for longer.
 
 An operator may shorten the period, and later change it back. So the bucket keeps the starts of the
 longest period that it has had, and names that rate in place of the current one.
@@ -120,7 +121,7 @@ def consume_tokens(
     overridden: Rate | None = None,
 ) -> RateBucket:
     """Return the bucket after ``count`` jobs of ``queue`` have started ``now``."""
-    if bucket and _time_in_debt(rate, bucket, now):  # It was the turn of starts.
+    if bucket and _time_in_debt(rate, bucket, now):  # Only ``start_turn_at`` allowed this start.
         return RateBucket(bucket.full_at + count * rate.interval, str(rate), now, queue)
     if not rate.strict:
         return RateBucket(
@@ -138,8 +139,9 @@ def spend_tokens(
     rate: Rate, bucket: RateBucket | None, amount: int, *, queue: str, now: datetime
 ) -> RateBucket:
     """Return the bucket of a normal rate without ``amount`` tokens, even if that means debt."""
-    # Claims of every release take a bucket to hold ``number`` intervals, which are rounded up.
-    # Spent tokens cost their exact time, so the surplus would let them exceed one period's budget.
+    # Claims of every release assume that an empty bucket refills in ``number`` intervals. Intervals
+    # are rounded up, so that is slightly more than a period. Spent tokens cost their exact time, so
+    # this surplus must count as used, or jobs could spend more than one period's budget.
     surplus = rate.number * rate.interval - rate.period
     refill_time = max(bucket.full_at - now, surplus) if bucket else surplus
     cost = time_to_repay(rate, amount)
@@ -153,9 +155,10 @@ def spend_tokens(
 def keep_turn_of_starts(
     rate: Rate, before: RateBucket | None, after: RateBucket, *, now: datetime
 ) -> RateBucket:
-    """Return the bucket ``after`` a job has taken tokens and joined the line to wait for them.
+    """Return ``after`` with the time at which a job may start although the bucket is in debt.
 
-    Starts keep the turn that they had ``before``. Without one, they get the turn behind this job.
+    A job has just taken tokens in ``ctx.throttle``, which has turned the bucket ``before`` into
+    ``after``. If starts had a turn already, they keep it. Otherwise their turn is after this job's.
     """
     if not _time_in_debt(rate, after, now):
         return after._replace(start_turn_at=None)
@@ -264,9 +267,9 @@ def adapt_bucket_to_rate(
 ) -> tuple[RateBucket | None, bool]:
     """Express a stored bucket in terms of ``rate``, which may have changed since it was written.
 
-    Starts that the bucket still counts also count under the new rate. If it was set
-    ``by_operator`` and has a longer period, they expire no later than under the old one. That
-    would not do for a declared rate: pumps with the old code would find their starts forgotten.
+    Starts that the bucket still counts also count under the new rate. But if the new rate was set
+    ``by_operator`` and has a longer period, they expire no later than under the old one. A declared
+    rate gets no such relief, because pumps with the old code would find their starts forgotten.
 
     The second result says whether the adapted bucket must be stored. That is so if it had to be
     dated ``now``, as after the clock was set back. Otherwise each read would begin its wait again.

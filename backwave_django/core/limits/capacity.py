@@ -1,7 +1,8 @@
 """The capacity of a limit key: how many more of its jobs may start, and when.
 
-A *bucket* holds the recent starts under a rate; see ``buckets``. For *reservations*, see
-``reservations``.
+A *bucket* holds the recent starts under a rate. A *subqueue* is the jobs with the same queue,
+priority, share and limit keys. A *reservation* keeps a key's next free slot for a subqueue that
+would otherwise starve; see ``reservations``.
 """
 
 from datetime import datetime
@@ -62,12 +63,13 @@ class Capacity(Struct):
     overridden: Rate | None = None
     is_rate_by_operator: bool = False
     running: int = 0
-    #: Under a slot key, ``running`` counts all holders, and this those of them that have no lease.
+    #: Under a kept limit, a job keeps its slot until it has finished. For the key that counts those
+    #: slots, ``running`` is the number of such jobs, and this is how many of them have no lease.
     sleeping: int = 0
     queues: set[str] = field(default_factory=set)
     bucket: RateBucket | None = None
     held_until: datetime | None = None
-    #: The key's outage, if one is under way.
+    #: Set while the key is on hold because its vendor is down, and for a minute afterwards.
     outage: Outage | None = None
     reservation: Reservation | None = None
     #: How many more jobs may start, including one in a reserved slot.

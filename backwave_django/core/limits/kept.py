@@ -11,8 +11,9 @@ The claim treats a kept key as two limit keys with the same number:
 
 A job needs the slot key while its stored limit key has a *mark*, as in
 ``backwave.keys|NUMBER|exports:7|%slot|``. Just before the function is first called, the worker
-removes the mark and sets ``kept_key``. Holders therefore have a subqueue of their own, and never
-wait behind the jobs that they block. A job that is claimed, but released unstarted, keeps nothing.
+removes the mark and sets ``kept_key``. Claims group jobs by their stored key, so holders never wait
+behind the marked jobs that they block. A job that is claimed, but released unstarted, keeps
+nothing.
 
 A job may have neither the mark nor the slot, because it is older than the limit, is a copy, or was
 requeued. Its worker sees to that; see ``pumps.attempts.kept_slots``.

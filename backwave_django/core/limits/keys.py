@@ -43,8 +43,8 @@ _JOINED_KEYS_PREFIX: Final = "backwave.keys|"
 #: In each collation, all joined keys lie between these two strings.
 JOINED_KEYS_RANGE: Final = ("backwave.keys", "backwave.keyt")
 
-#: In a joined key, this follows a key of which the job needs a slot; see ``kept``. No escaped key
-#: can look like it.
+#: In a joined key, this follows the key of a kept limit (``until="finished"``) in which the job has
+#: no slot yet; see ``kept``. No escaped key can look like it.
 SLOT_MARK: Final = "%slot"
 _SLOT_KEY_PREFIX: Final = "backwave.slot|"
 
@@ -102,7 +102,7 @@ class LimitOrigin(Struct, frozen=True):
 class EffectiveLimit(NamedTuple):
     """The concurrency and rate limits that apply to a key, and where each one was set.
 
-    ``overridden`` is the one with the longest period, of the strict rates that do not apply.
+    If the rate overrides any strict rates, ``overridden`` is the one with the longest period.
     """
 
     limit: LimitSpec
@@ -185,7 +185,7 @@ def parse_queue_key(key: str) -> str | None:
 
 
 def slot_key(key: str) -> str:
-    """Return the key under which the holders of a kept limit key are counted; see ``kept``."""
+    """Return the key that counts the jobs that keep a slot of ``key`` until they finish."""
     return f"{_SLOT_KEY_PREFIX}{key}"
 
 

@@ -1,6 +1,7 @@
 """Refunds, which take a job off its rates if it is released before its function is called.
 
-Without them, a shutdown just after a claim could use up a rate per day without a single call.
+A claim *charges* each job to the *buckets* that count the recent starts under its rates. Without
+refunds, a shutdown just after a claim could use up a rate per day without a single call.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,7 +19,8 @@ class Charge(NamedTuple):
     limit_key: str
     rate: Rate
     at: datetime
-    #: Whether it is in the bucket that counts the key's calls, rather than its claims.
+    #: A strict rate has two buckets: one counts claims, the other the calls of job functions.
+    #: This is true for a start in the second.
     is_call: bool = False
 
     @property

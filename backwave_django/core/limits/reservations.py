@@ -3,7 +3,10 @@
 A pump that frees a slot takes it again at once, so the jobs of other queues would never get one.
 And a job with several keys needs a slot of each at the same moment, which may never come by itself.
 Such jobs reserve the next slot of a key that blocks them. They reserve one key after the other, the
-narrowest first, so that few slots stand idle. A key has one reservation.
+one with the lowest limit first, so that few slots stand idle. A key has one reservation.
+
+A reservation belongs to a *subqueue*: the jobs with the same queue, priority, share and limit keys.
+Here, a blocked subqueue is called a *waiter*.
 
 The jobs that have waited longer take a reservation over, so two jobs never wait for each other.
 When a job uses a reservation, its subqueue begins to wait again, and against other queues so does
@@ -143,11 +146,13 @@ def _keys_to_reserve(
     }
     full = {key for key in keys if not capacities[key].free_slots_for(subqueue)}
     if full_slot_keys := set(filter(parse_slot_key, full)):
-        # This wait may take days, and the holders need the other keys in order to finish.
+        # A kept limit is full, and may stay so for days. Reserve no other key meanwhile, because
+        # the jobs that keep its slots need those keys in order to finish.
         reserved &= full_slot_keys
         full = full_slot_keys
     if start_at > now + _MAX_SLOT_IDLE_TIME:
-        # Only slow rates stay reserved, because the job would otherwise never get two of them.
+        # The jobs cannot start soon, so they keep no slot idle. But they still reserve slow rates,
+        # or a job under two slow rates would never find a token in both at the same time.
         rates = {key: capacities[key].limit.rate for key in reserved | full}
         slow_keys = {
             rate_key

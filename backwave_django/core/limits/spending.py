@@ -1,4 +1,4 @@
-"""What a call of ``ctx.spend`` does to its key's bucket.
+"""What a call of ``ctx.spend`` does to the token bucket of its key's rate.
 
 The call usually follows a paid request, which an error would repeat. So only a mistake in the code
 is refused, and no rate that an operator sets can make a call fail.
@@ -55,7 +55,9 @@ def apply_expense(
     bucket, _ = buckets.adapt_bucket_to_rate(
         rate, bucket, now=now, by_operator=effective.is_rate_by_operator
     )
-    if rate.strict:  # Ignoring the tokens would lift the budget that the operator has tightened.
+    # An operator has made the rate strict, so each token counts as a start. Ignoring the tokens
+    # would lift the very budget that the operator meant to tighten.
+    if rate.strict:
         return buckets.consume_tokens(
             rate,
             bucket,

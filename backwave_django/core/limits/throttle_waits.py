@@ -1,7 +1,10 @@
 """The job's side of ``ctx.throttle``: when it asks the store, sleeps and goes on.
 
-A worker, the harness and the simulator each carry out the same steps. ``throttling`` has the
-store's side.
+A worker, the harness and the simulator each call ``next_step`` in a loop, and pass the store's
+answers to ``record``. ``throttling`` has the store's side.
+
+An answer is a ``Clearance``, which says when the job may go on or must ask again. Under a strict
+rate, it comes with a *permit*: a short span of time within which the job must make its call.
 """
 
 from abc import ABC, abstractmethod
@@ -58,8 +61,9 @@ def check_throttle(name: str, declared: LimitSpec, amount: int | None) -> Rate:
 def list_strict_keys(limit_key: str | None, declared: LimitTable) -> list[str]:
     """Return those of a job's keys whose strict rates it can wait for, the shortest period last.
 
-    Jobs whose waits for tokens end together would call together, whenever they were counted under
-    these rates. So a job that has waited for tokens waits for each of these once more.
+    If several jobs stop waiting for tokens at the same moment, they make their calls together,
+    although these strict rates counted them at different times. So a job that has waited for tokens
+    waits for each of these rates once more.
     """
     periods = {}
     for key in job_limit_keys(limit_key):
@@ -117,7 +121,8 @@ class TokenWait(ThrottleWait):
 class CallWait(ThrottleWait):
     """A wait for one call under a strict rate.
 
-    The first call of an attempt replaces its ``start``, or uses it if that is still valid.
+    The job's start was already counted as a call. For an attempt's first wait, ``start`` says when
+    that permit is valid. The job uses it if it still can, and otherwise trades it for a new one.
     """
 
     def __init__(
@@ -156,8 +161,8 @@ class CallWait(ThrottleWait):
         if unused:
             extra_time = lengthen_extra_time(extra_time, unused, now=now)
         elif self._start is not None:
-            # The start counts from a little later than this. So at worst, an earlier call is taken
-            # off the count in its place, which would have expired sooner.
+            # Give the start's permit back. It was counted a little after ``valid_from``, so at
+            # worst an earlier call is taken off the count instead, which would have expired sooner.
             began_at = self._start.valid_from
             unused = Permit(self._start, counted_at=began_at, admitted_at=began_at)
             self._start = None

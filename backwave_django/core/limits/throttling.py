@@ -1,9 +1,12 @@
 """What a running job asks of a rate, and how the store answers.
 
-Under a strict rate, ``ctx.throttle`` sends a ``CallRequest``, which gets a permit like the start of
-a job; see ``permits``. Under an average rate, it sends a ``TokenRequest``. That takes the tokens at
-once, even into debt, and the job waits until the debt up to its own tokens is repaid. So the jobs
-go in the order in which they have asked, without a queue in the database.
+Under a strict rate, ``ctx.throttle`` sends a ``CallRequest``. Like the start of a job, that gets a
+*permit*, which allows one call within a short span of time; see ``permits``.
+
+Under an average rate, it sends a ``TokenRequest``. That takes the tokens from the rate's token
+bucket at once, even into debt, and the job waits until the debt up to its own tokens is repaid. So
+the jobs go in the order in which they have asked, without a queue in the database. ``ctx.spend``
+sends a plain ``Expense``, which takes tokens without waiting.
 
 While the key is on hold, nothing is counted, and the job asks again when the hold ends.
 
@@ -172,7 +175,7 @@ def _answer_without_counting(
     if not rate.strict:
         return None
     # An operator has made the budget strict. A window cannot be in debt, so the job waits until its
-    # tokens fit. Smaller amounts may overtake it meanwhile.
+    # tokens fit, which is when at most ``others`` are counted. Smaller amounts may overtake it.
     others = rate.number - min(request.amount, rate.number)
     fits_at = buckets.next_allowed_start(replace(rate, number=others + 1), bucket, now=now)
     return Clearance(now, rate, fits_at, is_counted=False) if fits_at > now else None
